@@ -4,7 +4,7 @@ from enum import StrEnum
 
 
 class Drop(StrEnum):
-    """The reason why a peer's datagram, entry or stream was dropped."""
+    """The reason why this node dropped a peer's datagram, ledger entry or stream."""
 
     # datagrams and blocks
     TRUNCATED = "truncated"  # shorter than its format needs

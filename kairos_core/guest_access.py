@@ -29,7 +29,7 @@ _RULE = re.compile(r"(?:\[(?P<ipv6>.+)\]|(?P<target>[^:]+)):(?P<ports>[^:/]+)(?:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AccessRule:
-    """Allows a target (NODES, INTERNET or a network). No ports means all protocols; ports default to TCP and UDP."""
+    """A rule that lets a guest reach a target. Without ports, it allows all protocols; ports default to TCP and UDP."""
 
     target: str | IPv4Network | IPv6Network
     ports: PortRanges | None = None
@@ -45,7 +45,7 @@ class AccessRule:
 
 @dataclass(frozen=True, slots=True)
 class GuestAccess:
-    """A guest's access rules. `rules` is None for an unrestricted guest, such as one that an older Kairos added."""
+    """A VPN guest's access rules. `rules` is None if the guest is unrestricted, as when an older Kairos added it."""
 
     rules: tuple[AccessRule, ...] | None = None
 
@@ -59,7 +59,7 @@ class GuestAccess:
 
     @classmethod
     def of(cls, guest: Mapping[str, Any]) -> GuestAccess:
-        """Read the rules in a guest's `allow` field (in the ledger or a signed order). Invalid rules allow nothing."""
+        """Read the access rules from a guest's `allow` field (ledger or signed order). Invalid rules allow nothing."""
         if "allow" not in guest:
             return cls()
         texts, rules = guest["allow"], []
@@ -96,7 +96,7 @@ def read_guests(entry: Mapping[str, Any]) -> dict[Any, Any]:
 
 
 def write_guests(guests: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
-    """Return the fields of a `vpn-peers` entry that list these guests.
+    """Return the fields of a `vpn-peers` ledger entry that lists the given guests.
 
     Restricted guests have their own field. Versions that cannot enforce rules do not read it, and so do not serve them.
     """

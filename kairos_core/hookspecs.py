@@ -56,7 +56,7 @@ Provider_contra = TypeVar("Provider_contra", contravariant=True)
 
 
 class Traits(TypedDict, total=False):
-    """The optional keyword arguments of `register`.
+    """The optional keyword arguments that a plugin can pass to the `register` function.
 
     `feature` puts the provider under a switch of the configuration (see `Feature`). `services` names the system
     services that the provider may run; their logs go into the support bundle.
@@ -100,7 +100,7 @@ def register_ledger_store(register: Register[LedgerStore]) -> None:
 
 @hookspec
 def register_network(register: Register[Network]) -> None:
-    """Register networks for Kubernetes. A node attaches an ordered list of them: `p2p.plugins.networks`."""
+    """Register network plugins, such as a VPN. A node starts the ones in `p2p.plugins.networks`, in that order."""
 
 
 @hookspec
@@ -110,17 +110,17 @@ def register_engine(register: Register[Engine]) -> None:
 
 @hookspec
 def register_job(register: Register[Job]) -> None:
-    """Register background jobs. Agents and bridges run any number of them; `p2p.plugins.jobs` selects which."""
+    """Register background jobs. The agent and `kairos bridge` run the jobs that `p2p.plugins.jobs` selects."""
 
 
 @hookspec
 def register_peer_service(register: Register[PeerService]) -> None:
-    """Register services that other members reach by name. Agents and bridges serve all of them."""
+    """Register services that peers connect to by name. The agent and `kairos bridge` serve all of these services."""
 
 
 @hookspec
 def register_routes(register: Register[Sequence[Any]]) -> None:
-    """Register routes of the HTTP API; the factory returns a list of `Route`. Agents and bridges serve all of them."""
+    """Register HTTP API routes for the agent and `kairos bridge`. The registered factory returns a list of `Route`."""
 
 
 @hookspec

@@ -98,7 +98,7 @@ DETOURS = "127.77."
 
 @dataclass(frozen=True, slots=True, order=True)
 class Address:
-    """The address of a peer: an IP address (or host name, for static seeds) and a port for UDP and TCP alike."""
+    """A peer's address: an IP address (or a host name, for a configured peer) and one port for both UDP and TCP."""
 
     host: str
     port: int
@@ -154,7 +154,7 @@ class Manifest:
     template: str = field(default="", repr=False)
 
     def content_for(self, port: int, *, kubeconfig: str = DEFAULT_KUBECONFIG) -> str:
-        """Return the YAML for an API server on this port; `kubeconfig` is the administrator's file on a master."""
+        """Return the manifest's YAML for the given API server port. `kubeconfig` is a master's admin kubeconfig."""
         if not self.template:
             return self.content
         return self.template.replace(self.PORT, str(port)).replace(self.KUBECONFIG, kubeconfig)
@@ -181,7 +181,7 @@ class Attachment:
     carries_pods: bool = False
 
     def merged(self, later: Attachment) -> Attachment:
-        """Return a copy whose unset fields are taken from `later`. The copy has the manifests of both attachments."""
+        """Return a copy of these network settings, with unset fields taken from `later` and the manifests of both."""
         return Attachment(
             interface=self.interface or later.interface,
             made=self.made if self.interface else later.made,
@@ -202,7 +202,7 @@ class Join:
 
 @dataclass(frozen=True, slots=True)
 class NodePlan:
-    """Everything that an engine needs to run Kubernetes on this node. An unchanged plan requires no action.
+    """The engine plan: all settings needed to run Kubernetes on this node. An unchanged plan requires no action.
 
     `cluster_token` is the secret with which the first master creates the cluster (None: the engine generates one).
     `worker_token`, for masters, is the join token that admits only workers (None: the engine decides). `join` is None
@@ -223,18 +223,18 @@ class NodePlan:
     revocations: int = 0  # for masters: when it increases, the engine rotates the worker token if it can
 
     def check(self) -> None:
-        """Raise EngineError if this plan is invalid for every Kubernetes engine, whatever the engine's settings are."""
+        """Raise EngineError if no Kubernetes engine could run this engine plan, whatever its settings are."""
         if self.role is Role.NONE:
             raise EngineError("role 'none' runs no Kubernetes, so there is nothing to apply. Remove the engine.")
         if self.role is Role.CLUSTER_INIT and self.join is not None:
             raise EngineError(
-                f"the plan both initialises a cluster and joins {self.join.server}. Give the node the role "
+                f"the engine plan both initialises a cluster and joins {self.join.server}. Give the node the role "
                 "master/ha to join, or remove the server from the plan."
             )
 
 
 class StepKind(StrEnum):
-    """The kinds of settings that an engine generates for a plan."""
+    """The kinds of Kubernetes settings that an engine generates for a node."""
 
     ARGUMENT = "argument"
     VARIABLE = "variable"
@@ -252,7 +252,7 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Inbound:
-    """The packets that Kubernetes needs to receive: from other nodes on `ports`, from pods and services in `networks`.
+    """The traffic that Kubernetes must receive: from other nodes on `ports`, and from pods and services in `networks`.
 
     Ports are written as firewalls do ("6443/tcp", "2379-2380/tcp"), networks as prefixes ("10.42.0.0/16").
     `api` are the ports that clients and joining nodes use at an elastic IP.
@@ -323,7 +323,7 @@ class PodNetworks:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AddressRange:
-    """A range from which Kubernetes assigns addresses, so that no VPN, LAN or elastic IP may overlap it.
+    """An address range that Kubernetes uses. The VPN subnet, the LAN and the elastic IP must not overlap this range.
 
     `purpose` is "pods" or "services". `networks` is one prefix, or two with a comma. `setting` says where to
     change it: "spec.network.podCIDR in k0s.config".
@@ -358,7 +358,7 @@ def _with_first_argument_order(cls: type[_Status]) -> type[_Status]:
 @_with_first_argument_order
 @dataclass(frozen=True, slots=True)
 class EngineStatus:
-    """An engine's status: its state, a one-sentence message and, on a ready master, the secrets for other nodes.
+    """The status of the Kubernetes engine: a state, a message and, on a ready master, the join tokens and kubeconfig.
 
     `worker_token` is the join token of workers where they have one of their own; it grants less than `join_token`.
     `pods` is None while the engine does not know them: the last reported ones stay in effect. An empty `PodNetworks`
@@ -376,7 +376,7 @@ class EngineStatus:
 
 
 class Reachability(StrEnum):
-    """How UDP from other networks reaches a node. Source of the NAT types: RFC 4787, section 4.1."""
+    """How a node can be reached over UDP from other networks. The NAT types follow RFC 4787, section 4.1."""
 
     PUBLIC = "public"  # others see the machine's own address
     FORWARDED = "forwarded"  # its router forwards ports to it

@@ -23,13 +23,13 @@ class RateLimiter:
         self._buckets: dict[Hashable, tuple[float, float]] = {}  # (tokens left, time of the last charge)
 
     def allow(self, key: Hashable, now: float, amount: float = 1) -> bool:
-        """Take `amount` tokens and return True. If the key has fewer, take none and return False."""
+        """Take `amount` tokens from the key's bucket and return True. If it has too few, take none and return False."""
         if allowed := self.has(key, amount, now):
             self.spend(key, amount, now)
         return allowed
 
     def has(self, key: Hashable, amount: float, now: float) -> bool:
-        """Return True if the key has at least `amount` tokens, without taking any."""
+        """Return True if the key's token bucket holds at least `amount` tokens. No tokens are taken."""
         left, then = self._buckets.get(key, (self._burst, now))
         return min(self._burst, left + self._rate * max(0.0, now - then)) >= amount
 

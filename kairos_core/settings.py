@@ -52,7 +52,7 @@ class Settings:
 
     @classmethod
     def checked(cls, values: Mapping[str, Any]) -> Self:
-        """Validate values as in a configuration file, and return an instance. Raises pydantic's ValidationError."""
+        """Validate values by the rules for configuration files; return the settings. Raises pydantic's error."""
         from pydantic import TypeAdapter  # noqa: PLC0415 - slow to import
         from pydantic_core import SchemaValidator  # noqa: PLC0415
 
@@ -99,7 +99,7 @@ def _rejoin(models: tuple[type[Settings], ...], values: Mapping[str, Any]) -> Se
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class After:
-    """A type annotation whose function validates a setting after the type check: it returns it or raises ValueError."""
+    """A type annotation with a validator that runs after the type check, and returns the value or raises ValueError."""
 
     check: Callable[[Any], Any]
 

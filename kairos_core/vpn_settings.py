@@ -105,7 +105,7 @@ _Subnet = Annotated[IPv4Network, Before(_is_network), After(_has_room)]
 
 
 class VpnSettings(Settings):
-    """The section `p2p.vpn`."""
+    """The VPN settings, from the configuration section `p2p.vpn`."""
 
     create: bool = True
     """Whether to create the VPN."""
@@ -153,12 +153,12 @@ class VpnSettings(Settings):
 
     @property
     def accepted(self) -> tuple[Prefix, ...]:
-        """The networks that an accepted route must be inside. With `approved`, the agent filters the routes first."""
+        """The networks within which this node accepts routes. In `approved` mode, the agent filters routes first."""
         return DEFAULT_ROUTES if self.accept_routes == "approved" else self.accept_routes
 
     @property
     def leases(self) -> bool:
-        """Whether this node accepts any free VPN address (`env.DHCP`)."""
+        """Whether this node gets its VPN address automatically (`env.DHCP`)."""
         return self.env.get("DHCP", "true").strip().lower() not in ("false", "0", "f")
 
     @cached_property
@@ -173,7 +173,7 @@ class VpnSettings(Settings):
 
     @property
     def wanted(self) -> IPv4Address | None:
-        """The address set in `env.ADDRESS`."""
+        """The VPN address that this node requests, from the setting `env.ADDRESS`."""
         return self._static.ip if self._static else None
 
     @cached_property

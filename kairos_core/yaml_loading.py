@@ -16,7 +16,7 @@ _LINE_BREAKS = "\r\n\x85\u2028\u2029"
 
 
 class _CompatibleScanner(Scanner):
-    """Makes PyYAML's Python parser act like libyaml: tabs in a line are spaces, and bad escapes are YAML errors."""
+    """Makes PyYAML's Python parser act like libyaml: it reads inline tabs as spaces, and bad escapes as YAML errors."""
 
     def scan_to_next_token(self: Any) -> None:
         Scanner.scan_to_next_token(self)

@@ -80,7 +80,7 @@ class Node:
     def __init__(
         self, config: Config, plugins: PluginRegistry, state: Path, kind: str = "node", keys: Sequence[Identity] = ()
     ) -> None:
-        """Open the state directory and build the node. `kind` is "node" or "operator" (a bridge). Raises KairosError.
+        """Open the state directory and build the node. `kind` is "operator" for `kairos bridge`. Raises KairosError.
 
         `keys` are the operator keys on a bridge: with the right one it can decrypt every secret of the network.
         """
@@ -180,7 +180,7 @@ class Node:
         )
 
     def _masters(self) -> set[PeerId]:
-        """Return the masters of the cluster. If two clusters were elected separately, return the winner's masters."""
+        """Return the cluster's masters. If two rival clusters exist, return the masters of the one that is kept."""
         actions = self.reconciler.actions
         decision = actions.fenced_by or actions.decision or actions.local.durable.ballots.decided
         return roles.masters(self.reconciler.look(), decision) if decision else set()
@@ -220,7 +220,7 @@ class Node:
                 self._state.release()
 
     async def _run_tasks(self, sessions: Sessions, serve: Callable[[Node], Work]) -> None:
-        """Run all tasks of the node. Gossip stops last, so that the other tasks' final entries are sent and saved."""
+        """Run all tasks of the node. Gossip stops last, so it can send and save the others' last ledger entries."""
         driver = asyncio.create_task(self.driver.run(sessions))
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -293,7 +293,7 @@ class Node:
         await self._services.serve(service, stream)
 
     def _find_forward(self, server: ApiServer) -> Forward | None:
-        """Return a port forward to an API server in the VPN, or None unless this is a bridge without a tunnel."""
+        """Return a port forward to an API server in the VPN. Only `kairos bridge` without a VPN tunnel gets one."""
         run_client = getattr(self.parts.peer_services.get(FORWARD_SERVICE), "run_client", None)
         if self.kind != "operator" or self.parts.networks or run_client is None:
             return None
@@ -302,7 +302,7 @@ class Node:
         return partial(run_client, self.job_host, Address(server.endpoint, server.port))
 
     async def _has_kubernetes(self) -> bool:
-        """Return True if this machine has a Kubernetes service, is a bridge, or cannot be checked for the service."""
+        """Return True if this machine has a Kubernetes service or runs `kairos bridge`, or if the check fails."""
         try:
             engine = self.parts.engine
             return self.kind == "operator" or (engine is not None and await engine.service() is not None)
@@ -348,7 +348,7 @@ class Node:
         self.driver.flush()
 
     def _metadata(self) -> dict[str, Any]:
-        """Return this machine's system details and addresses for its `peers` entry. External addresses come last.
+        """Return the system details and addresses for this machine's `peers` ledger entry, external addresses last.
 
         Peers in the same LAN must not try the router's address first: all their traffic would then cross the router.
         """
@@ -378,7 +378,7 @@ class Node:
 
     @property
     def is_copy(self) -> bool:
-        """Whether this machine is a disk clone with another machine's identity. A restarted agent creates a new one."""
+        """Whether this machine is a disk clone of another machine. If so, the agent gets a new identity on restart."""
         return self.twins.is_copy.is_set()
 
     def started_at(self) -> float:
@@ -387,7 +387,7 @@ class Node:
 
 
 def _load_orders(state: Path, network: bytes, operator: PeerId | None, terms: Terms) -> OrderFile | None:
-    """Load the signed orders; None if the network has no operator key. Raises StoreError."""
+    """Load the orders (admin commands) signed with the operator key; None without such a key. Raises StoreError."""
     if operator is None:
         return None
     from kairos_core.runtime.signed_orders_driver import OrderFile, record_operator  # noqa: PLC0415 - rarely needed

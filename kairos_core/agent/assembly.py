@@ -1,4 +1,4 @@
-"""Creates the providers of one node from its configuration and the installed plugins. Opens and starts nothing."""
+"""Creates a node's plugin providers (transport, engine and others) from its configuration, without starting them."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def make_networks(config: Config | None, plugins: PluginRegistry) -> tuple[Netwo
 
 
 def remove_jobs(config: Config | None, plugins: PluginRegistry) -> list[str]:
-    """Let all installed jobs undo their changes to this machine; return the steps done. Raises KairosError."""
+    """Undo the changes that plugin background jobs made to this machine; return the steps done. Raises KairosError."""
     done: list[str] = []
     for offer in plugins.offers(Kind.JOB).values():
         with contextlib.suppress(ConfigError):  # a job that lacks a setting has not run
@@ -124,7 +124,7 @@ def make_engine(config: Config | None, plugins: PluginRegistry) -> Engine | None
 
 
 def _unused_engines(config: Config, plugins: PluginRegistry, names: Sequence[str]) -> list[str]:
-    """Return a warning for each engine that is enabled in the configuration but unused; upstream Kairos runs it."""
+    """Return a warning for each Kubernetes engine that is enabled but not used here. Upstream Kairos would run it."""
     return [
         f"{section}.enabled is true, but the engine is {', '.join(names)}. Set p2p.plugins.engine: {offer.name}"
         for offer in plugins.offers(Kind.ENGINE).values()
@@ -137,7 +137,7 @@ def _unused_engines(config: Config, plugins: PluginRegistry, names: Sequence[str
 def _discoveries(
     config: Config, plugins: PluginRegistry, names: Sequence[str]
 ) -> tuple[dict[str, Discovery], list[str]]:
-    """Create the discovery plugins. Skip one that lacks a setting, with a warning, unless the user selected it."""
+    """Create the discovery plugins. If one lacks a setting, warn and skip it, unless the user selected that plugin."""
     made: dict[str, Discovery] = {}
     skipped: list[str] = []
     for offer in plugins.select(Kind.DISCOVERY, names):
@@ -163,7 +163,7 @@ def _names(config: Config, plugins: PluginRegistry, kind: str) -> dict[Kind, tup
 
 
 def _lacking_features(config: Config, offers: Sequence[Provider], kind: str) -> Iterator[str]:
-    """Yield a warning for each enabled feature that no selected provider implements."""
+    """Yield a warning for each enabled feature that none of the selected plugins implements."""
     p2p = network_block(config)
     is_on = switches(config, p2p)
     lacking = {feature for feature in is_on if is_on[feature]}.difference(map(feature_of, offers))
@@ -195,7 +195,7 @@ def _warnings(config: Config, parts: Parts, kind: str) -> Sequence[str]:
 
 
 def network_block(config: Config) -> P2P:
-    """Return the `p2p` block. Raises ConfigError when there is none."""
+    """Return the `p2p` block of the configuration. Raises ConfigError if the block is missing."""
     if config.p2p is None:
         raise ConfigError(
             "the configuration has no p2p block, so this machine belongs to no network. Set p2p.network_token; "
@@ -224,7 +224,7 @@ def guards_routes(config: Config) -> bool:
 
 
 def make_spec(config: Config, keyring: Keyring, durable: DurableState, kind: str, engine: Provider | None) -> Spec:
-    """Return this node's input for the role controller. A node without an engine gets no role and delays no other."""
+    """Return this node's settings for role assignment. A node without an engine gets no role, and nobody awaits it."""
     p2p = network_block(config)
     token = parse_token(p2p.network_token.get_secret_value())
     automatic = p2p.auto.enabled

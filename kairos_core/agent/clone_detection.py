@@ -41,10 +41,10 @@ _LONGEST = 64
 
 
 class CloneDetection:
-    """Watches the ledger for another machine with this node's identity (a clone), and responds to that machine."""
+    """Watches the ledger for a clone (another machine with this node's identity), and replies through the ledger."""
 
     def __init__(self, driver: GossipDriver, record: FingerprintFile, introduce: Callable[[], None]) -> None:
-        """`introduce` is a callback that publishes this machine's `peers` entry if the ledger has a different value."""
+        """Set up clone detection. The callback `introduce` republishes this machine's `peers` entry if it differs."""
         self.is_certain = asyncio.Event()
         """Set once this machine may act under its identity."""
         self.is_copy = asyncio.Event()
@@ -55,13 +55,13 @@ class CloneDetection:
         self._is_noticed, self._is_searching = asyncio.Event(), record.is_elsewhere
 
     def begin(self) -> None:
-        """Start watching for ledger entries that are signed from now on. Entries loaded from disk are older."""
+        """Start watching for a clone. Only ledger entries signed from now on count, not those loaded from disk."""
         self._since = self._driver.ledger.clock.tick(self._driver.clock.now())
         self._driver.ledger.follow(self._note)
 
     @property
     def marks(self) -> dict[str, Any]:
-        """The fields of our `peers` entry that describe this machine and its clone (`twin`)."""
+        """The fields of this node's `peers` ledger entry that describe this machine and its clone, if any."""
         fields: dict[str, Any] = {"machine": self._record.fingerprint.digest}
         if self._is_searching:
             fields["asks"] = True
@@ -105,7 +105,7 @@ class CloneDetection:
                 self._driver.hail(address)
 
     async def _notice(self) -> None:
-        """Wait for a ledger entry from a clone. When the clone goes silent, republish the entries that it overwrote."""
+        """Wait for a ledger entry from a clone. When the clone stops writing, republish the entries it overwrote."""
         while not self._is_noticed.is_set():
             try:
                 async with asyncio.timeout(None if self._entry is None else CLONE_LIFETIME):

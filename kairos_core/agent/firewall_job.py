@@ -38,7 +38,7 @@ NFT_TIMEOUT = 20.0
 
 
 def port_filter_of(config: Config, plugins: PluginRegistry, previews: Iterable[tuple[NodePlan, Preview]]) -> PortFilter:
-    """Return the port filter that covers all given plans, even if `p2p.vpn.firewall` is off. Raises KairosError."""
+    """Return the firewall's port filter for the engine plans, even if `p2p.vpn.firewall` is off. Raises KairosError."""
     p2p, listed = network_block(config), list(previews)
     offers = plugins.select(Kind.NETWORK, selected_names(Kind.NETWORK, config, p2p, plugins))
     overlays = (offer for offer in offers if feature_of(offer) == "overlay" and is_used_by_kubernetes(offer, p2p))
@@ -56,7 +56,7 @@ def port_filter_of(config: Config, plugins: PluginRegistry, previews: Iterable[t
 
 
 class PortFilterJob(Job):
-    """Keeps Kubernetes' ports closed. The rules cover every possible role, so they apply before Kubernetes starts.
+    """Blocks Kubernetes' ports outside the VPN. The rules cover all possible roles, so they load before Kubernetes.
 
     The nftables table stays if the agent exits while Kubernetes keeps running.
     """

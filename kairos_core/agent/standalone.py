@@ -17,7 +17,7 @@ from kairos_core.settings import SecretStr
 
 
 def with_network(config: Config, installed: PluginRegistry, secret: bytes | None = None) -> Config:
-    """Add a `p2p` block to a configuration that enables Kubernetes but has no such block. Return others unchanged.
+    """Add a `p2p` block if the configuration enables Kubernetes without one. Otherwise return it unchanged.
 
     Without the block, `k3s.enabled: true` runs k3s on this machine alone, as Kairos does. The agent only works as a
     node of a network, so the machine gets a network of one node: without discovery and VPN, and with a token derived

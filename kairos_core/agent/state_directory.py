@@ -44,7 +44,7 @@ class StateDirectory:
     """One node's state directory, created with mode 0700 and locked against other agents."""
 
     def __init__(self, path: Path) -> None:
-        """Raises StoreError if the directory cannot be created or written."""
+        """Create and lock the state directory. Raises StoreError if it cannot be created or written."""
         self.path = path
         try:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -71,7 +71,7 @@ class StateDirectory:
         return Identity(seed)
 
     def election(self, network: bytes, network_id: str) -> ElectionFile:
-        """Return the election file of one cluster: each token and network id has an election of its own."""
+        """Return the file with the election state of one cluster. Each token and network id has its own election."""
         name = f"{network.hex()[:8]}-{network_id}"
         return ElectionFile(self.path / f"election-{name}.json", self.path / f"voter-{name}")
 
@@ -121,7 +121,7 @@ class StateDirectory:
                 file.unlink()
 
     def release(self) -> None:
-        """Unlock the directory so that another agent can use it; this object must not. Process exit unlocks it too."""
+        """Unlock the state directory for other agents; do not use this object afterwards. Exiting also unlocks it."""
         os.close(self._lock)
 
 
@@ -136,7 +136,7 @@ def has_left(path: Path) -> bool:
 
 
 def come_back(path: Path) -> bool:
-    """Remove the `left` marker; return True if there was one. Raises StoreError."""
+    """Remove the `left` marker file, so the machine can rejoin. Return True if it existed. Raises StoreError."""
     try:
         (path / _LEFT).unlink()
     except FileNotFoundError:
@@ -147,13 +147,13 @@ def come_back(path: Path) -> bool:
 
 
 class ElectionFile:
-    """The file with this machine's promises and votes in one election."""
+    """The file that stores this machine's votes and Paxos promises in one master election."""
 
     def __init__(self, file: Path, marker: Path) -> None:
         self._file, self._marker = file, marker
 
     def load(self) -> DurableState:
-        """Return the saved election state. On the agent's first start, return a new state with a random incarnation.
+        """Return the saved election state. On the agent's first start, return a new state with a random incarnation id.
 
         If the file is missing although this machine took part before, the state requires voter recovery. Raises
         StoreError.

@@ -66,7 +66,7 @@ def route_table(plugins: PluginRegistry, settings: Mapping[str, object] | None =
 def build_app(
     control: Control, guard: Authenticator, stopping: asyncio.Event, table: Sequence[Route] | None = None
 ) -> ASGIApp:
-    """Build the ASGI app, by default with the routes of all installed plugins. `stopping` ends the event streams."""
+    """Build the API's ASGI app, by default with all plugins' routes. Event streams end when `stopping` is set."""
     by_path: dict[str, dict[str, Route]] = {}
     for operation in route_table(load_plugins()) if table is None else table:
         by_path.setdefault(operation.path, {})[operation.method] = operation

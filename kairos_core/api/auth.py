@@ -1,4 +1,4 @@
-"""Access control for the HTTP API. Unix socket clients may do everything; TCP clients are checked for three threats.
+"""Access control for the HTTP API. Unix socket clients may do everything; TCP clients must pass the checks below.
 
 A web page that the administrator visits can reach 127.0.0.1, by DNS rebinding (detected by the Host header) or by
 cross-site requests (detected by Origin and Sec-Fetch-Site). Another user of this machine can connect too, so writes and
@@ -62,7 +62,7 @@ class Authenticator:
             raise Refusal(403, "cross_site", "requests from a page of another site are refused")
 
     def _is_ours(self, name: str) -> bool:
-        """Return True if a name in a Host header means this machine. DNS rebinding cannot use an IP address."""
+        """Return True if a Host header names this machine. An IP address is safe, since DNS rebinding needs a name."""
         if self.any_address:
             with suppress(ValueError):
                 ip_address(name.removeprefix("[").removesuffix("]"))

@@ -53,7 +53,7 @@ class NotFoundError(ControlError):
 
 
 def left_error(mark: Path) -> LeftError:
-    """Return an error that explains why this machine left the network (from its marker file) and how it can rejoin."""
+    """Return the error for a machine that has left the network. It gives the reason, and explains how to rejoin."""
     with suppress(OSError):
         if b"revoked" in mark.read_bytes():
             return LeftError(
@@ -156,7 +156,7 @@ class ApiClient:
         return connection.getresponse()
 
     def _token(self, endpoint: Endpoint) -> str | None:
-        """Return the bearer token for TCP requests. A token from the token file is never sent to another machine."""
+        """Return the bearer token for TCP requests. The token file is used only if the agent is on this machine."""
         if endpoint.socket:
             return None
         given = self._environment.get("KAIROS_API_TOKEN")

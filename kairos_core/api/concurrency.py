@@ -1,4 +1,4 @@
-"""Limits the number of concurrent long responses: whole ledgers, and event streams."""
+"""Limits how many long API responses (full ledger dumps and event streams) are sent at the same time."""
 
 from __future__ import annotations
 

@@ -57,7 +57,7 @@ class Connection(H11Protocol):
             self._finish_request()
 
     def pause_writing(self) -> None:
-        """Start a timer that aborts the connection unless the client resumes reading. close() would wait forever."""
+        """Start a timer that aborts the connection if the client does not resume reading; close() would hang."""
         super().pause_writing()
         if self._read_deadline is None:
             self._read_deadline = self.loop.call_later(SLOW_READER, self.transport.abort)

@@ -10,7 +10,7 @@ from kairos_core.api.schema import shape
 
 @shape(title="Member")
 class MemberShape:
-    """A member that would receive the next secret. `is_new`: not included in any rotation or approval yet."""
+    """A member that would get the next network secret. `is_new` is True if no rotation or approval included it yet."""
 
     peer: str
     name: str
@@ -23,7 +23,7 @@ class MemberShape:
 
 @shape(title="Visitor")
 class VisitorShape:
-    """A machine that is pending approval. Its name is self-reported."""
+    """A machine that is waiting for approval to join the network. Its name is not verified."""
 
     peer: str
     name: str
@@ -32,7 +32,7 @@ class VisitorShape:
 
 @shape(title="Members")
 class MembersShape:
-    """This node's secret versions (`eras`) and known members. `is_introduced`: it has synced its ledger with a peer."""
+    """The network's members and secret versions (`eras`). `is_introduced` is True once this node synced with a peer."""
 
     me: str
     eras: list[str]

@@ -76,7 +76,7 @@ def _name(operation: Route) -> str:
 
 
 def openapi_operation(operations: Sequence[Route]) -> Route:
-    """Return the route of openapi.json. It describes itself and the routes that are in `operations` at request time."""
+    """Return the route that serves openapi.json. The document lists this route and those currently in `operations`."""
 
     async def serve(_call: Call) -> Response:
         return json_response(describe([*(each for each in operations if not each.is_static), itself]))

@@ -24,7 +24,7 @@ class OrderShape:
 
 @shape(title="Orders")
 class OrdersShape:
-    """The network id in hexadecimal, the public operator key, and the signed orders; null or empty without a key.
+    """The API response with the network id (hex), operator key and signed orders; null or empty if there is no key.
 
     `inherited` are the orders signed by the keys in `former` that still apply on this node.
     """
@@ -45,7 +45,7 @@ class SignedOrders:
 
 @shape(title="ClusterDraft")
 class ClusterDraft:
-    """A cluster, with the subject and the body (msgpack in base64) of the order that names it."""
+    """A cluster's details, with the subject and body (msgpack in base64) of a signed order to confirm the cluster."""
 
     cluster_id: str
     generation: int
@@ -56,7 +56,7 @@ class ClusterDraft:
 
 @shape(title="Subject")
 class SubjectShape:
-    """A node that a signed order will refer to. `node` is its Kubernetes name; `values` are the keys it wrote last.
+    """The node that a signed order is about. `node` is its Kubernetes name; `values` are the entry keys it wrote last.
 
     `time` is the agent's network time in Unix seconds.
     """

@@ -48,7 +48,7 @@ def doctor(paths: tuple[Path, ...], bundle: Path | None, api: str | None, as_jso
 
 
 def _machine(paths: tuple[Path, ...], *, has_agent: bool) -> list[dict[str, Any]]:
-    """Check this machine. A machine without a configuration, such as an administrator's laptop, has no findings."""
+    """Check this machine. Without a configuration, as on an administrator's laptop, there are no findings."""
     from kairos_core.host.files import read_documents
 
     try:

@@ -134,7 +134,7 @@ def configuration(paths: Sequence[str | Path]) -> tuple[Config | None, PluginReg
 
 
 def _with_service(paths: Sequence[Path], work: Callable[[Engine, EngineService], Awaitable[_T]]) -> _T:
-    """Run `work` with this machine's engine and its service. Raises KairosError."""
+    """Call the function `work` with this machine's Kubernetes engine and its service. Raises KairosError."""
     made = configured_engine(paths or _installed_configs())
     if made is None:
         raise ControlError(NO_ENGINE)

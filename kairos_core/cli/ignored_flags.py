@@ -1,4 +1,4 @@
-"""Flags of upstream Kairos' `bridge` command that are accepted and ignored, so that scripts keep working.
+"""Flags of upstream's `kairos bridge` command that are accepted but ignored, so that old scripts keep working.
 
 Source: mudler/edgevpn at 97f8fed, cmd/util.go; kairos-io/provider-kairos at 547c23a, internal/cli/bridge.go.
 """

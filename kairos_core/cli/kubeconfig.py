@@ -58,7 +58,7 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
 
 
 def _fetch(client: ApiClient, query: Mapping[str, str]) -> str:
-    """Fetch the kubeconfig from the agent. If it has none, first ask the masters to share it. Raises ControlError."""
+    """Fetch the kubeconfig from the agent. If the agent has none, ask the masters to share it. Raises ControlError."""
     try:
         return client.text("kubeconfig", query=query)
     except NotFoundError:

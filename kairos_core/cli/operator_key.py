@@ -29,13 +29,13 @@ _LOOK_ALIKES = str.maketrans("018", "OLB", "-")
 
 
 def format_phrase(seed: bytes) -> str:
-    """Format a seed as a recovery phrase: 14 groups of four characters."""
+    """Format the operator key's seed as a recovery phrase: 14 groups of four characters."""
     text = b32encode(seed + _checksum(seed)).decode().lower()
     return " ".join(text[at : at + 4] for at in range(0, len(text), 4))
 
 
 def parse_phrase(text: str, source: str = "the recovery phrase") -> bytes:
-    """Return the seed in a recovery phrase. Raises ConfigError, whose message never contains the phrase."""
+    """Decode a recovery phrase to the operator key's seed. Raises ConfigError, which never quotes the phrase."""
     try:
         raw = b32decode("".join(text.upper().split()).translate(_LOOK_ALIKES))
     except ValueError:
@@ -54,7 +54,7 @@ def _checksum(seed: bytes) -> bytes:
 
 
 def key_files() -> list[Path]:
-    """Return the possible operator key files: the path for a new key first, then that of the user who ran sudo."""
+    """Return the paths that may hold an operator key: first the path for a new key, then the sudo user's key file."""
     if named := os.environ.get(VARIABLE):
         return [Path(named)]
     own = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), _PLACE)

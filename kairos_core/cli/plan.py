@@ -63,7 +63,7 @@ def _read(files: tuple[Path, ...], plugins: PluginRegistry) -> Config:
 
     documents = read_documents(files)
     if not documents:
-        raise ConfigError(f"there is no configuration in {PLACES}. Name the files to plan with.")
+        raise ConfigError(f"there is no configuration in {PLACES}. Name the configuration files to preview.")
     return with_network(parse_config(documents, plugins.sections()), plugins)
 
 

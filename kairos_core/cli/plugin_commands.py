@@ -26,7 +26,7 @@ def plugin_command_names() -> dict[str, str | None]:
 
 
 def find_plugin_command(name: str) -> Provider | None:
-    """Return the provider of a plugin command. Imports only plugins that declare this command or no commands."""
+    """Find a plugin command by name. Plugins whose entry points list only other commands are not imported."""
     declaring = (point for point in _declared() if point.name.partition(" - ")[0] == name)
     return _load((*declaring, *_undeclared())).get(name)
 

@@ -83,7 +83,7 @@ def _find(signer: Signer, text: str) -> Subject:
 
 
 def _body(signer: Signer, subject: Subject) -> dict[str, Any]:
-    """Return the body of a signed revocation order. Its time is the agent's time, or that of an earlier revocation."""
+    """Return the body of a revocation order. It is dated now (the agent's clock), or at the node's first revocation."""
     at = subject.get("time", time.time())  # older agents do not report it
     if held := signer.book.get(REVOKE, subject["peer"]):
         at = min(at, revoked_at(held))
@@ -101,7 +101,7 @@ def _check(subject: Subject, *, force: bool) -> None:
 
 
 def _plan(signer: Signer, without: set[PeerId]) -> RotationPlan | None:
-    """Plan a rotation of the network secret. Return None on failure, so an attacker cannot block the revocation."""
+    """Prepare a rotation of the network secret. Return None on failure, so an attacker cannot block the revocation."""
     try:
         return plan_rotation(signer, without)
     except ControlError as error:

@@ -1,4 +1,4 @@
-"""The socket directory and the configuration of members that run without root."""
+"""Provides the API socket directory and the configuration for commands that join the network without root."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def needs_root(config: Config) -> bool:
 
 
 def unprivileged(config: Config) -> Config:
-    """Return the configuration without networks and jobs, which change the machine and so need root."""
+    """Return the configuration without network plugins and background jobs, because they need root."""
     from kairos_core.agent.assembly import network_block
 
     p2p = network_block(config)
@@ -33,7 +33,7 @@ def unprivileged(config: Config) -> Config:
 
 
 def make_run_directory(named: Path | None) -> Path:
-    """Create and return a bridge's socket directory. The default is /run/kairos, or the user's own as a fallback.
+    """Create and return the socket directory of `kairos bridge`: by default /run/kairos, or else the user's own.
 
     Raises ConfigError.
     """

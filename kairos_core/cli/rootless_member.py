@@ -27,7 +27,7 @@ _IN_MEMORY = Path("/dev/shm")  # noqa: S108 - only the parent of a private direc
 
 
 class RootlessMember:
-    """A temporary member of the network, for a command that has `joining_options`."""
+    """Joins the network temporarily, for a command that accepts options such as --token (see `joining_options`)."""
 
     def __init__(self, command: str, options: dict[str, Any]) -> None:
         """Read the configuration. `options` are the command's parameters, and may have `log_level`.
@@ -60,7 +60,7 @@ class RootlessMember:
         return "#cloud-config\n" + yaml.safe_dump({"p2p": block})
 
     def run(self, work: Callable[[JobHost], Awaitable[None]], state: Path | None = None) -> None:
-        """Join the network, run `work` until it ends or a signal arrives, and leave. Raises any KairosError from these.
+        """Join the network, run `work` until it ends or a signal arrives, and then leave. Raises KairosError.
 
         `work` starts before any peer is found. `state` keeps the identity; by default each run has a new one.
         """

@@ -101,7 +101,7 @@ def _describe(members: Sequence[Row], *, is_first: bool) -> Iterator[str]:
 
 
 def rotate(signer: Signer, plan: RotationPlan) -> None:
-    """Sign and send a new secret, wait for live machines to confirm it, and print the result. Raises ControlError."""
+    """Sign and send a new network secret, await the live machines' replies, and print a report. Raises ControlError."""
     machines, bridges = ([_peer(row) for row in plan.members if row["is_bridge"] is kind] for kind in (False, True))
     try:
         orders = SecretVersionSigner(signer.key, signer.book, secrets.token_bytes).rotate(machines, bridges, plan.eras)
@@ -118,7 +118,7 @@ def rotate(signer: Signer, plan: RotationPlan) -> None:
 
 
 def await_secret(client: ApiClient, rows: Sequence[Row]) -> list[Row]:
-    """Wait until these machines have the current secret; return those that did not get it in time."""
+    """Wait until the given machines have the current network secret; return those that did not get it in time."""
     deadline = time.monotonic() + CONFIRMATION_TIME
     while True:
         state = client.get("members")

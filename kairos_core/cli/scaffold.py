@@ -1,4 +1,4 @@
-"""Generates a new plugin project, ready to publish, from the abstract class that this kind of plugin implements.
+"""Generates a new plugin project that is ready to publish. The code is based on the plugin kind's abstract class.
 
 The class, its methods and their docstrings are copied from the abstract class, so a new plugin always matches the
 installed version of Kairos.

@@ -47,7 +47,7 @@ class Signer:
 
     @classmethod
     def find(cls, client: ApiClient, purpose: str) -> Signer | None:
-        """Return a Signer, or None if the network has no operator key. `purpose` completes the error "needed to …".
+        """Return a Signer, or None if the network has no operator key. `purpose` names the action in error messages.
 
         Raises ControlError when the key is not on this machine.
         """
@@ -82,7 +82,7 @@ class Signer:
         return self.book.network
 
     def current_eras(self) -> SecretVersionSigner:
-        """Return a signer for the network secret. Raises ControlError if a former operator key created the secret."""
+        """Return a signer for network secrets. Raises ControlError if an old operator key made the current secret."""
         if has_inherited_secret(self.book):
             raise ControlError("a former operator key created the network secret. First run: kairos operator adopt")
         return SecretVersionSigner(self.key, self.book, secrets.token_bytes)
@@ -118,15 +118,15 @@ class Signer:
         self.send(self.sign(VALUE, key, {} if value is None else {"value": value}))
 
     def subject(self, node: str) -> Mapping[str, Any]:
-        """Ask the agent about the node with this name or peer id (`api.orders.SubjectShape`). Raises ControlError."""
+        """Ask the agent for the details of a node, given its name or peer id. Raises ControlError."""
         return dict(self.client.get("drafts", "nodes", node))
 
     def confirm(self, draft: Mapping[str, Any]) -> None:
-        """Send a signed order that declares the cluster in `draft` valid for its generation. Raises ControlError."""
+        """Send a signed order that confirms this cluster for its cluster generation. Raises ControlError."""
         self.send(self.sign(GENERATION, draft["subject"], unpack(b64decode(draft["body"]))))
 
     def confirm_undisputed(self) -> None:
-        """Declare the cluster valid if all nodes have joined it, so that a rival cluster cannot block new machines.
+        """If all nodes are in one cluster, sign an order that confirms it, so a rival cannot block new machines.
 
         The administrator did not request this order, so its serial decreases with time and is below those of `sign`. It
         therefore never replaces an earlier order, even one that an attacker withholds from the agent.

@@ -60,7 +60,7 @@ def start(paths: tuple[Path, ...], state: Path, run_dir: Path, api: str | None) 
 
 
 def read_config(documents: Callable[[], Documents], plugins: PluginRegistry) -> Config:
-    """Parse the configuration in a short-lived child process, because validation needs 15 MB only once.
+    """Parse the configuration in a short-lived child process, so the agent does not keep the validator's 15 MB.
 
     Meanwhile this process imports the modules of a node. Raises ConfigError.
     """
@@ -96,7 +96,7 @@ class Listening:
 
 
 def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, listening: Listening) -> None:
-    """Run a node or a bridge until it gets SIGINT or SIGTERM. Raises KairosError."""
+    """Run the agent or `kairos bridge` until it gets SIGINT or SIGTERM. Raises KairosError."""
     from kairos_core.agent.agent import Node
     from kairos_core.api.app import route_table
     from kairos_core.api.server import Listen, serving
@@ -144,7 +144,7 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
 
 
 def operator_keys(config: Config) -> list[Identity]:
-    """Return the operator keys on this machine, which let a bridge join with an outdated token. Raises ConfigError."""
+    """Return this machine's operator keys, so `kairos bridge` can join with an outdated token. Raises ConfigError."""
     from kairos_core.agent.assembly import network_block, operator_of
     from kairos_core.cli.operator_key import read_keys
 
@@ -153,13 +153,13 @@ def operator_keys(config: Config) -> list[Identity]:
 
 
 def _print_dashboard_link(endpoint: str, token_file: Path) -> None:
-    """Print the dashboard's link if the API listens on TCP. The link has the token, so it goes only to a terminal."""
+    """Print the dashboard's link if the API listens on TCP. The link has the API token, so only a terminal gets it."""
     if endpoint.startswith("http") and sys.stderr.isatty():
         print(f"Open {endpoint}/#token={token_file.read_text().strip()}", file=sys.stderr)
 
 
 def _wait_for_rejoin(state: Path, notifier: Notifier) -> None:
-    """Sleep while this machine has the `left` marker file. The agent cannot exit: the init system would restart it."""
+    """Sleep while the `left` marker file exists. If the agent exited instead, the init system would restart it."""
     from kairos_core.agent.state_directory import has_left, left_mark
 
     if not has_left(state):

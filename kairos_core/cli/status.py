@@ -1,4 +1,4 @@
-"""`kairos status` and `kairos uuid`: the state of this node and its network, and its peer id."""
+"""`kairos status` shows the state of this node and its network; `kairos uuid` prints the node's peer id."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ def missing_kit(needed_by: str) -> str:
 
 
 def _git_source() -> str | None:
-    """Return the git URL and commit that kairos-core was installed from, or None. This PEP 610 data has no secret."""
+    """Return the git URL and commit from which kairos-core was installed, or None. PEP 610 keeps secrets out of it."""
     for core in distributions(name="kairos-core"):
         match json.loads(core.read_text("direct_url.json") or "{}"):
             case {"url": url, "vcs_info": {"vcs": "git", "commit_id": commit}}:

@@ -27,7 +27,7 @@ def unify_enable_keys(tree: Migration) -> None:
 
 
 def nest_unindented_keys(tree: Migration, blocks: Mapping[str, Sequence[str]], foreign: frozenset[str]) -> None:
-    """Move keys that the user forgot to indent into the empty block above them. Top-level block names stay in place.
+    """Move keys that the user forgot to indent into the empty block above them. Known top-level keys are not moved.
 
     `blocks` maps each of our blocks to its keys. A top-level `network_token` always moves to `p2p`.
     """

@@ -137,7 +137,7 @@ def _is_secret(model: Model, path: tuple[str | int, ...], prefix: tuple[str, ...
 
 
 def _existing(root: YamlNode, prefix: tuple[str, ...], loc: Sequence[str | int]) -> tuple[str | int, ...]:
-    """Remove the union type names that pydantic adds to an error's path. The last key is kept even if it is missing."""
+    """Return a pydantic error's path without the union type names. The last key stays, even if the file lacks it."""
     path: tuple[str | int, ...] = prefix
     for part in loc:
         if root.at((*path, part)) is None:

@@ -135,7 +135,7 @@ def _printf(pattern: Value, *operands: Value) -> str:
 
     made = _VERB.sub(fill, _text(pattern))
     if rest:
-        raise ValueError("more values than verbs")
+        raise ValueError("printf got more values than its format has placeholders")
     return made
 
 

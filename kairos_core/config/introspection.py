@@ -33,7 +33,7 @@ _TEXT = (
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Key:
-    """A key of a model: the type of its value, and whether a repr may show the value."""
+    """Describes one key of a settings model: the type of its value, and whether a repr may show the value."""
 
     annotation: Any
     repr: bool

@@ -61,7 +61,7 @@ def _move(tree: Migration, old: Path, new: Path) -> None:
 
 
 class _Block:
-    """Migrates a block with a deprecated name: its keys move to `p2p`, except those for bundles and the installer."""
+    """Migrates a deprecated configuration block: its keys move to `p2p`, except installer and add-on (bundle) keys."""
 
     def __init__(self, tree: Migration, name: str, node: YamlNode) -> None:
         self._tree, self._name, self._node = tree, name, node
@@ -83,7 +83,7 @@ class _Block:
             _move(self._tree, (self._name, key), path)
 
     def _is_known(self, key: str, node: YamlNode) -> bool:
-        """Return True if a key of the old block is valid. Mappings for bundles (entangle, osbuilder …) are valid."""
+        """Return True if the deprecated block may have this key. Settings of add-ons such as entangle are allowed."""
         is_bundle = isinstance(node.value, dict) and nearest(key, LEGACY_KEYS) is None
         return key in LEGACY_KEYS or key in INSTALLER_KEYS or is_bundle
 

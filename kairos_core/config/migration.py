@@ -15,7 +15,7 @@ class Migration:
         self.problems: list[Problem] = []
 
     def move(self, old: Path, new: Path) -> YamlNode | None:
-        """Move a setting to a new path and return it. A mapping moves key by key, because the target may exist."""
+        """Move a setting to a new path and return it. A mapping is merged into the target, which may already exist."""
         node = self.root.at(old)
         if node is None:
             return None

@@ -86,7 +86,7 @@ def rewritten(documents: Sequence[tuple[str, str]], sections: Sections) -> Migra
 
 
 def _drop_p2p_without_token(tree: Migration) -> None:
-    """Drop a `p2p` block without a token if a Kubernetes block is enabled: Kubernetes then runs standalone."""
+    """If Kubernetes is enabled and the `p2p` block has no token, drop the block, so that Kubernetes runs standalone."""
     block = tree.root.at(("p2p",))
     if block is None or not isinstance(block.value, dict) or not wants_kubernetes(tree.root):
         return

@@ -100,7 +100,7 @@ def _add_section(schema: dict[str, Any], path: list[str], model: Model) -> None:
 
 
 def _child(schema: dict[str, Any], parent: dict[str, Any], key: str) -> dict[str, Any]:
-    """Return the part of the JSON schema that describes a key, so the caller can modify it. Create it if missing.
+    """Return the JSON schema of one configuration key, for the caller to modify. A missing schema is created.
 
     A reference is replaced by a copy of what it names: `k3s` and `k3s-agent` share one definition, and a
     plugin may add to one of them only.

@@ -87,7 +87,7 @@ class Ha(Settings):
 
 
 class Auto(Settings):
-    """Automatic roles."""
+    """The settings for automatic role assignment (`p2p.auto`)."""
 
     enable: bool | None = setting(default=None, description="Assign roles automatically; unset: true.")
     ha: Ha = setting(default_factory=Ha, description="The highly available control plane.")
@@ -104,12 +104,12 @@ class Auto(Settings):
 
     @property
     def ha_masters(self) -> int:
-        """The number of masters in addition to the first; 0 if HA or `auto` is disabled."""
+        """The number of masters in addition to the first one; 0 if HA or automatic role assignment is disabled."""
         return (self.ha.master_nodes or 0) if self.is_ha else 0
 
 
 class Plugins(Settings):
-    """Selects the installed plugins that a node uses (extension). `kairos plugins list` shows their names."""
+    """Selects which installed plugins a node uses. Upstream Kairos lacks this block. See `kairos plugins list`."""
 
     discovery: tuple[str, ...] | None = setting(
         default=None, description="Peer discovery plugins; unset: all installed."

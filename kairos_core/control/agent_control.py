@@ -310,7 +310,7 @@ class AgentControl(Control):
 
     @property
     def _pending_approval(self) -> Finding | None:
-        """Return the finding that explains why this machine is not yet admitted. It replaces the health summary."""
+        """Return the finding that explains why this machine still awaits approval. It replaces the health summary."""
         return self._node.doorkeeper.waiting if self._node.doorkeeper else None
 
     def give_orders(self, raws: Sequence[bytes]) -> None:

@@ -125,7 +125,7 @@ class Control(ABC):
 
     @abstractmethod
     async def new_generation(self, *, force: bool = False) -> int:
-        """Abandon the cluster and start a new election. Return the new generation once the request is saved.
+        """Abandon the cluster and start a new election. Save the request, and return the new cluster generation.
 
         Without `force`, raises ControlError while a master of the cluster is alive and ready.
         """
@@ -175,7 +175,7 @@ class Control(ABC):
         return self.kubeconfig()
 
     def order_book(self) -> OrderBook | None:
-        """Return the signed orders; None if the network has no operator key."""
+        """Return the signed orders (administrator commands), or None if the network has no operator key."""
         return None
 
     def drafts(self) -> OrderPreview:
@@ -183,7 +183,7 @@ class Control(ABC):
         raise ControlError(NO_KEY)
 
     def members(self) -> Mapping[str, Any]:
-        """Return the secret versions, the members and the machines pending approval, as JSON. Raises ControlError."""
+        """Return the members, waiting machines and network secret versions, as JSON. Raises ControlError."""
         raise ControlError(NO_KEY)
 
     def give_orders(self, raws: Sequence[bytes]) -> None:

@@ -1,4 +1,4 @@
-"""Builds the table of machines in the status, from the cluster view, the membership table and the event history."""
+"""Builds the machine table of `kairos status` from the cluster's state, the membership table and the event history."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class MachineTable:
         return tuple(sorted(map(self.row, self._view.nodes), key=lambda machine: (machine.name, machine.peer)))
 
     def row(self, peer: PeerId) -> MachineStatus:
-        """Return the status of one machine, even if it has no `peers` entry yet."""
+        """Return the status of one machine, even if it has no `peers` entry in the ledger yet."""
         view, path = self._view, self._paths.get(peer, PeerPath())
         node, member, vote = view.nodes.get(peer) or NodeEntry(peer), self._members.get(peer), view.registers.get(peer)
         report = self._reconciler.report if peer == view.me else view.reports.get(peer, Report())

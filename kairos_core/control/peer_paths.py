@@ -33,7 +33,7 @@ def find_paths(node: Node, states: Iterable[Mapping[str, Any]]) -> dict[PeerId, 
 
 
 def _tunnels(states: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, Mapping[str, Any]]]:
-    """Yield (peer id, member data) for each member that the network plugins list in their states."""
+    """Yield the peer id and tunnel details of each peer that a network plugin reports."""
     for state in states:
         rows = state.get("members")
         for row in rows if isinstance(rows, list) else ():

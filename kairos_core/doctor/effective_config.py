@@ -79,7 +79,7 @@ def _settings(path: tuple[str, ...], value: Any, node: YamlNode | None, *, is_sh
 
 
 def _members(value: Any) -> list[tuple[str, Any, bool]]:
-    """Return (key, value, may be shown) for each setting of a settings object."""
+    """Return a tuple for each field of a settings object: its key, its value, and whether the value may be shown."""
     if isinstance(value, Settings):
         return [(each.metadata.get("alias", each.name), getattr(value, each.name), each.repr)
                 for each in settings_fields(type(value))]  # fmt: skip

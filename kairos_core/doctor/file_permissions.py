@@ -1,4 +1,4 @@
-"""Finds world-readable configuration files that contain a secret. All commands that warn about such files use it.
+"""Finds world-readable configuration files that contain a secret, for all commands that warn about such files.
 
 A value counts as a secret by its name or its format, as in `redaction`. Being hidden in a repr is not enough, since
 most environment variables and arguments are harmless.

@@ -77,7 +77,7 @@ def look(documents: Sequence[Document], state: Path) -> MachineFacts:
 def examine_machine(
     machine: MachineFacts, config: Config, previews: Sequence[tuple[NodePlan, Preview]] = ()
 ) -> Iterator[Finding]:
-    """Run the core's checks on this machine and yield the findings. `previews` are its possible Kubernetes plans."""
+    """Run the core's checks on this machine and yield the findings. `previews` has an engine plan for each role."""
     yield _lan(machine)
     yield _clock(machine)
     yield secrecy(machine.public, config)
@@ -88,7 +88,7 @@ def examine_machine(
 def examine_kubernetes_ports(
     machine: MachineFacts, config: Config, plugins: PluginRegistry, previews: Sequence[tuple[NodePlan, Preview]]
 ) -> Iterator[Finding]:
-    """Yield a finding on whether Kubernetes' ports are closed to everything but the VPN."""
+    """Yield a finding that says whether Kubernetes' ports are reachable only through the VPN."""
     if previews:
         ports = port_filter_of(config, plugins, previews)
         if wants_firewall(config) and ports.is_effective:
@@ -98,7 +98,7 @@ def examine_kubernetes_ports(
 
 
 def examine_peer_ports(config: Config) -> Finding:
-    """Report which process listens on the transport's port. If the agent is running, it should be the agent.
+    """Report which process listens on the port for peer traffic. While the agent runs, no other process should.
 
     If no port is configured, the agent picks a free one, so a conflict is only a note.
     """
@@ -141,7 +141,7 @@ def _discoveries(config: Config, plugins: PluginRegistry) -> Iterator[Finding]:
 
 
 def possible_previews(config: Config, plugins: PluginRegistry) -> tuple[tuple[NodePlan, Preview], ...]:
-    """Return the plan and preview of each role that this machine may get; empty if they cannot be computed."""
+    """Return the engine plan and its preview for each role that this machine may get; empty on an error."""
     try:
         return preview_roles(config, plugins, possible_roles(config, plugins))
     except KairosError:  # `examine_plugins` reports it
@@ -189,7 +189,7 @@ async def _health(engine: Engine) -> Finding | None:
 
 
 def _plans(config: Config, plugins: PluginRegistry) -> tuple[NodePlan, ...]:
-    """Return the Kubernetes plans for this machine's possible roles. Empty on an error, which another check reports."""
+    """Return the engine plans for this machine's possible roles. Empty on an error, which another check reports."""
     try:
         return plans_of(config, plugins, possible_roles(config, plugins))
     except KairosError:

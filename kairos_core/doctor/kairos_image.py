@@ -39,7 +39,7 @@ def lasting_directory(root: Path = Path("/")) -> str:
 
 
 def examine_image(files: Iterable[Path], root: Path = Path("/")) -> Iterator[Finding]:
-    """On an upstream Kairos image, report configuration files that are lost at reboot or also read by its own agent."""
+    """On an upstream Kairos image, report configuration files that a reboot erases or upstream's agent also reads."""
     files = list(files)
     lost = [str(file) for file in files if os.path.isfile(root / _IN_MEMORY / _below(file, root / "etc"))]
     if lost:
@@ -65,7 +65,7 @@ def _is_provider_disabled(root: Path) -> bool:
 
 
 def _remedy(root: Path) -> str:
-    """Return the command that disables the OS image's own Kairos agent. Without systemd, advise another image."""
+    """Return the command that disables the OS image's own Kairos agent or, without systemd, advice to change images."""
     if not any((root / place / "systemd/systemd").exists() for place in ("usr/lib", "lib")):
         return "boot an image of the variant core: it has no provider"
     directory = shlex.quote(str(root / _DROP_INS))

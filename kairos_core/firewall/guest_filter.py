@@ -49,7 +49,7 @@ class FilteredGuest:
 
 
 class GuestFilter:
-    """The nftables table that filters guests on one VPN interface. To fail closed, a plugin repeats these steps:
+    """Filters guests on one VPN interface with nftables. So that errors block guests, a VPN plugin repeats two steps:
 
     1. Accept no source address from the guests that `blocked` returns, and wait until that is in effect.
     2. Call `load`, also every few seconds without a change. If it returns True, start again.
@@ -58,7 +58,7 @@ class GuestFilter:
     def __init__(
         self, settings: VpnSettings, state_directory: Path, *, address: IPv4Address, ula: IPv6Network | None
     ) -> None:
-        """`address` is this node's VPN address, and `ula` is the prefix of the VPN's IPv6 addresses."""
+        """Set up the guest filter. `address` is this node's VPN address; `ula` is the VPN's IPv6 prefix."""
         self._settings, self._address = settings, address
         self._own = [ip_network(address), *([ip_network(ula.network_address + int(address))] if ula else [])]
         self._file = state_directory / (TABLE_PREFIX + re.sub(r"[^A-Za-z0-9]", "_", settings.interface))
@@ -68,11 +68,11 @@ class GuestFilter:
         """Whether the nftables table may be in the kernel. An earlier agent process may have loaded it."""
 
     def blocked(self, guests: Mapping[bytes, FilteredGuest]) -> set[bytes]:
-        """Return the keys of the guests that the VPN must block, because their filter rules are not loaded."""
+        """Return the public keys of the guests that the VPN must block because their filter rules are not loaded."""
         return {key for key, guest in guests.items() if not guest.sources <= self._covered}
 
     async def load(self, guests: Mapping[bytes, FilteredGuest]) -> bool:
-        """Load these guests' rules into nftables. Return True if `blocked` changed. `examine` reports failures."""
+        """Load the guests' nftables rules; return True if the blocked guests changed. `examine()` reports errors."""
         if not (guests or self.is_in_use):
             return False
         script = self._make_script(guests.values()) if guests else ""
@@ -178,7 +178,7 @@ def _matches(field: str, networks: Iterable[Prefix]) -> Iterator[tuple[int, str]
 
 
 def _deletion(file: Path) -> str:
-    """Return nft commands that delete the table of a script. They succeed even if the table does not exist."""
+    """Return nft commands that delete the table defined in an nft script. They succeed even if it does not exist."""
     return f"add table inet {file.name}\ndelete table inet {file.name}\n"
 
 

@@ -33,7 +33,7 @@ class Fingerprint:
 
     @property
     def digest(self) -> str:
-        """The fingerprint in 16 characters, for the `peers` entry."""
+        """A 16-character hash of the fingerprint, which this node publishes in its `peers` ledger entry."""
         return hashlib.sha256(" ".join((self.system, *sorted(self.cards))).encode()).hexdigest()[:16]
 
     def is_like(self, other: Fingerprint) -> bool:
@@ -55,7 +55,7 @@ def read_fingerprint(root: Path = Path("/")) -> Fingerprint:
 
 
 class FingerprintFile:
-    """The file that stores the fingerprint of the machine on which this node's identity belongs."""
+    """Stores the fingerprint of the machine that owns this node's identity, so that a disk clone can be detected."""
 
     def __init__(self, state: Path, fingerprint: Fingerprint | None = None) -> None:
         """Compare this machine's fingerprint with the saved one. If none is saved (new identity, upgrade), save it."""

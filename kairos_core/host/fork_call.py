@@ -1,4 +1,4 @@
-"""Runs a function in a forked child process, so that its modules and memory do not stay in this one."""
+"""Runs a function in a forked child process, so that its imports and memory do not stay in the parent process."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ class LanAddress:
     network: IPv4Network | IPv6Network | None = None
 
     def is_near(self, address: Address) -> bool:
-        """Return True if another address is in this address's subnet, or names this interface as its IPv6 zone."""
+        """Return True if another address is on the same link: in this subnet, or with this interface as IPv6 zone."""
         host, _, scope = address.host.partition("%")
         try:
             return scope == self.interface or (self.network is not None and ip_address(host) in self.network)

@@ -24,7 +24,7 @@ _ANCESTORS = 16
 
 @dataclass(frozen=True, slots=True)
 class Port:
-    """A port required on this machine. `protocol` is tcp or udp, and `purpose` completes "needed for …"."""
+    """A port that Kairos needs on this machine. `protocol` is tcp or udp, and `purpose` says what the port is for."""
 
     protocol: str
     number: int
@@ -50,7 +50,7 @@ class Holder:
 def check_ports(
     check: str, ports: Sequence[Port], ours: Collection[str], root: Path = Path("/"), *, must: bool = True
 ) -> Finding:
-    """Return a finding that lists required ports that other software uses. `ours` names Kairos' own executables.
+    """Return a finding that lists the required ports that other software occupies. `ours` names Kairos' executables.
 
     Their child processes count as ours too. Without `must`, a port in use is only a note.
     """
@@ -70,7 +70,7 @@ def check_ports(
 
 
 def _taken(ports: Sequence[Port], root: Path) -> Iterator[tuple[Port, tuple[Holder, ...]]]:
-    """Yield each required port that is in use, with its processes. Repeated pairs are yielded only once."""
+    """Yield each required port that is in use, together with the processes that use it, without duplicates."""
     wanted = {(port.protocol, port.number): port for port in ports}
     sockets = {inode: key for key, inode in _sockets(root) if key in wanted}
     holders = _holders(root, sockets) if sockets else {}

@@ -44,7 +44,7 @@ async def keep_small() -> None:
 
 
 def expect_large_buffers() -> None:
-    """Make glibc reuse buffers of a few hundred kB, instead of unmapping each one and page-faulting on the next.
+    """Make glibc reuse buffers of a few hundred kB. By default it unmaps each one, which causes page faults.
 
     Freeing one mapped block raises the thresholds for mapping and trimming to its size (mallopt(3), M_MMAP_THRESHOLD).
     """

@@ -198,7 +198,7 @@ def delete_address(interface: str, address: IPv4Interface | IPv6Interface) -> No
 
 
 def add_route(route: Route, *, overwrite: bool = False) -> None:
-    """Add a route. Without `overwrite`, raises FileExistsError if one has the same destination and metric."""
+    """Add a route. Unless `overwrite` is set, raise FileExistsError if a route has the same destination and metric."""
     is_on_link = route.interface and route.gateway is None and route.destination.prefixlen
     scope, source = _SCOPE_LINK if is_on_link else _SCOPE_GLOBAL, route.source and str(route.source)
     operation = _REPLACE if overwrite else _ADD
@@ -212,12 +212,12 @@ def delete_route(route: Route) -> None:
 
 
 def owned_routes(interface: str) -> dict[Prefix, Ip | None]:
-    """Return the destination and source address of each Kairos route through an interface, in the main table."""
+    """Return the destination and source address of each main-table route that Kairos added for an interface."""
     return {r.destination: r.source for r in routes() if r.protocol == PROTOCOL and r.interface == interface}
 
 
 def sync_routes(interface: str, wanted: Mapping[Prefix, Ip | None], keep: Collection[Prefix] = ()) -> dict[Prefix, str]:
-    """Set an interface's Kairos routes to `wanted`, but never delete those in `keep`. Return the errors by prefix."""
+    """Make Kairos' routes on an interface match `wanted`, but never delete those in `keep`. Return errors by prefix."""
     present = owned_routes(interface)
     for prefix in present.keys() - wanted.keys() - set(keep):
         delete_route(Route(interface, prefix))
@@ -243,13 +243,13 @@ def add_rule(rule: Rule) -> None:
 
 
 def delete_rule(rule: Rule) -> None:
-    """Delete the first Kairos routing rule that matches, if any. A field that is None, or a /0 source, matches all."""
+    """Delete the first matching routing rule that Kairos added, if any. None fields and a /0 source are wildcards."""
     with suppress(FileNotFoundError):
         _request(_RULE, _DELETE, **_rule_fields(rule))
 
 
 class Monitor:
-    """Waits for changes to this machine's addresses and, with `links`, to its interfaces. Close it after use."""
+    """Waits for this machine's addresses to change. If `links` is set, it watches interfaces too. Close after use."""
 
     def __init__(self, *, links: bool = False) -> None:
         self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
@@ -405,7 +405,7 @@ def _message_class(kind: int) -> Any:
 
 
 def _request(kind: int, operation: tuple[int, int], **values: Any) -> list[bytes]:
-    """Send a netlink request and return the replies. Upper-case keys are attributes (None: omit), others fields."""
+    """Send a netlink request; return the replies. Upper-case keys set attributes, unless None; others set fields."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as kernel:
         message = _message_class(kind)()
         message["header"].update(type=kind + operation[0], flags=operation[1])

@@ -105,7 +105,7 @@ def _key(entry: Mapping[str, Any], name: str) -> Chain:
 
 
 def _evaluate(rules: Mapping[Chain, Sequence[Any]], chain: Mapping[str, Any], packet: Packet) -> Passage:
-    """Evaluate a base chain as the kernel does, considering every verdict that the packet may get."""
+    """Simulate how an nftables base chain handles a packet, considering every verdict that the packet may get."""
     verdicts = _verdicts(rules, _key(chain, "name"), packet, _DEPTH)
     if _CONTINUE in verdicts:
         verdicts = verdicts - {_CONTINUE} | {_ACCEPTED if chain.get("policy", "accept") == "accept" else _REFUSED}
@@ -162,7 +162,7 @@ def _parse_rule(expressions: Sequence[Any], packet: Packet) -> tuple[bool | None
 
 
 def _is_mapped(vmap: Mapping[str, Any], packet: Packet) -> bool | None:
-    """Return False if a verdict map has no entry for the packet, and None if it may have one."""
+    """Return False if an nftables verdict map has no entry for the packet, and None if it may have one."""
     pairs = vmap["data"].get("set", ()) if isinstance(vmap.get("data"), dict) else [("@map", None)]
     answers = [_matches({"op": "==", "left": vmap.get("key"), "right": key}, packet) for key, _ in pairs]
     return False if all(answer is False for answer in answers) else None

@@ -11,7 +11,7 @@ _PRIVATE = ("127.0.0.0/8", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100
 
 
 def proxy_variables(given: Mapping[str, str], inherited: Mapping[str, str], direct: Iterable[str]) -> dict[str, str]:
-    """Return the proxy variables for a process, in upper and lower case; empty if no proxy is set.
+    """Return the HTTP proxy environment variables for a process, in upper and lower case; empty without a proxy.
 
     A variable in `given`, even an empty one, overrides the one in `inherited`. NO_PROXY is extended with the private
     ranges and with `direct` (addresses, networks and domains).

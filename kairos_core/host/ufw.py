@@ -25,7 +25,7 @@ def read_ufw(root: Path = Path("/")) -> str:
 
 
 def is_let_in(rules: str, packet: Packet, *, by_default: bool) -> bool:
-    """Return True if the first matching ufw rule allows the packet, or `by_default` if no rule matches."""
+    """Return True if the first matching ufw rule allows the packet. If no rule matches, return `by_default`."""
     words = [line.removeprefix(_MARK).split() for line in rules.splitlines() if line.startswith(_MARK)]
     action = next((rule[0] for rule in words if _applies(rule, packet)), None)
     return by_default if action is None else action.startswith(("allow", "limit"))

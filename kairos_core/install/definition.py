@@ -22,7 +22,7 @@ ENVIRONMENT_TEXT = """\
 
 @dataclass(frozen=True, slots=True)
 class ServiceFile(File):
-    """A file of the service. With `yours`, Kairos writes it once and keeps the user's edits, but enforces its mode."""
+    """A file of the service. If `yours` is set, Kairos writes the file once, and later only corrects its mode."""
 
     mode: int = 0o644
     yours: bool = False

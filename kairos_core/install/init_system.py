@@ -56,7 +56,7 @@ class Init(ABC):
 
     @abstractmethod
     def start(self, *, afresh: bool) -> None:
-        """Start the service and wait until it is up. `afresh` restarts it if it is running. Raises ServiceError."""
+        """Start the service and wait until it is up. If `afresh` is set, restart a running one. Raises ServiceError."""
 
     @abstractmethod
     def stop(self) -> None:
@@ -161,7 +161,7 @@ def installed_init(root: Path = Path("/")) -> Init | None:
 
 
 def find_init(root: Path, *, must_run: bool) -> Init:
-    """Return the running init system. If `must_run` is false, one that is only installed (in an OS image) counts too.
+    """Return the running init system. Unless `must_run` is set, an installed one (as in an OS image) is also accepted.
 
     Raises ServiceError when there is none.
     """

@@ -1,4 +1,4 @@
-"""Writes and removes the files and links of the agent's service. Files that it replaces are restored on removal."""
+"""Writes and removes the files and links of the agent's service. Uninstalling restores any file that was replaced."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class ServiceFiles:
         return tuple(part for part in parts if not self._is_up_to_date(part))
 
     def write(self, part: Part) -> None:
-        """Write a file or link atomically. It is never more accessible than its mode allows. Raises ServiceError."""
+        """Write a file or link atomically. Even temporary files get no wider permissions. Raises ServiceError."""
         path = self.path(part.path)
         try:
             if not isinstance(part, ServiceFile):

@@ -40,7 +40,7 @@ class Installation:
         return has_record(self._disk.read(self._init.definition))
 
     def install(self, service: AgentService | RelayService, *, now: bool) -> Outcome:
-        """Write the service files and, with `now`, start or restart the service. Idempotent. Raises ServiceError."""
+        """Write the service files. If `now` is set, also (re)start the service. Idempotent. Raises ServiceError."""
         stale = self._disk.differing(self._init.parts(service))
         if any(map(_needs_restart, stale)) and self._is_live and self._init.is_running():
             self._mark_restart()
@@ -89,5 +89,5 @@ class Installation:
 
 
 def _needs_restart(part: Part) -> bool:
-    """Return True if a change to this file requires a restart. Links only control the start at boot."""
+    """Return True if changing this file requires a service restart. Symbolic links only affect the start at boot."""
     return isinstance(part, ServiceFile) and part.restarts and not part.yours

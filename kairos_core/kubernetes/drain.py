@@ -1,4 +1,4 @@
-"""Drains and deletes a node with an engine's kubectl.
+"""Drains and deletes a Kubernetes node, using the kubectl that comes with the Kubernetes engine.
 
 Source: kubernetes.io, reference/kubectl/generated/kubectl_drain and kubectl_delete; k8s.io/kubectl, pkg/drain and
 pkg/cmd/drain/drain.go.
@@ -142,7 +142,7 @@ def _parse(document: Any) -> ClusterNode:
 
 
 def complaint(errors: str) -> str:
-    """Return the reason for a failure from kubectl's output: the errors that it retried, or else its last error."""
+    """Return why kubectl failed, from its output: the errors after which it retried, or else its last error."""
     lines = [line.strip() for line in errors.splitlines() if line.strip()]
     tried = (line.removeprefix("error when ").partition(_RETRIED) for line in lines)
     refused = [f"{head}: {tail.partition(': ')[2]}" for head, mark, tail in tried if mark]

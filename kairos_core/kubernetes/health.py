@@ -32,7 +32,7 @@ class ServerHealth:
 
 
 async def server_health(kubeconfig: str) -> ServerHealth:
-    """Check the API server of an admin kubeconfig. An unreachable server or a damaged file is reported, not raised."""
+    """Check the API server named in an admin kubeconfig. Connection and file errors are returned, not raised."""
     try:
         credentials = parse_kubeconfig(kubeconfig)
         answer = await readiness(credentials)

@@ -52,7 +52,7 @@ _Loader.add_implicit_resolver("tag:yaml.org,2002:int", re.compile(r"^(?:0|-?[1-9
 
 
 def server_address(endpoint: str | None, vpn: str | None, lan: str | None, port: int = API_PORT) -> str:
-    """Return the control plane's URL. It uses the first that exists of: elastic IP, VPN address, LAN address.
+    """Return the control plane's URL. The host is the elastic IP, or else the VPN address, or else the LAN address.
 
     Raises EngineError when the master has none of them.
     """

@@ -17,7 +17,7 @@ from kairos_core.kubernetes.kubeconfig import (
 
 
 def merge_kubeconfig(existing: str, ours: str, name: str, *, replace: bool = False) -> str:
-    """Add the cluster from the kubeconfig `ours` to `existing`, as the current context `name`. Other entries stay.
+    """Merge the kubeconfig `ours` into `existing`, and make it the current context, called `name`. Other entries stay.
 
     An entry of that name is replaced if it has the same certificate authority, as after an address change or a
     certificate renewal. Otherwise it is replaced only with `replace`. Raises ConfigError for such a conflict or an

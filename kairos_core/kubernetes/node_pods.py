@@ -35,7 +35,7 @@ MAX_REASON = 120
 
 
 class NodePods:
-    """Lists and deletes the pods of one node. `secrets` collects the Secrets that the listed pods use."""
+    """Lists and deletes the pods of one node. The attribute `secrets` collects the Secrets that those pods use."""
 
     def __init__(self, kubeconfig: str, node_name: str) -> None:
         self.secrets: set[str] = set()
@@ -58,13 +58,13 @@ class NodePods:
         return pods
 
     async def cordon(self) -> None:
-        """Cordon the node so that it gets no new pods. A failure is ignored, because `remove` also finds new pods."""
+        """Cordon the node so that it gets no new pods. Errors are ignored, because `remove()` also deletes new pods."""
         if NODE_NAME.fullmatch(self._name):
             with suppress(EngineError):
                 await self._request("PATCH", f"/api/v1/nodes/{self._name}", {"spec": {"unschedulable": True}})
 
     async def delete(self, pods: Sequence[Object]) -> None:
-        """Delete pods immediately, ignoring disruption budgets and finalizers. `remove` reports any rejection."""
+        """Delete pods immediately, ignoring disruption budgets and finalizers. `remove()` reports any failure."""
         for metadata in (pod["metadata"] for pod in pods):
             # The UID protects a StatefulSet's replacement, which has the same name on another node.
             path, same = path_of("Pod", metadata["namespace"], metadata["name"]), {"uid": metadata["uid"]}

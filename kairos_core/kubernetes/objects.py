@@ -36,7 +36,7 @@ MAX_REFUSAL = 300
 
 
 class ClusterObjects:
-    """A client of one API server that applies and deletes only objects of `owner`. Every method raises EngineError."""
+    """A Kubernetes API client that applies and deletes only objects labelled with its `owner`. Raises EngineError."""
 
     def __init__(self, kubeconfig: str, owner: str) -> None:
         try:

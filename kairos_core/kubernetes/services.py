@@ -1,4 +1,4 @@
-"""Detects a kube-proxy that no longer receives Services, as when its watches hang on a dead connection.
+"""Detects that kube-proxy no longer receives Service updates, for example because its connection is dead.
 
 Neither kube-proxy's health check nor the node's conditions show this. Its metrics do: they hold the time at which it
 last received a change. So each check bookmarks the API server's resource version together with this machine's time. A
@@ -88,7 +88,7 @@ class ServiceCheck:
         self._bookmark = bookmark
 
     def _unix_time(self, bookmark: _Bookmark) -> float:
-        """Return when a bookmark was taken (Unix time). If the clock was set back since, move that time back too."""
+        """Return the Unix time at which a resource version was fetched, corrected if the clock was set back since."""
         return min(bookmark.unix_now, self._unix_clock() - (self._clock() - bookmark.now))
 
 

@@ -20,7 +20,7 @@ NodeRestriction)."""
 
 
 class UnknownNodes:
-    """Deletes Kubernetes Nodes that match no member. It needs two sightings, as a member may appear after its Node."""
+    """Deletes Kubernetes Nodes that match no Kairos member in two checks. A member may appear later than its Node."""
 
     def __init__(self) -> None:
         self._suspects: set[str] = set()

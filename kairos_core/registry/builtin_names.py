@@ -44,12 +44,12 @@ RELAY_COMMAND, RELAY_DISTRIBUTION = "relay", "kairos-discovery-relay"
 
 
 def feature_of(offer: Provider) -> Feature | None:
-    """Return the feature that a provider declares. If it declares none, derive the feature from the provider's name."""
+    """Return the feature (such as the VPN) that a plugin provider declares. If none, derive it from the name."""
     return offer.feature or RESERVED.get((offer.kind, offer.name))
 
 
 def switches(config: Config, p2p: P2P) -> Mapping[Feature, bool]:
-    """Return, for each feature that has a switch in the configuration, whether it is enabled."""
+    """Return whether each optional feature is enabled in the configuration."""
     return {
         "overlay": p2p.vpn.create,
         "elastic-ip": config.kubevip.enabled,
@@ -91,7 +91,7 @@ def overlay_port(config: Config) -> int:
 
 
 def wants_firewall(config: Config) -> bool:
-    """Return whether the configuration closes Kubernetes' ports to everything but the VPN."""
+    """Return True if the configuration enables the firewall, which allows Kubernetes' ports only through the VPN."""
     return config.p2p is not None and config.p2p.vpn.firewall and config.p2p.vpn.used
 
 

@@ -92,7 +92,7 @@ class Provider:
     services: tuple[str, ...] = ()
 
     def create(self, settings: Mapping[str, object] | None = None, **extra: Any) -> Any:
-        """Call the provider's factory with its sections of `settings`, and with `extra` (a store's `directory`).
+        """Create the provider by calling its factory with its settings and `extra` arguments, such as a directory.
 
         A section that is not configured gets the defaults of its model. Raises ConfigError if a required setting is
         missing, PluginError if the factory fails or returns the wrong type.
@@ -135,7 +135,7 @@ class Provider:
 
 
 def can_join(section: str, models: Sequence[Model]) -> bool:
-    """Return True if plugins may share a configuration section. They may share only `p2p`, and not the same keys."""
+    """Return True if plugins may share a configuration section: it must be `p2p`, and their keys must differ."""
     if section != "p2p" or not all(issubclass(model, Settings) for model in models):
         return False
     names = [field.name for model in models for field in settings_fields(cast("type[Settings]", model))]
@@ -143,7 +143,7 @@ def can_join(section: str, models: Sequence[Model]) -> bool:
 
 
 def joined_model(models: Sequence[Model]) -> Model:
-    """Return the combined model of a section that one or more plugins read (see `can_join`)."""
+    """Return one settings model that combines all plugins' models for a configuration section (see `can_join`)."""
     return models[0] if len(models) == 1 else joined(tuple(cast("Sequence[type[Settings]]", models)))
 
 
@@ -154,7 +154,7 @@ def _required(model: Model) -> list[str]:
 
 
 class Registrar:
-    """Collects the providers of one plugin. `for_kind` returns the `register` argument of each hook."""
+    """Collects the providers that one plugin registers. `for_kind()` returns the `register` function for each hook."""
 
     def __init__(self, distribution: str, version: str) -> None:
         self._origin = distribution, version

@@ -42,7 +42,7 @@ class PluginRegistry:
         return {section: joined_model(models) for section, models in found.items()}
 
     def get(self, kind: str, name: str) -> Provider:
-        """Return the provider with this name. Raises PluginError that lists the installed ones."""
+        """Return the provider with this name. If there is none, raise a PluginError that lists the installed ones."""
         offers, of = self._offers.get((kind, name), []), Kind(kind)
         if len(offers) == 1:
             return offers[0]
@@ -89,7 +89,7 @@ class PluginRegistry:
         return replace(record, state="failed", reason=reason)
 
     def _why_missing(self, name: str) -> str:
-        """Return a hint for an error message if a plugin that was not loaded probably provides this name."""
+        """Return a hint for a "provider not found" error, if the provider probably belongs to an unloaded plugin."""
         for record in self.records:
             if record.state != "loaded" and name in (record.name, record.name.partition("_")[2]):
                 return f" The plugin {record.plugin!r} has the state {record.state}: {record.reason.rstrip('.')}."

@@ -1,4 +1,4 @@
-"""Selects the providers that a node uses. If the configuration names none, those of the enabled features are used."""
+"""Selects the plugin providers that a node uses: the configured ones, or else those of the enabled features."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _NETWORK_ORDER: tuple[Feature, ...] = ("overlay", "elastic-ip")
 
 
 def selected_names(kind: Kind, config: Config, p2p: P2P, plugins: PluginRegistry) -> tuple[str, ...]:
-    """Return the names of the providers of a kind that a node uses, in order of use.
+    """Return the names of the providers of one kind (such as discovery) that a node uses, in order of use.
 
     Raises PluginError if a named provider is missing, or if several are installed and none is named.
     """

@@ -1,4 +1,4 @@
-"""Writes the files of a service, and restarts the service only if they differ from the files it was started with."""
+"""Writes the files of a service, and restarts the service only if the files have changed since its last start."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class WantedService:
 
 
 async def converge_service(supervisor: Supervisor, disk: Disk, wanted: WantedService) -> None:
-    """Write a service's files, and (re)start the service unless it already runs with them. Raises EngineError.
+    """Write a service's files, then start or restart it unless it already runs with those files. Raises EngineError.
 
     The digest of the files is recorded after the start, so a crash in between causes an extra restart but never leaves
     the service running from old files. Stop a service of a different name first.

@@ -47,7 +47,7 @@ class Disk:
         return under_root(self.root, name)
 
     def state(self) -> DiskState:
-        """Return the record of installed files, empty if there is none. Raises EngineError if it is damaged."""
+        """Return the saved list of installed files, empty if there is none. Raises EngineError if it is damaged."""
         file = self.path(self._record)
         try:
             saved = json.loads(file.read_text())
@@ -154,7 +154,7 @@ class Disk:
             path.rename(aside_path(path))
 
     def write(self, file: File) -> None:
-        """Replace a file atomically. It is never more accessible than its mode allows. Raises EngineError.
+        """Replace a file atomically. Even the temporary file gets no wider permissions. Raises EngineError.
 
         The record does not list the file, so the caller must remove it too.
         """
@@ -185,7 +185,7 @@ def remove_and_restore(path: Path) -> bool:
 
 
 def replace_file(path: Path, file: File) -> None:
-    """Write a file at `path` atomically. It is never more accessible than its mode allows. Raises OSError."""
+    """Write a file atomically. Even the temporary file gets no wider permissions. Raises OSError."""
     with _temporary_for(path) as draft:
         descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, file.mode)
         with open(descriptor, "w") as output:

@@ -30,7 +30,7 @@ _NUMBER = re.compile(r"(\d+(?:\.\d+){3})|\d+")
 
 @dataclass(frozen=True, slots=True)
 class LogError:
-    """The last error that a service has logged. `is_hopeless` means that it will not resolve by waiting."""
+    """The last error that a service has logged. `is_hopeless` is True if the error is permanent."""
 
     message: str
     is_hopeless: bool
@@ -98,7 +98,7 @@ class LogParser:
         return self._log_error(reasons[-1], secrets) if repeats else None
 
     def explained(self, status: EngineStatus, log: str, secrets: Iterable[str] = ()) -> EngineStatus:
-        """Add the log's last error, if any, to a status. A permanent error changes the state to FAILED."""
+        """Add the log's last error, if any, to the engine's status. A permanent error changes the state to FAILED."""
         error = self.last_complaint(log, secrets)
         if error is None:
             return status
@@ -106,7 +106,7 @@ class LogParser:
         return replace(status, state=state, message=f"{status.message}; {error.message}")
 
     def blotted(self, text: str, secrets: Iterable[str]) -> str:
-        """Redact these secrets in a text, and all text that looks like a join token or a login."""
+        """Redact the given secrets in a text, and anything that looks like a join token or login credentials."""
         for secret in secrets:
             if len(secret) >= MIN_SECRET_LENGTH:
                 text = text.replace(secret, "…")

@@ -24,7 +24,7 @@ class Supervisor(ABC):
 
     @abstractmethod
     def files(self, service: Service, program: str) -> tuple[File, ...]:
-        """Return the files that define the service. It does no I/O, and equal services give equal files."""
+        """Return the files that define the service. The result depends only on the service; no I/O is done."""
 
     def environment_file(self, service: Service, path: str) -> File:
         """Return the file with the environment of a service, which includes the proxy variables."""
@@ -56,7 +56,7 @@ class Supervisor(ABC):
 
     @abstractmethod
     def log_command(self, service: str, lines: int, *, follow: bool) -> tuple[str, ...]:
-        """Return the command that prints the end of the service's log. With `follow`, it also prints new lines."""
+        """Return the command that prints the end of the service's log. If `follow` is set, it prints new lines too."""
 
 
 async def run_program(*argv: str, accept: tuple[int, ...] = (0,), timeout: float = 60.0) -> tuple[int, str]:

@@ -66,7 +66,7 @@ def _verdict(verdict: Finding) -> Document:
 
 
 def _todo(verdict: Finding, findings: Sequence[Finding]) -> list[Document]:
-    """Return the dashboard's to-do list: the fix for the health summary first, then other errors, then other notes."""
+    """Return the dashboard's to-do list: first the fix for the main problem, then other errors, then other notes."""
     others = [
         each
         for each in findings

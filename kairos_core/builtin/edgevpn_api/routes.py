@@ -111,7 +111,7 @@ async def _services(call: Call) -> Response:
 
 
 def _service_rows(call: Call) -> list[dict[str, str]]:
-    """Return the entries of the bucket `services`, plus one NAME.CLUSTER entry per service that a cluster shares."""
+    """Return EdgeVPN's service list: the ledger bucket `services`, plus NAME.CLUSTER for each shared service."""
     shared: dict[str, str] = {}
     for _, peer, entry in call.control.entries("shares"):
         match entry, call.control.value("peers", peer):
@@ -158,7 +158,7 @@ async def _blockchain(call: Call) -> ASGIApp:
 
 
 def _block(control: Control) -> Iterator[str]:
-    """Yield the JSON text of a `Block` in pieces. The hash field comes last, because it is computed from the others."""
+    """Yield the JSON of an EdgeVPN `Block` in pieces. The hash comes last, since it depends on the other fields."""
     head = Block(control.status().entries, datetime.now(UTC).isoformat(), {}, "", PrevHash="")  # a map, not a chain
     before, after = format_json(asdict(head)).split("{}")
     digest = hashlib.sha256()
@@ -220,7 +220,7 @@ async def _metrics_by_lane(call: Call) -> Response:
 
 
 def _bandwidths(carried: Mapping[str, Traffic], name: str | None) -> Response:
-    """Respond with the bandwidth of one name, or of all names. An unknown name has zero traffic, as in EdgeVPN."""
+    """Respond with the bandwidth of one peer or protocol, or of all. An unknown one has zero traffic, as in EdgeVPN."""
     if name is not None:
         return json_response(asdict(_bandwidth(carried.get(name, Traffic(0, 0, 0.0, 0.0)))))
     return json_response({each: asdict(_bandwidth(traffic)) for each, traffic in carried.items()})

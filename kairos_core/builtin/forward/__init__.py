@@ -16,13 +16,13 @@ if TYPE_CHECKING:
 
 
 class ForwardSettings(Settings):
-    """The key of the section `p2p` that limits incoming forwards. The core validates and documents it."""
+    """The `p2p` setting that limits which ports peers may forward to. The core validates and documents this setting."""
 
     incoming_forwards: Any = "all"
 
 
 class ForwardService(PeerService):
-    """The peer service for port forwarding. It imports its server and client on first use; most nodes need neither."""
+    """The peer service for port forwarding. Its code is imported on first use, because most nodes never need it."""
 
     def __init__(self, settings: ForwardSettings) -> None:
         ports = settings.incoming_forwards
@@ -36,7 +36,7 @@ class ForwardService(PeerService):
         await self._server.serve(stream)
 
     async def run_client(self, host: JobHost, remote: Address, listener: socket.socket) -> None:
-        """Forward a listener's connections until cancelled. A rootless bridge uses this for the Kubernetes API."""
+        """Forward a listener's connections until cancelled. Rootless `kairos bridge` uses this to reach Kubernetes."""
         from kairos_core.builtin.forward.client import ForwardClient  # noqa: PLC0415
 
         client = ForwardClient(remote, host)

@@ -17,14 +17,14 @@ MAX_LINES, MAX_LINES_PER_CALLER = 100, 10
 
 
 class AccessLog:
-    """Logs each combination of caller, port and outcome once per interval."""
+    """Logs incoming port forwards, once per interval for each combination of connecting peer, port and outcome."""
 
     def __init__(self) -> None:
         self._logged: dict[PeerId, set[tuple[int | None, Reason | None]]] = {}
         self._lines, self._until = 0, 0.0
 
     def record(self, peer: PeerId, name: str, port: int | None, refusal: Reason | None, now: float) -> None:
-        """Log a connection. `port` is None if the caller was refused before it named a port."""
+        """Log a forwarded connection. `port` is None if the connecting peer was refused before it named a port."""
         if now >= self._until:
             self._logged, self._lines, self._until = {}, 0, now + INTERVAL
         logged = self._logged.get(peer, set())

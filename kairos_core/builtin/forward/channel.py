@@ -1,4 +1,4 @@
-"""Connects one TCP socket to a channel of a stream, with flow control, half-close and reset."""
+"""Carries one forwarded TCP connection over a shared peer stream, with flow control, half-close and reset."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class ChannelOwner(Protocol):
     """The methods of the multiplexer that a channel calls."""
 
     def window(self) -> int:
-        """Return the flow-control window: the limit on a channel's buffered bytes plus the bytes its peer may send."""
+        """Return a channel's flow-control window: the most bytes that may be buffered or still allowed to arrive."""
 
     def enqueue(self, item: bytes | Channel) -> None:
         """Add an item to the send queue: a frame, or a channel that may have data to send (see `Channel.pull`)."""
@@ -69,7 +69,7 @@ class Channel:
         elif frame.kind is FrameKind.CREDIT:
             self._credit += frame.number
             if self._credit > MAX_WINDOW:
-                raise ProtocolError(Drop.MALFORMED, "credit beyond the window")
+                raise ProtocolError(Drop.MALFORMED, "the peer granted more flow-control credit than the maximum")
             self._schedule_read()
         elif frame.kind is FrameKind.END:
             self._has_received_end, self._granted = True, 0
@@ -135,7 +135,7 @@ class Channel:
     def _write(self, payload: memoryview) -> None:
         self._granted -= len(payload)
         if self._granted < 0:
-            raise ProtocolError(Drop.MALFORMED, "data without credit")
+            raise ProtocolError(Drop.MALFORMED, "the peer sent more data than flow control allows")
         if self._backlog:
             self._backlog += payload
         elif (sent := self._send(payload)) < len(payload):
@@ -169,7 +169,7 @@ class Channel:
         self._close_if_done()
 
     def _break(self) -> None:
-        """Reset the channel, but forward the remaining data first: it often explains why the application closed."""
+        """Reset the connection, but first forward the remaining data, which is often an error message."""
         self._is_broken = True
         self._schedule_read()
 

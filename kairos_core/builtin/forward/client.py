@@ -87,7 +87,7 @@ class ForwardClient:
         return stream
 
     async def run(self, stream: Stream, listener: socket.socket) -> None:
-        """Forward the connections of a non-blocking listener until cancelled; `stream` comes from `reach`."""
+        """Forward the connections of a non-blocking listener until cancelled. `stream` is the result of `reach()`."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._accept(listener))
             while True:
@@ -154,7 +154,7 @@ class ForwardClient:
 
     def _on_control_frame(self, frame: Frame) -> None:
         if frame.kind is FrameKind.OPEN:
-            raise ProtocolError(Drop.MALFORMED, "only the caller opens channels")
+            raise ProtocolError(Drop.MALFORMED, "the server tried to open a channel; only the client may do that")
         if frame.number in _REFUSALS:
             self._warn(_REFUSALS[frame.number])
 

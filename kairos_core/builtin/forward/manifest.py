@@ -19,7 +19,7 @@ _SERVICE_NAME = re.compile(r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?")  # RFC 1035, as K
 
 @dataclass(frozen=True, slots=True)
 class ForwardingPod:
-    """Describes a pod that forwards to `remote`, and its Service `name`:`port`. Invalid values raise ConfigError."""
+    """The settings of a pod that runs `kairos forward`, and of its Service. Invalid values raise ConfigError."""
 
     name: str
     image: str

@@ -1,4 +1,4 @@
-"""Multiplexes channels over one stream, with three tasks: receive, send (round-robin), and check the peer."""
+"""Multiplexes forwarded connections over one stream. Three tasks receive, send (round-robin) and monitor the peer."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ DEAD_GRACE = 10.0
 
 
 class Multiplexer:
-    """Carries many forwarded connections over one stream. `everywhere` holds all streams' channels, to limit memory."""
+    """Carries many forwarded connections over one stream. To limit memory, all streams share the set `everywhere`."""
 
     def __init__(self, stream: Stream, host: JobHost, everywhere: set[Channel]) -> None:
         self.peer = stream.peer
@@ -81,7 +81,7 @@ class Multiplexer:
             # Frames may still be in flight after our RESET, so an unknown channel is not an error.
             if frame.kind is not FrameKind.OPEN and (channel := self.channels.get(frame.channel)):
                 channel.receive(frame)
-        raise ProtocolError(Drop.GREEDY, "it does not read our answers")
+        raise ProtocolError(Drop.GREEDY, "the peer keeps sending frames but does not read the replies")
 
     async def _send(self) -> None:
         buffer, unbroken = memoryview(bytearray(FRAME_SIZE)), 0

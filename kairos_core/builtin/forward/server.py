@@ -29,7 +29,7 @@ class ForwardServer:
         self._ports, self._access_log = ports, AccessLog()
 
     async def serve(self, stream: Stream) -> None:
-        """Serve a forwarding stream until it ends. Its DIAL is already read. Raises TransportError or ProtocolError."""
+        """Serve a forwarding stream, after its DIAL message, until it ends. Raises TransportError, ProtocolError."""
         name = next((each.name for each in self._host.members() if each.peer == stream.peer), "")
         if (refusal := self._refusal(stream.peer, is_full=self._callers >= MAX_CALLERS)) is not None:
             self._access_log.record(stream.peer, name, None, refusal, time.monotonic())
@@ -66,7 +66,7 @@ class ForwardServer:
     def _open(self, multiplexer: Multiplexer, frame: Frame) -> Reason | None:
         """Start connecting a new channel to its local port. Return the reason if the connection is refused."""
         if frame.channel in multiplexer.channels:
-            raise ProtocolError(Drop.MALFORMED, "a channel opened twice")
+            raise ProtocolError(Drop.MALFORMED, "the peer tried to open a channel that is already open")
         is_full = len(multiplexer.channels) >= MAX_CHANNELS or len(self._channels) >= MAX_CONNECTIONS
         refusal, address = self._refusal(multiplexer.peer, is_full=is_full), self._vpn_address()
         if refusal is not None or address is None:

@@ -1,4 +1,4 @@
-"""The wire format of forwarded TCP connections, which share one stream as its channels.
+"""The wire format of port forwarding. Several TCP connections share one stream; each connection is called a channel.
 
 After the HELLOs the caller sends DIAL, and the target answers DIAL or a RESET; an older version closes the stream.
 Every further message is a frame, `kind u8 | channel u32 | body`:
@@ -32,7 +32,7 @@ SHARED_WINDOW = 16 << 20
 
 
 class FrameKind(IntEnum):
-    """The first byte of a frame."""
+    """The type of a port forwarding frame, stored in the frame's first byte."""
 
     OPEN = 1
     CREDIT = 2

@@ -1,4 +1,4 @@
-"""Reads a YAML file into a tree, and repairs damage from document editors, chat tools and terminals.
+"""Reads a YAML file into a tree, and repairs text that was damaged by copying from editors, chats or terminals.
 
 Valid YAML without suspect lines is read unchanged. Other text is repaired only where its meaning is unambiguous. Each
 repair gives a warning, because other tools read the same file and do not repair it.
@@ -47,7 +47,7 @@ def read_document(name: str, text: str, order: int = 0) -> Document:
 
 
 def _composed(name: str, text: str, order: int, repaired: Repaired) -> Document:
-    """Parse repaired YAML text. If it is still invalid, parse only the Markdown code block in it."""
+    """Parse repaired YAML text. If parsing fails and the text has a Markdown code block, parse only that block."""
     try:
         return Document(compose(name, repaired.text, order).root, _warnings(name, repaired))
     except ConfigError:

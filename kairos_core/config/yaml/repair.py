@@ -79,7 +79,7 @@ class Repaired:
 
 
 def repair(text: str, only: Collection[int] | None = None) -> Repaired:
-    """Return the repaired YAML text. `only` limits the repair to white space in the given lines (counted from 1)."""
+    """Return the repaired YAML text. If `only` lists line numbers (from 1), repair just the white space there."""
     parts = _BREAKS.split(text)
     if len(parts) > 2 * MAX_LINES:
         return Repaired(text, {})
@@ -117,7 +117,7 @@ class _Lines:
                 self._skip_block(parent)
 
     def _line(self) -> int | None:
-        """Repair the current line. If a block scalar starts on it, return the column of its key or list item."""
+        """Repair the current YAML line. If it starts a block scalar, return the column of the scalar's key or dash."""
         line = self.lines[self.at]
         if self.only is None:
             if self._is_wrapping(line):
@@ -146,7 +146,7 @@ class _Lines:
         return len(start) + (len(items) if owner else max(0, len(items.rstrip()) - 1))
 
     def _is_wrapping(self, line: str) -> bool:
-        """Blank the line if it is a Markdown fence or a shell command pasted with the YAML. Return True if it was."""
+        """Blank the line and return True if it is a Markdown fence or a shell command that was pasted with the YAML."""
         heredoc = _HEREDOC.fullmatch(line)
         if heredoc:
             self.end = heredoc[1]

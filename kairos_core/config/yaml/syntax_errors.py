@@ -19,7 +19,7 @@ _LIMIT_OF_LIBYAML = "maximum nesting depth"
 
 
 def syntax_error(name: str, error: yaml.MarkedYAMLError, text: str, too_deep: str) -> str:
-    """Return the message for a libyaml error, with its probable cause. `too_deep` is the text for deep nesting."""
+    """Return the message for a YAML syntax error, with its likely cause. `too_deep` is the message for deep nesting."""
     mark = error.problem_mark or error.context_mark
     name = printable(name)
     if mark and _LIMIT_OF_LIBYAML in (error.problem or ""):

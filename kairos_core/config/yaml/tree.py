@@ -116,7 +116,7 @@ def merge(earlier: YamlNode, later: YamlNode) -> YamlNode:
 
 
 def _new_items(earlier: list[YamlNode], later: list[YamlNode]) -> Iterator[YamlNode]:
-    """Yield the items that a later file adds to a list: every mapping, and each scalar that is not yet in the list."""
+    """Yield the items that a later file adds to a YAML list: all mappings, and scalars that the list lacks."""
     there = {_identity(unit) for unit in _units(earlier)}
     for unit in _units(later):
         if unit[0].text is None or _identity(unit) not in there:
