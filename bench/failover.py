@@ -1,4 +1,4 @@
-"""Measures the loss of the master that a worker uses: `./run bench failover [--engine kubeadm|k3s] [--follower]`.
+"""Measures how a worker recovers when its master fails: `./run bench failover [--engine kubeadm|k3s] [--follower]`.
 
 Three masters, a worker and a laptop form the demo's cluster. The worker is made to use the master whose controller
 manager leads, which is the worst case, or with `--follower` another one. That master loses power. Timed from then are
@@ -27,7 +27,7 @@ SETTLE = 30.0
 
 
 async def use_only(worker: Machine, others: list[str]) -> None:
-    """Force a worker's connections off the API servers at these addresses, then unblock those servers."""
+    """Block the given API servers briefly, so that the worker reconnects to a different API server."""
     rule = f"ip daddr {{ {', '.join(others)} }} tcp dport 6443 reject with tcp reset"
     await worker.run("nft", f"table ip pin {{ chain output {{ type filter hook output priority 0; {rule}; }}; }}")
     for address in others:

@@ -68,7 +68,7 @@ class Options:
 
 @dataclass(frozen=True, slots=True)
 class Noted:
-    """The flood benchmark's results. `oldest` is the highest age of a session renewed during the flood, or None."""
+    """The flood benchmark's results. `oldest` is the highest age at which a VPN session was renewed, or None."""
 
     rounds: list[figures.Round]
     rates: list[float]
@@ -96,14 +96,14 @@ async def endure(plan: Options) -> Noted:
 
 
 class Watch:
-    """Detects session renewals during the flood."""
+    """Detects when the VPN session is renewed during the handshake flood."""
 
     def __init__(self, siege: Siege) -> None:
         self._siege = siege
         self.oldest: float | None = None
 
     async def look(self, before: float, began: float) -> None:
-        """Record a renewal if the VPN session began during the flood. `before` is its age at time `began`."""
+        """Record whether the VPN session was renewed since time `began`. `before` is the session's age at that time."""
         age, seconds = await self._siege.age(), time.monotonic() - began
         if age < seconds:
             self.oldest = max(self.oldest or 0.0, before + seconds - age)
@@ -119,7 +119,7 @@ class Watch:
 
 
 async def one_round(siege: Siege, watch: Watch, plan: Options, number: int) -> figures.Round:
-    """Run each test once under each condition. The order rotates with each round."""
+    """Run each test once under each flood condition. The order rotates with each round."""
     found: dict[str, dict[str, Any]] = {condition: {} for condition in CONDITIONS}
     first = number % len(CONDITIONS)
     for condition in (*CONDITIONS[first:], *CONDITIONS[:first]):
@@ -156,7 +156,7 @@ def report(noted: Noted, plan: Options) -> dict[str, Any]:
 
 
 def renewal(oldest: float | None, *, is_awaited: bool) -> dict[str, object]:
-    """Check that the VPN session was renewed in time. No renewal is a failure only if the run waited for one."""
+    """Check that the VPN session was renewed in time. A missing renewal fails only if the run waited for one."""
     limit = REKEY + LATE
     shown = "not renewed" if oldest is None else f"after {oldest:.0f} s"
     met = None if oldest is None and not is_awaited else oldest is not None and oldest <= limit
@@ -164,7 +164,7 @@ def renewal(oldest: float | None, *, is_awaited: bool) -> dict[str, object]:
 
 
 def table(document: dict[str, Any]) -> str:
-    """Format a table of the results, with the flood's ratio to each in brackets, and the data plane's CPU use."""
+    """Format a table of throughput and data plane CPU use. Brackets show the flood's ratio to each row."""
     lines = ["| | TCP towards the target, Gbit/s | TCP from it, Gbit/s | data plane, cores |", "|---|---|---|---|"]
     for condition in CONDITIONS:
         ratio = document["ratio"].get(condition, {})

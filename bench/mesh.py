@@ -73,7 +73,7 @@ async def streams(addresses: Mapping[Machine, str], seconds: float) -> dict[str,
 
 
 def memory_figures(few: Sequence[Memory], many: Sequence[Memory], end: Sequence[Memory], peers: int) -> dict[str, Any]:
-    """Return median memory in MB, and kB per peer added between the readings `few` and `many` of the same agents."""
+    """Return the median memory in MB, and the growth in kB per added peer. `few` and `many` are the two readings."""
     told: dict[str, Any] = {}
     for part in ("agent", "data_plane"):
         told[f"{part}_mb"] = _mb(many, part)

@@ -60,7 +60,7 @@ def differ(swarm: Swarm, count: int, run: int) -> dict[str, float]:
 
 
 def upkeep() -> float:
-    """Return the microseconds needed to add one entry to the sketch that is used to compare ledgers."""
+    """Return the microseconds needed to add one entry to the summary (sketch) that nodes use to compare ledgers."""
     draw, sketch = Random(1), Sketch(bytes(16))
     ids = [draw.randbytes(8) for _ in range(20_000)]
     began = time.process_time()

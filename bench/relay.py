@@ -90,7 +90,7 @@ def number(value: int) -> bytes:
 
 
 async def enter(port: int, key: Ed25519PrivateKey, place: int, door: asyncio.Semaphore) -> Ends:
-    """Connect a client to a relay room. Connects are throttled, as a relay limits pending handshakes per host."""
+    """Connect a client to a relay room. Clients connect slowly, since a relay limits pending handshakes per host."""
     async with door:
         return await connect(port, key, Hello(Purpose.MEMBER, key.public_key().public_bytes_raw(), number(place)))
 
@@ -113,7 +113,7 @@ async def idle(ends: Ends, neighbour: int, sent: Any) -> None:
 
 
 def idle_rooms(port: int, rooms: int, members: int, sent: Any) -> None:
-    """Run the clients of some relay rooms until killed. They start sending when all are connected."""
+    """Run the clients of some relay rooms until killed. Sending starts when all clients are connected."""
 
     async def run() -> None:
         keys = [Ed25519PrivateKey.generate() for _ in range(rooms)]
@@ -143,7 +143,7 @@ def measure_idle(pid: int, port: int, rooms: int, members: int, seconds: float) 
 
 
 def pump(port: int, seed: bytes, purpose: Purpose) -> None:
-    """Send to the other member as fast as the relay accepts data, until killed."""
+    """Send data to the other client as fast as the relay accepts it, until this process is killed."""
     key = Ed25519PrivateKey.from_private_bytes(seed)
     sender = open_blocking(port, key, Hello(purpose, key.public_key().public_bytes_raw(), number(1), number(2)))
     data = bytes(HEAP)
@@ -162,7 +162,7 @@ def open_blocking(port: int, key: Ed25519PrivateKey, hello: Hello) -> socket.soc
 
 
 def measure_pair(pid: int, port: int, purpose: Purpose, seconds: float) -> dict[str, float]:
-    """Return the throughput between two members, and the relay's throughput with a dedicated core."""
+    """Return the throughput between two relay clients, in Gbit per second and in Gbit per CPU second of the relay."""
     seed = os.urandom(32)
     key = Ed25519PrivateKey.from_private_bytes(seed)
     room = key.public_key().public_bytes_raw()

@@ -23,7 +23,7 @@ SITES = ("shop", "ship")
 
 
 async def make_sites(lab: Lab, delay: float) -> tuple[Machine, Machine, str]:
-    """Start a relay, a DHT and two sites; return the machines of the sites, and the VPN address of the second."""
+    """Start a relay, a DHT and two sites behind NAT. Return each site's machine, and the second one's VPN address."""
     install_engine(lab)
     public = await lab.add("public")
     await public.start("kairos", "relay", log="relay")

@@ -58,7 +58,7 @@ async def started(agents: Sequence[Gossiper]) -> AsyncIterator[namespace.Wire]:
 
 
 async def grow(agents: Sequence[Agent]) -> float:
-    """Let the agents join the network in batches of AT_ONCE, and return the total seconds."""
+    """Join the agents to the network, `AT_ONCE` agents at a time. Return the total duration in seconds."""
     took, joined = 0.0, 1
     while joined < len(agents):
         until = min(len(agents), joined + AT_ONCE)
@@ -68,7 +68,7 @@ async def grow(agents: Sequence[Agent]) -> float:
 
 
 async def with_nodes(nodes: int) -> Row:
-    """Measure a network of the given size."""
+    """Measure the cost of gossip in a network with the given number of nodes."""
     token = fresh_token()
     side = Side("ours", [Gossiper(number, token) for number in range(nodes)])
     async with started([agent for agent in side.agents if isinstance(agent, Gossiper)]) as wire:
@@ -105,7 +105,7 @@ class Meter:
 
 
 async def with_entries(entries: int, directory: Path) -> Row:
-    """Measure a ledger of the given size."""
+    """Measure the cost of gossip for a ledger with the given number of entries."""
     token, file = fresh_token(), directory / "entries"
     write_entries(file, token, entries)
     agents = [Gossiper(0, token, file), Gossiper(1, token, file), Gossiper(2, token)]

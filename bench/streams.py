@@ -39,7 +39,7 @@ def refuse_tcp() -> None:
 
 
 async def serve() -> None:
-    """Accept streams, and reply to the last message of each."""
+    """Accept incoming streams, and send a reply after the last message of each stream."""
     async with running(lambda: TlsTransport(TlsSettings(port=PORT)), RecordingHost("server")) as (node,):
         while True:
             stream = await node.host.streams.get()

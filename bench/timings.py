@@ -1,4 +1,4 @@
-"""Timing targets that hold only on an idle machine: `./run bench timings [NAME ...] [--rounds N]`.
+"""Checks timing targets that are met only on an idle machine: `./run bench timings [NAME ...] [--rounds N]`.
 
     names        seconds from the VPN being up until four machines resolve a node's name
     pods         seconds of interrupted pod traffic when an agent and its data plane are killed and restarted
@@ -73,7 +73,7 @@ async def power_cut(lab: Lab) -> float:
 
 
 async def retransmits(lab: Lab) -> float:
-    """Return TCP retransmits per lost datagram: about 5 without VPN retransmission, as a whole GSO packet is lost."""
+    """Return TCP retransmits per lost datagram. If the VPN does not resend it, a whole GSO packet is lost: about 5."""
     need(iperf3="iperf3", ethtool="ethtool")
     vpn, bed = Ours(), await testbed.lay(lab, "wire", lossy=True)
     await vpn.start(bed)

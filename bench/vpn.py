@@ -130,7 +130,7 @@ def report(rounds: Sequence[figures.Round], plan: Options) -> dict[str, Any]:
 
 
 def words(known: Sequence[str]) -> Any:
-    """Return a click callback that parses a comma-separated list of these words."""
+    """Return a click callback that parses a comma-separated list and accepts only the given words."""
 
     def read(_context: object, _parameter: object, value: str) -> tuple[str, ...]:
         found = tuple(dict.fromkeys(part for part in value.split(",") if part))

@@ -30,7 +30,7 @@ THIS, OTHER = "this", "other"
 
 
 class Version(Ours):
-    """Two agents of one installation, identified by the path of its `kairos` executable."""
+    """Two agents that run the same Kairos version. The path of the `kairos` executable identifies the version."""
 
     def __init__(self, name: str, program: str) -> None:
         super().__init__()

@@ -41,13 +41,13 @@ MAX_RERUN_HINTS = 20
 
 
 def lane_of(config: pytest.Config) -> str | None:
-    """Return this worker's lane, or None if tests do not run in lanes."""
+    """Return this pytest worker's lane (`system` or `cpu`), or None if the workers are not divided into lanes."""
     lane: str | None = getattr(config, "workerinput", {}).get("lane")
     return lane
 
 
 def _start_own_session() -> None:
-    """Give this worker its own session, with its `nice` priority.
+    """Start a new process session for this pytest worker, and set the session's `nice` priority.
 
     Linux divides CPU time among sessions first, and `nice` applies only within one (sched(7), autogroup). Each agent
     has its own session, so workers in a shared session would together get as much time as one agent.
@@ -58,14 +58,14 @@ def _start_own_session() -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """In the system lane, skip importing modules that have no system test."""
+    """In workers for system tests, skip importing the modules that have no system test."""
     if lane_of(config) != SYSTEM or not collection_path.name.startswith("test_"):
         return None
     return True if "mark.system" not in collection_path.read_text() else None
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Keep the tests of this worker's lane, longest first, so that no long test starts last."""
+    """Keep only the tests for this worker's group (lane). Sort them longest first, so that no long test starts last."""
     lane = lane_of(config)
     if lane is None:
         return
@@ -77,7 +77,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def _length(item: pytest.Item) -> float:
-    """Estimate a test's duration from its timeout. Simulations count as longer than other tests without one."""
+    """Estimate a test's duration from its timeout. Among tests without a timeout, simulations count as the longest."""
     timeout = item.get_closest_marker("timeout")
     seconds = float(timeout.args[0]) if timeout and timeout.args else 0.0
     return max(seconds, 1.0 if item.get_closest_marker("simulation") else 0.0)
@@ -87,7 +87,7 @@ def _length(item: pytest.Item) -> float:
 
 
 class Lanes:
-    """A pytest-xdist scheduler that delegates to one load scheduler per lane."""
+    """A pytest-xdist scheduler that uses a separate load scheduler for each group of workers (lane)."""
 
     def __init__(self, session: pytest.Session, log: Producer) -> None:
         from execnet import XSpec
@@ -137,7 +137,7 @@ class Lanes:
         self._of(node).mark_test_complete(node, item_index, duration)
 
     def mark_test_pending(self, item: str) -> None:
-        """Reschedule a test in its lane."""
+        """Schedule a test again in its group of workers (lane)."""
         for lane in self._lanes.values():
             if item in (lane.collection or ()):
                 lane.mark_test_pending(item)
@@ -165,17 +165,17 @@ class Controller:
         self._session: pytest.Session | None = None
 
     def pytest_sessionstart(self, session: pytest.Session) -> None:
-        """Keep the session, so that the scheduler can set its test count."""
+        """Store the pytest session, so that the scheduler can set the session's test count."""
         self._session = session
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_configure_node(self, node: WorkerController) -> None:
-        """Pass the lane to a worker."""
+        """Tell a pytest worker which group of workers (lane) it belongs to."""
         node.workerinput["lane"] = node.gateway.spec.lane
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_xdist_make_scheduler(self, config: pytest.Config, log: Producer) -> Lanes | None:
-        """Use the lane scheduler if any worker has a lane."""
+        """Use the `Lanes` scheduler if the workers are divided into groups (lanes)."""
         assert self._session is not None
         return Lanes(self._session, log) if any("lane=" in spec for spec in config.getvalue("tx")) else None
 
@@ -190,7 +190,7 @@ class Controller:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the controller's hooks, or give a lane's worker its own session."""
+    """In the pytest controller, register the hooks. In a worker that has a lane, start a new process session."""
     if lane_of(config) is not None:
         _start_own_session()
     if not hasattr(config, "workerinput"):

@@ -1,4 +1,4 @@
-"""Runs a command, and checks that it leaves no process and, as root, no network namespace behind.
+"""Runs a command, and checks that it leaves no process behind. When run as root, also checks network namespaces.
 
     python scripts/reaper.py pytest tests
 
@@ -29,7 +29,7 @@ NAMESPACES = Path("/run/netns")
 
 
 def main(command: list[str]) -> int:
-    """Run the command; return its exit code, or 1 where that is 0 and something was left behind."""
+    """Run the command and return its exit code. Return 1 if it succeeded but left a process or namespace behind."""
     libc = ctypes.CDLL(None, use_errno=True)
     libc.prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     is_apart = os.geteuid() == 0 and libc.unshare(CLONE_NEWNS) == 0
@@ -45,7 +45,7 @@ def main(command: list[str]) -> int:
 
 
 def _hide_namespaces() -> None:
-    """Give the command a private /run/netns, so that any namespace left there is its own."""
+    """Give the command a private /run/netns, so that every namespace left there must come from this command."""
     NAMESPACES.mkdir(parents=True, exist_ok=True)
     subprocess.run(["mount", "--make-rslave", "/"], check=True)
     subprocess.run(["mount", "-t", "tmpfs", "netns", str(NAMESPACES)], check=True)
@@ -66,7 +66,7 @@ def _run(command: list[str]) -> int:
 
 
 def _interrupt_workers(program: int) -> None:
-    """Forward Ctrl-C to the command's children that have their own session, which the terminal does not reach."""
+    """Forward Ctrl-C to child processes that have their own session, because the terminal does not signal them."""
     for pid in _descendants():
         with suppress(ProcessLookupError):
             if _parent(Path(f"/proc/{pid}")) == program and os.getsid(pid) == pid:

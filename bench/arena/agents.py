@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """An agent's view of the network: the number of live members, including itself, and the names of the others."""
+    """The members that an agent sees: the number of live ones, including itself, and the names of the others."""
 
     alive: int
     dead: frozenset[str]
@@ -44,7 +44,7 @@ class Agent(ABC):
 
     @abstractmethod
     async def state(self) -> State:
-        """Return the agent's view of the network."""
+        """Return the members that this agent currently sees."""
 
     @property
     def pid(self) -> int:

@@ -1,4 +1,4 @@
-"""Generates initial ledgers: signed entries of many authors, in a file that a gossip process restores."""
+"""Generates a file of signed ledger entries from many authors. A gossip process loads this file at startup."""
 
 from __future__ import annotations
 

@@ -71,7 +71,7 @@ def ratios(ours: Mapping[str, float], theirs: Mapping[str, float]) -> Figures:
 
 
 def against_edgevpn(ours: Mapping[str, float], nodes: int) -> Figures:
-    """Return the ratio of Kairos's traffic to EdgeVPN's, for the network sizes where EdgeVPN's is known."""
+    """Return Kairos's traffic divided by EdgeVPN's, for each network size that has an EdgeVPN measurement."""
     block = EDGEVPN_BLOCK.get(nodes)
     if block is None:
         return {}

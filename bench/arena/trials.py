@@ -37,7 +37,7 @@ MEMBERSHIP_TIMEOUT = 180.0
 
 @dataclass
 class Sample:
-    """The results of one kind of agent in one round. Times are seconds; `undelivered` counts (update, agent) pairs."""
+    """One round's results for Kairos or for serf. Times are in seconds. `undelivered` counts missed deliveries."""
 
     deliveries: list[float] = field(default_factory=list)
     reaches: list[float] = field(default_factory=list)
@@ -153,7 +153,7 @@ async def measure_updates(side: Side, wire: Wire, plan: Plan) -> tuple[int, floa
 
 
 def note_bytes(side: Side, spent: tuple[int, float], updates: int) -> None:
-    """Record the bytes per update and agent: the traffic during the updates minus idle traffic."""
+    """Record the bytes that one update costs per agent, after subtracting the idle traffic."""
     sent, seconds = spent
     side.sample.bytes_per_update = (sent / len(side.agents) - side.sample.idle_bytes * seconds) / updates
 

@@ -37,7 +37,7 @@ def distinct_bytes(processes: list[Path]) -> int:
 
 
 def _file_pages(process: Path) -> Iterator[tuple[str, int]]:
-    """Yield file and page number of each resident page that the process maps and has not copied."""
+    """Yield the file and page number of each resident, unmodified page that the process maps from a file."""
     with (process / "pagemap").open("rb", buffering=0) as pagemap:
         for *numbers, file in _MAPPING.findall((process / "maps").read_text()):
             start, end, offset = (int(number, 16) // PAGE for number in numbers)

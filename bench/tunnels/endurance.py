@@ -22,8 +22,8 @@ SPARE = 1.25
 
 @dataclass(frozen=True, slots=True)
 class Noted:
-    """A soak test's records. `rss` has bytes by process after warm-up; silences are (Unix time, seconds); `answers`
-    counts the handshake responses on the wire."""
+    """A soak test's raw data. `rss` is each process's memory in bytes after warm-up. Traffic gaps are pairs of Unix
+    time and duration in seconds. `answers` is the number of VPN handshake responses on the link."""
 
     rss: Mapping[str, Sequence[int]]
     udp: Sequence[tuple[float, float]]
@@ -40,7 +40,7 @@ def growth(readings: Sequence[int]) -> float:
 
 
 def report(noted: Noted, seconds: float) -> dict[str, Any]:
-    """Return the results of a soak test of this length, with the checked limits under `bounds`."""
+    """Return the report of a soak test. The key `bounds` shows which limits were met."""
     least, most = int(seconds / (REKEY + LATE)), 1 + int(SPARE * seconds / REKEY)
     grown = {name: growth(readings) for name, readings in noted.rss.items()}
     longest = {kind: max((seconds for _, seconds in found), default=0.0) for kind, found in _silences(noted).items()}

@@ -18,7 +18,7 @@ Figures = dict[str, float]
 
 @dataclass(frozen=True, slots=True)
 class Goal:
-    """A target: the ratio of Kairos to another VPN is at least `limit`.
+    """A performance target: Kairos's result divided by another VPN's result must be at least `limit`.
 
     The limit is a maximum for round-trip times, and for the comparison with pod traffic, which Kairos itself carries.
     """
@@ -80,7 +80,7 @@ def ratios(rounds: Sequence[Round], subject: str = OURS) -> dict[str, Figures]:
 
 
 def costs(rounds: Sequence[Round]) -> dict[str, dict[str, Figures]]:
-    """Return, by VPN and test, the cores that its daemons used on both machines, and the gigabits per CPU second."""
+    """Return each VPN's CPU cost in each test: the cores used on both machines, and the gigabits per CPU second."""
     return {
         name: {test: _cost([each[name][test] for each in rounds], test) for test in tests}
         for name, tests in rounds[0].items()

@@ -18,7 +18,7 @@ def kpps(document: Mapping[str, Any], payload: int) -> float:
     received = _received(document)
     seconds = float(received["seconds"])
     if seconds <= 0:
-        raise ValueError(f"iperf3 measured {seconds} s")
+        raise ValueError(f"iperf3 reported an invalid test duration of {seconds} s")
     return float(received["bytes"]) / payload / seconds / 1e3
 
 

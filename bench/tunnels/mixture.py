@@ -132,7 +132,7 @@ def connect(address: str) -> socket.socket:
 
 
 def flood(address: str, seconds: float) -> int:
-    """Send one datagram of each flow in turn, and return how many the kernel accepted."""
+    """Send one datagram of each flow in turn, and return the number of datagrams that the kernel accepted."""
     flows = [socket.socket(socket.AF_INET, socket.SOCK_DGRAM) for _ in SIZES]
     for flow in flows:
         flow.connect((address, PORT))

@@ -17,8 +17,8 @@ _PORT = 4242
 
 
 class Nebula(Tunnel):
-    """AES-256-GCM, its default. MTU 1440 (default: 1300) is the most that fits 1500: 20 IP, 8 UDP, 16 header, 16 tag.
-    Socket buffers of 10 MiB as its example configuration proposes."""
+    """The nebula VPN with its default cipher (AES-256-GCM) and its example's 10 MiB socket buffers. The MTU is 1440
+    (default: 1300): a 1500-byte link minus the IP (20), UDP (8) and nebula (16) headers and the tag (16)."""
 
     name, interface = "nebula", "veth-nebula"
 

@@ -38,7 +38,7 @@ verb 1
 
 
 class Openvpn(Tunnel):
-    """OpenVPN in userspace: AES-256-GCM over UDP, no compression, and its manual's larger buffers and `fast-io`."""
+    """Userspace OpenVPN with AES-256-GCM over UDP and no compression. Buffers and `fast-io` follow its manual."""
 
     name, interface = "openvpn", "veth-openvpn"
 

@@ -1,4 +1,4 @@
-"""Pod-to-pod traffic, routed directly by the VPN or through flannel's VXLAN on top of it.
+"""Measures pod-to-pod traffic, which goes either directly through the VPN or through flannel's VXLAN over the VPN.
 
 The fake k3s emulates flannel (`kairos_testing.k3s.flannel`) and creates a pod on each machine. Each pod has a second
 address, which a routing rule sends through flannel, so one run measures both paths.

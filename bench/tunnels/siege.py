@@ -1,4 +1,4 @@
-"""The flood benchmark's setup: two agents, a third machine that floods the second, and the target's counters."""
+"""Sets up the flood benchmark: two agents, and a third machine that floods the second agent. Reads its counters."""
 
 from __future__ import annotations
 
@@ -46,8 +46,8 @@ class Flood:
 
 @dataclass(slots=True)
 class Siege:
-    """Two agents, of which the second is the target, and the attacker. `rates` are the rates that it reached, and
-    `frames` its totals by condition."""
+    """The flood benchmark's machines: two agents, and an attacker that floods the second agent. `rates` lists the flood
+    rates that were reached, and `frames` counts the sent frames for each test condition."""
 
     bed: Testbed
     ours: Ours
@@ -65,7 +65,7 @@ class Siege:
 
     @asynccontextmanager
     async def attack(self, condition: str) -> AsyncIterator[None]:
-        """Flood in the `with` block: the VPN port for `flood`, an unread port for `control`, nothing for `quiet`."""
+        """Run the flood in a context. `flood` targets the VPN port, `control` an unread port, and `quiet` nothing."""
         if condition == "quiet":
             yield
             return
@@ -95,14 +95,14 @@ class Siege:
         return float(age)
 
     def member(self) -> Mapping[str, Any]:
-        """Return the first agent's view of the target: its key, its endpoint and their session's age."""
+        """Return what the first agent knows about the flooded agent: its key, endpoint and VPN session age."""
         client = ApiClient(f"unix://{self.bed.one.path(SOCKET)}", {})
         [member] = client.get("networks", "vpn")["members"]
         found: Mapping[str, Any] = member
         return found
 
     async def drops(self) -> dict[str, int]:
-        """Return the target's VPN drop counters, by reason."""
+        """Return the flooded agent's counters of dropped VPN packets, by reason."""
         await asyncio.sleep(UPKEEP)
         status = await self.ours.agents[1].status() or {}
         return {name: count for name, count in status.get("drops", {}).items() if name.startswith("vpn_")}

@@ -1,4 +1,4 @@
-"""Sends the flood of `./run bench flood`, and opens the unread socket that the control run floods.
+"""Sends the handshake flood for `./run bench flood`. Also opens a socket that is never read, as a baseline target.
 
     python spoof.py flood INTERFACE MAC ADDRESS PORT KEY SOURCES RATE     until SIGTERM; then prints what it has sent
     python spoof.py sink PORT                                             until SIGTERM
@@ -39,7 +39,7 @@ def initiation(key: bytes, number: int) -> bytes:
 
 
 def frame(payload: bytes, number: int, mac: bytes, target: tuple[str, int]) -> bytes:
-    """Wrap a datagram in an Ethernet frame whose source address is chosen by number (RFC 791, RFC 768)."""
+    """Wrap a datagram in an Ethernet frame. A number selects the frame's source address (RFC 791, RFC 768)."""
     udp = struct.pack("!4H", FIRST_PORT + number, target[1], 8 + len(payload), 0)  # 0: without a checksum
     start = struct.pack("!BBHHHBB", 0x45, 0, 28 + len(payload), 0, 0, 64, socket.IPPROTO_UDP)
     addresses = struct.pack("!I", SOURCE + number) + socket.inet_aton(target[0])
@@ -55,7 +55,7 @@ def checksum(data: bytes) -> int:
 
 
 def flood(tap: socket.socket, frames: list[bytes], rate: int) -> None:
-    """Send the frames in turn until SIGTERM. Any shortfall in the rate is made up in the next burst.
+    """Send the frames in a loop until SIGTERM. If sending falls behind the rate, the next burst is larger.
 
     SIGTERM is blocked and checked only between bursts, so that every sent frame is counted.
     """

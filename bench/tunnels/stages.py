@@ -15,8 +15,8 @@ STAGES = {
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """One stage's cost per unit of traffic: microseconds in its calls, microseconds in the interpreter until the next
-    call, and the number of calls."""
+    """The cost of one packet-processing stage per unit of traffic: the microseconds in its calls, the microseconds in
+    the interpreter until the next call, and the number of calls."""
 
     inside: float
     python: float
@@ -41,7 +41,7 @@ def between(before: Mapping[str, Any], after: Mapping[str, Any], units: float) -
 
 
 def share_idle(before: Mapping[str, Any], after: Mapping[str, Any]) -> float:
-    """Return the share of the time in which the data plane waited."""
+    """Return the fraction of the time that the data plane was idle."""
     waited = after["stages"]["wait"][1] - before["stages"]["wait"][1]
     return float(waited) / (after["now"] - before["now"])
 

@@ -78,7 +78,7 @@ async def lay(lab: Lab, profile: str, *, lossy: bool, congestion: str = "", wind
 
 
 async def lose(bed: Testbed, percent: float) -> None:
-    """Drop this percentage of both machines' frames at the bridge, except `_NEIGHBOURS`. 0 turns loss off.
+    """Drop this percentage of the frames between the machines, except those that match `_NEIGHBOURS`. 0 drops none.
 
     Handshake responses (WireGuard's type 2) are counted before the drop; see `answers`. Raises LabError if the testbed
     was created without `lossy`.
@@ -106,7 +106,7 @@ async def lose(bed: Testbed, percent: float) -> None:
 
 
 async def answers(bed: Testbed) -> int:
-    """Return how many VPN handshakes were answered since the last call of `lose`."""
+    """Return the number of VPN handshake responses since `lose` last set the packet loss."""
     shown = json.loads(await must_run(_in_hub(bed, "nft", "-j", "list", "counters", "table", "netdev", "testbed")))
     return next(int(each["counter"]["packets"]) for each in shown["nftables"] if "counter" in each)
 
@@ -134,7 +134,7 @@ def _in_hub(bed: Testbed, *words: str) -> list[str]:
 
 
 async def _join_directly(bed: Testbed) -> None:
-    """Replace the links to the bridge with a direct link between the two machines."""
+    """Replace the machines' links to the Linux bridge with one direct link between the two machines."""
     ends = []
     for machine in bed.machines:
         await machine.run("ip", "link", "delete", CABLE)

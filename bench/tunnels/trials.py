@@ -1,4 +1,4 @@
-"""The VPN tests. Each runs over one VPN at a time, while all VPNs are up.
+"""The tests of the VPN benchmark. All VPNs are running, but each test uses only one VPN at a time.
 
 tcp1     one TCP stream, Gbit/s received              rev      the same, from the second machine to the first
 tcp4     four parallel streams, in total              udp64    64-byte datagrams, thousands received per second
@@ -106,7 +106,7 @@ ROUND_TRIPS = frozenset({"rtt", "storm"})
 
 
 async def measure(name: str, bed: Testbed, tunnel: Tunnel, others: Sequence[Tunnel], seconds: float) -> Sample:
-    """Run one test of one VPN. Raises LabError, also when another VPN carried a part of it."""
+    """Run one test over one VPN. Raises LabError if the test fails or if its traffic also used another VPN."""
     before = {each.name: await each.traffic(bed) for each in (tunnel, *others)}
     began = time.monotonic()
     try:
@@ -116,13 +116,13 @@ async def measure(name: str, bed: Testbed, tunnel: Tunnel, others: Sequence[Tunn
     took = time.monotonic() - began
     after = {each.name: await each.traffic(bed) for each in (tunnel, *others)}
     if stray := strays(tunnel.name, before, after):
-        raise LabError(f"{name} over {tunnel.name} went through {stray} too: its underlay must be the cable alone")
+        raise LabError(f"test {name} of {tunnel.name} is invalid: its traffic also passed through the VPN {stray}")
     # iperf3's startup and shutdown carry no traffic; ping exits when it has its replies.
     return Sample(value, took if name in ROUND_TRIPS else seconds, after[tunnel.name].cpu - before[tunnel.name].cpu)
 
 
 def strays(name: str, before: dict[str, Traffic], after: dict[str, Traffic]) -> str | None:
-    """Return the VPN that wrongly carried some traffic of the tested VPN, or None. The bare link is ignored."""
+    """Return the name of another VPN that also carried the tested VPN's traffic, or None. The bare link is ignored."""
     grown = {each: after[each].octets - before[each].octets for each in before}
     suspects = {each: octets for each, octets in grown.items() if each not in (name, "bare")}
     return next((each for each, octets in suspects.items() if octets > STRAY * grown[name]), None)

@@ -25,7 +25,7 @@ TUNNEL_TIMEOUT = 30.0
 
 @dataclass(frozen=True, slots=True)
 class Traffic:
-    """The bytes through an interface of the first machine in both directions, and the daemons' CPU time."""
+    """A VPN's counters: the bytes sent and received on the first machine, and the CPU time of the VPN daemons."""
 
     octets: int
     cpu: float

@@ -52,7 +52,7 @@ class Network:
 
     @classmethod
     def new(cls, minimum_nodes: int, ha_masters: int = 0, *, operator: bool = False) -> Network:
-        """Create a network with a new token whose quorum is a majority of the nodes, and optionally an operator key."""
+        """Create a network with a new token. The quorum is a majority of the nodes. An operator key is optional."""
         seed = secrets.token_bytes(SEED_BYTES) if operator else None
         peer_id = Identity(seed).peer_id if seed else None
         token = new_token(secrets.choice, quorum=minimum_nodes // 2 + 1, operator=peer_id)
@@ -174,7 +174,7 @@ async def statuses(agents: Sequence[Observed]) -> list[Status | None]:
 async def until(
     agents: Sequence[Observed], holds: Callable[[list[Status]], bool], timeout: float, what: str
 ) -> list[Status]:
-    """Wait until all agents respond and `holds` is true for their statuses. Return the statuses.
+    """Wait until all agents respond and their statuses meet the condition `holds`. Return the statuses.
 
     The agents are polled once more after the timeout. Raises LabError with `what` and the state of each node.
     """
@@ -194,7 +194,7 @@ async def until(
 
 
 def agree(seen: Sequence[Status]) -> bool:
-    """Return True if all statuses show the same cluster, ledger and machines, all alive and with roles."""
+    """Return True if all agents report the same cluster, ledger and machines, and all machines are alive with roles."""
     pictures = {
         (
             status["cluster_id"],

@@ -129,7 +129,7 @@ class FakeControl(Control):
         self.adopted.append(cluster_id)
 
     async def leave(self, *, at_once: bool = False) -> None:
-        """Record `at_once` in `left` and set the phase to "left". Raise the error in `refusal` if one is set."""
+        """Simulate leaving: append `at_once` to `left`, and set the phase to "left". Raises `refusal` if set."""
         self._check()
         self.left.append(at_once)
         self.change(phase="left")
@@ -145,7 +145,7 @@ class FakeControl(Control):
         return self.states[name]
 
     async def order(self, network: str, order: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Record a network plugin request in `orders` and return `answer`, or raise `refusal` if it is set."""
+        """Append a network plugin request to `orders`, and return the attribute `answer`. Raises `refusal` if set."""
         self._check()
         self.orders.append((network, dict(order)))
         return self.answer
@@ -161,15 +161,15 @@ class FakeControl(Control):
         return self.direct_config or self.kubeconfig()
 
     def traffic(self) -> Traffic | None:
-        """Return the attribute `carried` as the node's total traffic."""
+        """Return the node's total traffic, which this fake reads from the attribute `carried`."""
         return self.carried
 
     def traffic_by_peer(self) -> Mapping[PeerId, Traffic] | None:
-        """Return the attribute `carried` as the traffic with the second machine."""
+        """Return the traffic by peer. This fake reports the attribute `carried` for the second machine."""
         return {self.node.machines[1].peer: self.carried} if self.carried else None
 
     def traffic_by_lane(self) -> Mapping[str, Traffic] | None:
-        """Return the attribute `carried` as the datagram traffic."""
+        """Return the traffic by type. This fake reports the attribute `carried` as datagram traffic."""
         return {"datagrams": self.carried} if self.carried else None
 
     def _check(self) -> None:

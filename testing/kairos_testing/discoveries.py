@@ -24,7 +24,7 @@ HOST = "192.0.2.1"
 
 
 def rendezvous_name(network: str, epoch: int) -> str:
-    """Return a rendezvous name in the real format: 26 lower-case base32 characters."""
+    """Return a rendezvous name (the name that nodes search for) in the real format: 26 lower-case base32 characters."""
     digest = hashlib.sha256(f"{network}/{epoch}".encode()).digest()
     return base64.b32encode(digest[:16]).decode().rstrip("=").lower()
 
@@ -56,7 +56,7 @@ class Wire:
 
 
 class FakeDiscoveryHost(DiscoveryHost):
-    """A fake node for a discovery plugin, with a network, an epoch and a port. Records found addresses and drops.
+    """A fake node for testing a discovery plugin. It records discovered addresses and dropped messages.
 
     The port identifies the node in a test. Create it in the event loop that uses it.
     """
@@ -69,7 +69,7 @@ class FakeDiscoveryHost(DiscoveryHost):
         accept: Iterable[int] | None = None,
         wire: Wire | None = None,
     ) -> None:
-        """Announce the rendezvous name of `epoch`, and accept the epochs in `accept` (default: it and adjacent).
+        """Set up the fake node for key period `epoch`. `accept` lists the accepted periods (default: `epoch` ± 1).
 
         With a `wire`, the host provides a shared socket at `HOST` and its port.
         """
@@ -135,7 +135,7 @@ class FakeDiscoveryHost(DiscoveryHost):
 
 
 async def check_discovery(make: Callable[[], Discovery], *, within: float = 10.0, wire: Wire | None = None) -> None:
-    """Check that the discovery plugin from `make` implements the `Discovery` contract. Raises AssertionError.
+    """Check that a discovery plugin implements the `Discovery` contract. `make` creates it. Raises AssertionError.
 
     `make` is called for each of seven nodes in this process. Nodes must find those of their own network and no others,
     and announce new names. Cancellation must withdraw the announcement and leave no task running. `within` is the

@@ -52,7 +52,7 @@ def full(disk: Path) -> Iterator[None]:
 
 
 def check_files_are_private(make: Make, directory: Path) -> None:
-    """Check that creating a store touches no file, and that its files have mode 0600 with any umask."""
+    """Check that creating a store object touches no file, and that the store's files get mode 0600 with any umask."""
     store = make(directory)
     assert not list(directory.iterdir()), "a store must touch no file before its first call"
     before = os.umask(0)

@@ -56,7 +56,7 @@ async def check_engine_on_machine(
 
 @dataclass(frozen=True, slots=True)
 class Conformance:
-    """Conformance checks for a running first master. `make` returns a new engine object, like an agent restart."""
+    """Conformance checks for an engine on the first master. `make` creates a new engine, as an agent restart does."""
 
     make: Callable[[], Engine]
     plan: NodePlan
@@ -111,7 +111,7 @@ class Conformance:
         assert status.state is not EngineState.READY, "the engine must not be ready unless its node is"
 
     async def _check_lost_data(self, engine: Engine) -> None:
-        """Check that a first master that lost its data creates no second cluster, even if other masters are down."""
+        """Check that the first master creates no second cluster after data loss, even if other masters are down."""
         service = await engine.service()
         assert service is not None, "the engine must have a service, for `kairos engine stop`"
         await service.stop()

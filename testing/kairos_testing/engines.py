@@ -98,7 +98,7 @@ async def _check_restarted_agent(engine: Engine, plan: NodePlan, first: EngineSt
 
 
 async def _check_service(engine: Engine, plan: NodePlan, first: EngineStatus) -> None:
-    """Check that an engine object that has applied no plan, as in a CLI command, can control the service."""
+    """Check that a new engine object can control the service without applying a configuration, as CLI commands do."""
     service = await engine.service()
     if service is None:
         return
@@ -130,7 +130,7 @@ async def _runs(service: EngineService) -> None:
         if await service.is_running():
             return
         await asyncio.sleep(0.1)
-    raise AssertionError("after start() the service must run")
+    raise AssertionError("the service is not running after start()")
 
 
 async def _ready(engine: Engine, patience: float) -> EngineStatus:

@@ -21,7 +21,7 @@ SILENCE = SILENCE_TIMEOUT  # tests of outside plugins import this name
 
 
 async def check_node_removal(make: Callable[[str], EngineMachine]) -> None:
-    """Check that one of three masters can remove another, and that the removed one can rejoin as a clean node.
+    """Check that a master can remove another of three masters, and that the removed master can rejoin as a new node.
 
     The machines need different addresses if the engine identifies members by address.
     """

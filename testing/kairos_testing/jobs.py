@@ -74,7 +74,7 @@ async def running(job: Job, host: JobHost) -> AsyncIterator[None]:
 
 
 async def check_job(make: Callable[[], Job]) -> None:
-    """Check that a job tolerates odd member names, leaves no tasks, can run again, and has an idempotent `remove`."""
+    """Check that a job accepts unusual member names, leaves no tasks running, can restart, and can be removed twice."""
     job, before = make(), asyncio.all_tasks()
     with tempfile.TemporaryDirectory() as directory:
         host = FakeJobHost(Path(directory))

@@ -1,4 +1,4 @@
-"""For authors of ledger stores: a check that `kill -9` at any moment loses no acknowledged batch.
+"""For authors of ledger stores: checks that a store loses no acknowledged write when `kill -9` hits at any moment.
 
 def test_no_acknowledged_batch_is_lost(tmp_path):
     check_survives_kills("my_package:MyStore", tmp_path)
@@ -39,7 +39,7 @@ Content: TypeAlias = dict[tuple[str, str], bytes]
 
 
 def check_survives_kills(factory: str, directory: Path, kills: int = 200, seed: int | None = None) -> int:
-    """Kill a writing process `kills` times, and check the store after each. Return the number of saved batches.
+    """Kill a writer process repeatedly, and check the store after each kill. Return the number of saved batches.
 
     `factory` names the store like an entry point (`package.module:Class`). It is called with `directory`, which starts
     empty. After each kill, the store must hold exactly the acknowledged batches, optionally plus the whole batch in
@@ -112,7 +112,7 @@ def _factory(name: str) -> Callable[..., LedgerStore]:
 
 @contextmanager
 def _writer_process(factory: str, directory: Path) -> Iterator[Callable[[int, int, float], int]]:
-    """Start a process that forks the writers, which is much faster than starting Python for each.
+    """Start a helper process that forks the writer processes. Forking is much faster than starting Python each time.
 
     Yields a function (first batch, batches, seconds) that starts a writer and kills it `seconds` after it has saved
     that many batches. It returns the last acknowledged batch, or `first - 1` if there was none.

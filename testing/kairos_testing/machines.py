@@ -53,11 +53,11 @@ class EngineMachine(ABC):
 
     @abstractmethod
     def engine(self, *arguments: str) -> Engine:
-        """Return a new engine object for this machine, as in a restarted agent, with extra arguments."""
+        """Return a new engine object for this machine, with extra arguments, as after an agent restart."""
 
     @abstractmethod
     def plan(self, role: Role, join: Join | None = None) -> NodePlan:
-        """Return this machine's plan for a role. The plan joins a cluster if `join` is given, else creates one."""
+        """Return the engine plan for a role. If `join` is given, the machine joins a cluster, else creates one."""
 
     def join(self, status: EngineStatus) -> Join:
         """Return the URL and token for joining this ready master."""
@@ -70,7 +70,7 @@ class EngineMachine(ABC):
         deadline = time.monotonic() + WRITTEN
         while not (words := file.read_text().split()):  # the new process writes it a moment later
             if time.monotonic() > deadline:
-                raise OSError(f"{file} stays empty")
+                raise OSError(f"the pid file {file} is still empty")
             time.sleep(0.01)
         return int(words[0])
 
@@ -143,7 +143,7 @@ async def machines(make: Callable[[str], M]) -> AsyncIterator[Callable[[str], M]
 
 
 async def begun(machine: EngineMachine, *arguments: str, role: Role = Role.CLUSTER_INIT) -> tuple[Engine, Join]:
-    """Start a cluster on a machine, with extra engine arguments. Return the engine and the join data."""
+    """Start a cluster on a machine, with extra engine arguments. Return the engine, and the join URL and token."""
     engine = machine.engine(*arguments)
     await engine.apply(machine.plan(role))
     return engine, machine.join(await reached(engine, EngineState.READY))
@@ -197,7 +197,7 @@ async def check_cluster(make: Callable[[str], EngineMachine]) -> tuple[EngineSta
 
 
 async def check_adoption(machine: EngineMachine) -> None:
-    """Check that a restarted agent adopts the running Kubernetes, and starts no second cluster."""
+    """Check that a restarted agent takes over the running Kubernetes, and does not start a second cluster."""
     _, join = await begun(machine, role=Role.MASTER)
     pid = machine.pid()
     after = machine.engine()
@@ -220,7 +220,7 @@ async def check_crash_recovery(machine: EngineMachine) -> None:
 
 
 async def check_kubeconfig(machine: EngineMachine) -> None:
-    """Check that a master's kubeconfig is self-contained and points to the cluster endpoint, or else the master."""
+    """Check that a master's kubeconfig is self-contained, and points to the cluster endpoint (if any) or the master."""
     engine, plan = machine.engine(), machine.plan(Role.MASTER)
     for endpoint in (None, "localhost"):
         await engine.apply(replace(plan, attachment=Attachment(node_ip=machine.address, endpoint=endpoint)))
@@ -233,7 +233,7 @@ async def check_kubeconfig(machine: EngineMachine) -> None:
 
 
 async def check_unknown_flag(machine: EngineMachine, words: str) -> None:
-    """Check that the status message for the unknown flag `--no-such-flag` contains `words`."""
+    """Check that the engine's status reports an unknown flag. `words` is the text that the message must contain."""
     engine = machine.engine("--no-such-flag=1")
     await engine.apply(machine.plan(Role.MASTER))
     status = await reached(engine, EngineState.FAILED)

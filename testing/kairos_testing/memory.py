@@ -59,7 +59,7 @@ class MemoryNetwork:
 
 
 class MemoryTransport(Transport):
-    """One node's access to a memory network."""
+    """A transport that connects one node to a `MemoryNetwork`."""
 
     def __init__(self, network: MemoryNetwork, host: str = "127.0.0.1") -> None:
         self.network, self._at = network, host

@@ -26,7 +26,7 @@ Pair = tuple[Machine, Machine]
 
 
 class Mesh:
-    """Pings every ordered pair of machines until each has succeeded once."""
+    """Pings from every machine to every other machine, until each pair has had one successful ping."""
 
     def __init__(self) -> None:
         self.reached: dict[Pair, float] = {}
@@ -51,7 +51,7 @@ class Mesh:
 
 
 async def reach(addresses: Mapping[Machine, str], timeout: float) -> None:
-    """Wait until every ordered pair has pinged once. Raises LabError that names the pairs that have not."""
+    """Wait until every machine has pinged every other. Raises LabError, which lists the pairs that failed."""
     mesh, pairs = Mesh(), set(permutations(addresses, 2))
     mesh.use(addresses)
     pinging = asyncio.create_task(mesh.run(pairs))
@@ -61,7 +61,7 @@ async def reach(addresses: Mapping[Machine, str], timeout: float) -> None:
         await pinging
     if silent := pairs - set(mesh.reached):
         names = ", ".join(sorted(f"{one.name} -> {other.name}" for one, other in silent))
-        raise LabError(f"no ping within {timeout:g} s: {names}")
+        raise LabError(f"pings between these machines got no reply in {timeout:g} s: {names}")
 
 
 async def ping(source: Machine, address: str, wait: float = 1.0) -> float | None:

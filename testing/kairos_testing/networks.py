@@ -20,7 +20,7 @@ from kairos_core.model import Address, Attachment, PeerId
 
 
 class SharedLedger:
-    """An in-memory ledger with the topics, leases and addresses of fake nodes. Changes are visible immediately."""
+    """A shared in-memory ledger with the entries, leases and addresses of fake nodes. Changes apply immediately."""
 
     def __init__(self, token: str = "a token for tests") -> None:
         self.topics: dict[str, dict[PeerId, Mapping[str, Any]]] = {}
@@ -50,7 +50,7 @@ class SharedLedger:
         self.notify()
 
     def lease(self, pool: IPv4Network, address: IPv4Address, holder: PeerId) -> None:
-        """Give an address to a node, even if another one had it."""
+        """Lease an IP address to a node, even if another node holds that address."""
         self.leases.setdefault(pool, {})[address] = holder
         self.notify()
 
@@ -131,7 +131,7 @@ class FakeNetworkHost(NetworkHost):
 
 
 async def check_network(make: Callable[[], Network]) -> None:
-    """Check that a network plugin attaches, returns a valid Attachment, cleans up, and can attach again.
+    """Check that a network plugin sets up its network, returns a valid `Attachment`, cleans up, and can start again.
 
     Creates real interfaces, so it needs the same privileges as the network. Raises AssertionError.
     """
@@ -165,7 +165,7 @@ def _check_attachment(attachment: Attachment) -> None:
 
 
 def _check_secrets(host: FakeNetworkHost) -> None:
-    """Check that no ledger entry holds a key derived from the node's private key, since all members can read it."""
+    """Check that no ledger entry holds a key derived from the node's private key. All members can read the ledger."""
     published = repr(host.ledger.topics)
     for purpose in ("vpn", "sealing"):
         private = host.identity.exchange_key(purpose).private_bytes_raw()

@@ -1,4 +1,4 @@
-"""For authors of engines: test plans for each role in each kind of network.
+"""For authors of engines: sample engine plans (a node's Kubernetes configuration) for each role and kind of network.
 
 An engine's tests pass each plan and its settings to their `launch_of` function, and compare the result with a golden
 file.
@@ -34,7 +34,7 @@ NETWORKS: Mapping[str, Attachment] = {
 
 
 def plan_of(role: Role, place: Attachment, join: Join | None = None, datastore: SecretStr | None = None) -> NodePlan:
-    """Return a plan for a node named edge-7. The plan joins with `join` if given, else has the cluster token."""
+    """Return an engine plan for a node named edge-7. If `join` is None, the plan contains the cluster token instead."""
     return NodePlan(
         role,
         "edge-7",
@@ -48,7 +48,7 @@ def plan_of(role: Role, place: Attachment, join: Join | None = None, datastore: 
 
 
 def plans(networks: Mapping[str, Attachment], join: Join, datastore: SecretStr) -> Iterator[tuple[str, NodePlan]]:
-    """Yield a name and a plan for each combination of Kubernetes role, network kind and optional database."""
+    """Yield a name and an engine plan for each combination of Kubernetes role, network kind and optional database."""
     for role in (Role.MASTER, Role.CLUSTER_INIT, Role.HA, Role.WORKER):
         joined = join if role in (Role.HA, Role.WORKER) else None
         for network, place in networks.items():
@@ -58,7 +58,7 @@ def plans(networks: Mapping[str, Attachment], join: Join, datastore: SecretStr) 
 
 
 def plans_of_master(block: str, join: Join, datastore: SecretStr) -> Iterator[tuple[str, NodePlan]]:
-    """Yield three plans for testing a setting in the master section: two for masters and one for a worker."""
+    """Yield engine plans for testing a setting in the config's master section: two for masters, one for a worker."""
     vpn = NETWORKS["vpn"]
     yield f"master/ha vpn {block}", plan_of(Role.HA, vpn, join)
     yield f"master vpn external_db {block}", plan_of(Role.MASTER, vpn, datastore=datastore)
@@ -66,7 +66,7 @@ def plans_of_master(block: str, join: Join, datastore: SecretStr) -> Iterator[tu
 
 
 def plans_of_worker(block: str, join: Join) -> Iterator[tuple[str, NodePlan]]:
-    """Yield two plans for testing a setting in the worker section: one for a worker and one for a master."""
+    """Yield engine plans for testing a setting in the config's worker section: one for a worker, one for a master."""
     vpn = NETWORKS["vpn"]
     yield f"worker vpn {block}", plan_of(Role.WORKER, vpn, join)
     yield f"master vpn {block}", plan_of(Role.MASTER, vpn)
@@ -92,7 +92,7 @@ L = TypeVar("L", bound=Launch)
 
 
 def described(launch: Launch, *others: str) -> str:
-    """Format how an engine starts Kubernetes as text, plus engine-specific lines. The fake secrets are included."""
+    """Return a text that describes how an engine starts Kubernetes, including the fake secrets and any extra lines."""
     lines = [f"{launch.service}: {' '.join(launch.arguments)}"]
     lines += [f"{name}={secret.get_secret_value()}" for name, secret in launch.environment.items()]
     lines += others

@@ -1,4 +1,4 @@
-"""For authors of engines: checks of an engine that has applied no plan, as in a CLI command.
+"""For authors of engines: checks an engine object that has applied no Kubernetes configuration, as in a CLI command.
 
 Such an engine has only the files of its service that another process has left on the disk.
 
@@ -23,14 +23,14 @@ from kairos_core.service.installed_files import Disk
 
 @dataclass(frozen=True, slots=True)
 class LeftoverMachine:
-    """A test machine with service files but no process. `make` creates an engine for a root and a supervisor."""
+    """A test machine with service files but no process. `make` takes a root and a supervisor, and returns an engine."""
 
     make: Callable[..., Engine]
     home: Home
     root: Path
 
     def engine(self) -> Engine:
-        """Return an engine that has applied no plan."""
+        """Return a new engine object that has not applied any Kubernetes configuration."""
         return self.make(root=self.root, supervisor=ChildProcess(self.home, self.root))
 
     def leave(self, service: Service, log: str, **record: Any) -> None:
@@ -50,7 +50,7 @@ class LeftoverMachine:
 
 
 async def check_no_service(left: LeftoverMachine) -> None:
-    """Check that an engine reports no service on a machine where no plan was ever applied."""
+    """Check that an engine reports no service on a machine where Kubernetes was never configured."""
     assert await left.engine().service() is None, "before apply() there must be no service"
 
 

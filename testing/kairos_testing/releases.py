@@ -97,7 +97,7 @@ class _ReleaseHandler(BaseHTTPRequestHandler):
 
 @contextmanager
 def served(certificate: Path | None = None) -> Iterator[Releases]:
-    """Serve releases at `url` from a thread. Use TLS if `certificate`, a file with certificate and key, is given."""
+    """Run the fake download server in a thread. If `certificate` (a certificate and key file) is given, use TLS."""
     releases = Releases()
     handler = type("Handler", (_ReleaseHandler,), {"releases": releases})
     server = ThreadingHTTPServer(("127.0.0.1", 0), handler)

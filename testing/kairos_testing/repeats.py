@@ -1,4 +1,4 @@
-"""The number of repeats of randomised tests: few in everyday runs, many in thorough ones."""
+"""Sets how often randomised tests repeat: a few times in normal test runs, and many times in thorough runs."""
 
 from __future__ import annotations
 

@@ -37,7 +37,7 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class ServedNode:
-    """A `FakeControl` that is served at a unix socket and on a port of loopback."""
+    """A fake node (`FakeControl`) whose API is served on a unix socket and on a loopback TCP port."""
 
     control: FakeControl
     listen: Listen

@@ -139,7 +139,7 @@ def _check_atomic(make: Callable[[], LedgerStore]) -> None:
     except Exception:  # any error is allowed: the batch breaks the contract
         store.close()
     else:
-        raise AssertionError("a batch with an entry that is not bytes must be refused")
+        raise AssertionError("the store accepted a batch in which one entry has a type other than bytes")
     assert _loaded(make) == [b"1"], "a batch that fails must change nothing"
 
 

@@ -7,7 +7,7 @@ from kairos_core.service.supervisor import Supervisor
 
 
 class FakeSupervisor(Supervisor):
-    """A fake init system that records its calls. Set `runs` to the service's state, and `words` to its log.
+    """A fake init system that records its calls. The attribute `runs` is the service's state, and `words` is its log.
 
     A service has one file, `/etc/units/NAME`, with its command.
     """

@@ -1,4 +1,4 @@
-"""Simulates only the gossip of many nodes in virtual time, so that one test can run a thousand of them.
+"""Simulates many nodes that run only the gossip protocol, in virtual time. One test can run a thousand nodes.
 
     swarm = Swarm(seed=7, nodes=200, loss=0.01)
     swarm.acquaint()
@@ -129,7 +129,7 @@ class Swarm:
         heapq.heappush(self._queue, (max(when, self.now), next(self._order), action))
 
     def run(self, seconds: float, until: Callable[[], bool] = lambda: False, step: float = 0.05) -> bool:
-        """Advance virtual time. Return True if the condition, checked every `step` seconds, ended the run early."""
+        """Advance virtual time. Check the stop condition every `step` seconds, and return True if it was met."""
         end = self.now + seconds
         while self.now < end:
             if until():

@@ -69,7 +69,7 @@ class RecordingHost(TransportHost):
         self._drop_came.set()
 
     async def saw_drop(self, *any_of: str) -> str:
-        """Wait until the transport reports a drop with one of these reasons (default: any). Return the reason."""
+        """Wait until the transport drops input for one of these reasons (default: any reason). Return the reason."""
         async with asyncio.timeout(CHECK_TIMEOUT):
             while True:
                 for name in any_of or tuple(self.drops):
@@ -145,7 +145,7 @@ async def check_messages_arrive_whole_and_in_order(make: MakeTransport) -> None:
 
 
 async def check_the_largest_message_arrives_and_a_larger_is_refused(make: MakeTransport) -> None:
-    """Check that a message of `MAX_MESSAGE` bytes arrives. A larger one must raise ValueError and keep the stream."""
+    """Check that a message of `MAX_MESSAGE` bytes arrives. Larger ones must raise ValueError; the stream stays open."""
     async with running(make, RecordingHost("left"), RecordingHost("right")) as (left, right):
         near, far = await left.open_stream(right)
         try:
@@ -224,7 +224,7 @@ async def check_a_non_member_is_refused(make: MakeTransport) -> None:
 
 
 async def check_clocks_may_differ(make: MakeTransport) -> None:
-    """Check that nodes connect if their clocks differ by one key epoch, or by more when they use the join key."""
+    """Check that nodes connect if their clocks differ by one key period. The join key allows larger differences."""
     for wrong in (3600.0, -3600.0, 36_000.0, -NOON):
         right_host = RecordingHost("right", unix_now=NOON + wrong)
         async with running(make, RecordingHost("left"), right_host) as (left, right):

@@ -25,7 +25,7 @@ TRIALS = 20_000
 
 
 class Stopwatch:
-    """Records for each timed function: the call count, ns spent in it, and ns in the interpreter after it."""
+    """Records each timed function's call count, its run time, and the interpreter time after each call, in ns."""
 
     def __init__(self) -> None:
         self.stages: dict[str, list[int]] = {}

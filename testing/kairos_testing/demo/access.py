@@ -20,7 +20,7 @@ _BRIDGE_PORT = 8080
 
 @asynccontextmanager
 async def open_access(lab: Lab) -> AsyncIterator[str]:
-    """Make the machines available to `enter_command`, and yield a link to the dashboard with its API token."""
+    """Allow shells on the demo's machines (`enter_command`), and yield a dashboard link that includes the API token."""
     for machine in lab.machines:
         machine.path(HOME).mkdir(exist_ok=True)
     commands = {machine.name: machine.command_line("env", env=ENVIRONMENT) for machine in lab.machines}

@@ -57,7 +57,7 @@ class FakeK3s(DemoEngine):
 
 
 class RealK3s(DemoEngine):
-    """A real k3s. The machines cannot reach a registry, so it uses the kit's pause image and no add-ons."""
+    """A real k3s. The machines cannot reach a registry, so k3s uses the test kit's pause image and no add-ons."""
 
     name = "k3s"
 
@@ -102,7 +102,7 @@ def installed_engine() -> DemoEngine:
 
 
 def choose_engine(name: str, masters: int, workers: int, progress: Progress, warn: Callable[[str], None]) -> DemoEngine:
-    """Return the engine `auto`, `k3s`, `kubeadm` or `fake`, after downloading what it needs.
+    """Download and return the selected Kubernetes distribution: `auto`, `k3s`, `kubeadm` or `fake`.
 
     If a real one cannot run here, `auto` passes the reason to `warn` and returns the fake. The others raise LabError.
     """

@@ -44,7 +44,7 @@ class DemoOptions:
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """The progress of a demo stage: `done` steps out of `total`, and the `seconds` since all agents were running."""
+    """The progress of a demo stage: finished steps, total steps, and the seconds since all agents were running."""
 
     stage: str
     done: int
@@ -165,7 +165,7 @@ class Demo:
         )
 
     async def _connect_laptop(self) -> tuple[Machine, str]:
-        """Add the administrator's laptop, and return it with its kubeconfig. With sites, its router blocks UDP."""
+        """Add the administrator's laptop, and return it with its kubeconfig. With --sites, its router blocks UDP."""
         if self._public is None:
             laptop, options = await self._lab.add(LAPTOP), []
         else:
@@ -190,7 +190,7 @@ class Demo:
 
 
 async def run_demo(wish: DemoOptions, report: Report, present: Present) -> DemoResult:
-    """Create a lab, form the cluster, call `present` while it runs, and clean up.
+    """Create a lab, form the cluster, call the `present` callback while the cluster runs, and then clean up.
 
     Raises KairosError with the reason, the log directory and the last log lines.
     """

@@ -1,4 +1,4 @@
-"""The demo's administrator laptop: it is not a node, and has `kairos bridge`, the operator key and the kubeconfig."""
+"""The demo's admin laptop, which is not a node. It runs `kairos bridge`, and has the operator key and a kubeconfig."""
 
 from __future__ import annotations
 

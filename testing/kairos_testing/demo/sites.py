@@ -20,7 +20,7 @@ WAYS_TIMEOUT = 30.0
 
 
 async def make_sites(lab: Lab, count: int, kinds: Mapping[str, Router] = SITES) -> tuple[list[Machine], Machine]:
-    """Return two machines behind each router, and a public machine with a relay, which serves a DHT too.
+    """Create two machines behind each router, and one public machine that runs a relay and a DHT. Return them.
 
     The router of `home-1` and `home-2` is the machine `home-1-router`.
     """
@@ -43,7 +43,7 @@ def rendezvous(public: Machine | None) -> dict[str, list[str]]:
 
 
 async def find_ways(machines: Sequence[Machine]) -> dict[tuple[str, str], str]:
-    """Return the VPN path for each ordered pair of the machines from `make_sites`, by name.
+    """Return the VPN path between each ordered pair of the sites' machines, keyed by machine names.
 
     Traffic starts on the relay, so this waits for the direct paths that the routers allow, up to WAYS_TIMEOUT.
     """

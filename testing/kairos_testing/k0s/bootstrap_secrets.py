@@ -30,7 +30,7 @@ def delete_secret(places: K0sPlaces, token_id: str) -> None:
 
 
 def has_secret(state: Mapping[str, Any], token_id: str) -> bool:
-    """Return whether the state of a cluster holds the Secret of a token."""
+    """Return True if the cluster state contains the Secret of a join token."""
     return bool(state["records"].get(f"configmaps/kube-system/{_PREFIX}{token_id}", {}).get("object"))
 
 

@@ -36,7 +36,7 @@ _NO_NETWORK = (
 
 
 class _Controller(Server):
-    """The fake k3s server with k0s behaviour: its files, and etcd members that remain when their node is deleted."""
+    """The fake k3s server, adapted to k0s: it writes k0s's files, and keeps an etcd member when its node is deleted."""
 
     MEMBERS_ARE_NODES = False
 
@@ -68,7 +68,7 @@ class _Controller(Server):
 
 
 def _with_pod_networks(nodes: dict[str, Any], network: dict[str, Any]) -> dict[str, Any]:
-    """Give each node a /24 pod subnet numbered by its address's last byte. With a custom CNI, no node gets ready."""
+    """Give each node a /24 pod subnet based on its address's last byte. With a custom CNI, report nodes as NotReady."""
     pods = ip_network(network.get("podCIDR", "10.244.0.0/16"))
     for node in nodes["items"]:
         number = ip_address(node["status"]["addresses"][0]["address"]).packed[-1]
@@ -122,7 +122,7 @@ def _may_join(token: K0sToken, member: str, stop: threading.Event) -> bool:
 
 
 def cluster_state(token: K0sToken) -> dict[str, Any]:
-    """Return the state of the cluster that a token joins. Raises Refused for an invalid token, or Unreachable."""
+    """Return the state of the cluster that a join token belongs to. Raises Refused (invalid token) or Unreachable."""
     try:
         access = Access.validated(token.server, token.secret, "server")
         state: dict[str, Any] = json.loads(access.ask("GET", "/v1-k3s/state"))
@@ -139,7 +139,7 @@ def is_load_balanced(state: dict[str, Any]) -> bool:
 
 
 def token_text(options: K0sOptions, places: K0sPlaces) -> str:
-    """Return the join token from an argument or file, or "". k0s 1.34 ignores the environment. Raises Refused."""
+    """Return the join token from an argument or file, or "". Like k0s 1.34, ignore the environment. Raises Refused."""
     file = options.value("token-file")
     if file and options.words:
         raise Refused("you can only pass one token argument either as a CLI argument or as a flag")

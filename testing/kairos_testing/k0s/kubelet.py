@@ -23,5 +23,5 @@ def save_kubelet_config(places: K0sPlaces, file: Path, server: str, authority: s
 
 
 def share_node_password(places: K0sPlaces) -> None:
-    """Give all nodes one k3s node password. k0s has no node passwords, so a wiped machine can reuse its name."""
+    """Write the same k3s node password on all nodes, so that a wiped machine can reuse its name, as it can in k0s."""
     write_private(places.inside / "etc/rancher/node/password", "k0s")

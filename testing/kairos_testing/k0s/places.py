@@ -70,7 +70,7 @@ class K0sPlaces:
 
     @property
     def inside(self) -> Path:
-        """The data directory of the internal fake k3s."""
+        """The data directory of the fake k3s that the fake k0s runs internally."""
         return self.data / "stand-in"
 
 

@@ -49,7 +49,7 @@ class K0sToken:
     id: str = field(default="", kw_only=True)
 
     def is_valid(self, state: Mapping[str, Any]) -> bool:
-        """Return whether the token's Secret is in the state of a cluster."""
+        """Return True if the cluster state contains this token's Secret."""
         return has_secret(state, self.id)
 
 

@@ -21,7 +21,7 @@ TIMEOUT, HEARTBEAT_TIMEOUT = 10.0, 5.0
 
 
 class JoinRefusal(Exception):
-    """The server refused the request, or failed the check against the token."""
+    """The server refused the request, or the server's CA does not match the join token."""
 
 
 class Unauthorized(JoinRefusal):
@@ -96,7 +96,7 @@ class Access:
         return access
 
     def certified(self, user: str, password: str) -> Access:
-        """Return a client that uses the credentials from the join instead of the token."""
+        """Return a client that authenticates with the credentials received when joining, instead of the join token."""
         return Access(self.url, password, user, self.authority)
 
     def at(self, url: str) -> Access:

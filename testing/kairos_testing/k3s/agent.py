@@ -91,7 +91,7 @@ def join(
 
 
 def _beat(access: Access, heartbeat: Heartbeat, *, is_first: bool = False) -> dict[str, Any]:
-    """Send a heartbeat. Return all server addresses, and the password that replaces a client certificate.
+    """Send a heartbeat. Return all server addresses, and a password that the fake uses as a client certificate.
 
     The first heartbeat of a process registers the node.
     """

@@ -49,7 +49,7 @@ class Api:
     """The request handlers of one server."""
 
     def __init__(self, store: Store, name: str, passwords: tuple[str, str], *, grace: float) -> None:
-        """Set up the handlers. `name` is the server's node name; `passwords` admit joining servers and agents."""
+        """Set up the handlers. `name` is the node name. `passwords` holds the server and agent join passwords."""
         self.store, self._name, self._grace = store, name, grace
         self.is_member, self.members_are_nodes = True, True
         self.rotate: Callable[[str], None] = lambda new: None  # raises ErrorAnswer
@@ -116,7 +116,7 @@ class Api:
         self.store.add_member(name, url)
 
     def beat(self, headers: Mapping[str, str], body: Mapping[str, Any]) -> dict[str, Any]:
-        """Process an agent's heartbeat (header names in lower case). Return all servers and its certificate.
+        """Process an agent's heartbeat (with lower-case header names). Return all servers and the agent's certificate.
 
         Raises ErrorAnswer.
         """

@@ -1,4 +1,4 @@
-"""Reads config.yaml and config.yaml.d, whose keys k3s inserts as flags before its command-line arguments.
+"""Reads config.yaml and config.yaml.d. k3s converts their keys to flags and puts them before the command-line flags.
 
 Source: k3s-io/k3s pkg/configfilearg/parser.go.
 """
@@ -44,7 +44,7 @@ def _flag(argv: Sequence[str]) -> str:
 
 
 def _merged(files: Sequence[Path]) -> dict[str, Any]:
-    """Merge the keys of all files. A later key replaces an earlier one, or appends to it if it ends with "+"."""
+    """Merge all config files. A later value replaces an earlier one, or is appended if its key ends with "+"."""
     merged: dict[str, Any] = {}
     if files:
         import yaml  # imported late, for a faster start without config files

@@ -44,7 +44,7 @@ class Node:
         return "02:" + IPv4Address(self.address).packed.hex(":") + ":01"
 
     def pod(self, number: int = 0) -> str:
-        """Return the address of one of the node's pods; pod 0 has the first address after the bridge."""
+        """Return the address of one of the node's pods. Pod 0 gets the first address after the pod gateway."""
         return str(self.share[2 + number])
 
 

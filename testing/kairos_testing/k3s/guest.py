@@ -19,13 +19,13 @@ _OWNER = "KAIROS_STAND_IN_OWNER"
 
 
 def settings(root: Path) -> str:
-    """Return shell lines that set a fake's root directory and, unless that is /, tie the fake to this process."""
+    """Return shell lines that set the fake's root directory. If the root is not /, the fake exits with this process."""
     lines = f"export KAIROS_STAND_IN_ROOT={shlex.quote(str(root))}\n"
     return lines if root == Path("/") else f"{lines}export {_OWNER}={os.getpid()}\n"
 
 
 def end_with_owner() -> None:
-    """Exit this process when the process that installed the fake exits, if one is recorded."""
+    """Exit this process when its owner exits. The owner is the process that installed the fake, if it is recorded."""
     if owner := os.environ.get(_OWNER):
         try:
             descriptor = pidfd_open(int(owner))
@@ -35,7 +35,7 @@ def end_with_owner() -> None:
 
 
 def keep_to_loopback(listener: socket.socket) -> None:
-    """Make a confined fake's socket receive only from `lo`, on any address. See SO_BINDTODEVICE in socket(7)."""
+    """Outside a lab machine, restrict a socket to the loopback interface. See SO_BINDTODEVICE in socket(7)."""
     if _OWNER in os.environ:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo")
 

@@ -1,4 +1,4 @@
-"""The credentials of a node's kubelet: its certificate, and the kubeconfig that names it."""
+"""A kubelet's credentials: its certificate, and the kubeconfig that refers to that certificate."""
 
 from __future__ import annotations
 

@@ -63,7 +63,7 @@ class _Line:
 
 
 def kubectl(argv: Sequence[str], default: Path, *, others: Sequence[str] = ()) -> int:
-    """Run a kubectl command and return its exit code. `others` lists valid resource kinds that have no objects."""
+    """Run a kubectl command and return its exit code. `others` lists extra resource kinds, which are always empty."""
     try:
         line = parse(argv)
         file = Path(line.flags.get("kubeconfig") or os.environ.get("KUBECONFIG") or default)

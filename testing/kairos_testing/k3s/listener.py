@@ -95,7 +95,7 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
         return json.dumps(found[0])
 
     def _members(self, body: Mapping[str, Any]) -> str:
-        """Return the etcd members. DELETE first removes the member named in the body."""
+        """Return the etcd members. For a DELETE request, first remove the member that the request body names."""
         self.api.nodes()  # without a quorum this raises, as for nodes
         if self.command == "DELETE":
             self.api.store.remove_member(str(body.get("name")))

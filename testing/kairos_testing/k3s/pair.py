@@ -27,7 +27,7 @@ class Pair:
 
 
 def write_private(path: Path, text: str, mode: int = 0o600) -> None:
-    """Replace a file atomically, so that other users can never read it."""
+    """Replace a file atomically. Other users cannot read the file at any time."""
     path.parent.mkdir(parents=True, exist_ok=True)
     draft = path.with_name(f"{path.name}.{os.getpid()}.new")
     with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode), "w") as file:

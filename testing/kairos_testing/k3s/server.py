@@ -164,7 +164,7 @@ class Server:
         return _bracketed(bound) if bound not in ("", "0.0.0.0", "::") else "127.0.0.1"
 
     def _become_member(self, stop: threading.Event) -> bool:
-        """Add this server as an etcd member, locally and on the server that it joins. Return True on success.
+        """Add this server to the etcd member list, both locally and on the server being joined. Return True on success.
 
         As in k3s (pkg/etcd/etcd.go), an existing etcd member keeps its old address (Test), and a joining one waits
         while another member is unreachable (Start). Raises Fatal.
@@ -181,7 +181,7 @@ class Server:
         return True
 
     def _is_taken_in(self, url: str, stop: threading.Event) -> bool:
-        """Ask the joined server to add this etcd member, retrying until it does or `stop` is set. Raises Fatal."""
+        """Ask an existing server to add this one to etcd. Retry until it succeeds or `stop` is set. Raises Fatal."""
         access = self._access(self._options.value("server"))
         while not stop.is_set():
             try:
@@ -196,7 +196,7 @@ class Server:
         return False
 
     def _wait_for_membership(self, stop: threading.Event) -> None:
-        """Log the address mismatch until `stop`. k3s keeps retrying, and never updates the address in etcd."""
+        """Log that etcd has another address for this server, until `stop` is set. k3s never updates that address."""
         found = " ".join(_member(name, url) for name, url in sorted(self._store.members().items()))
         while not stop.is_set():
             log(
@@ -228,7 +228,7 @@ class Server:
         )
 
     def _rotate(self, new: str) -> None:
-        """Rotate the token. It is written immediately, and takes effect at the next start. Raises ErrorAnswer."""
+        """Rotate the token. The new token is saved now, and takes effect at the next start. Raises ErrorAnswer."""
         new = new or secrets.token_hex(16)
         try:
             if _BOOTSTRAP_TOKEN.fullmatch(new):
@@ -265,7 +265,7 @@ class Server:
             self._tombstone.unlink()
 
     def _authorities(self) -> dict[str, str]:
-        """Return the CAs for a new cluster: those on disk, which outlive the datastore, or new ones."""
+        """Return the CAs for a new cluster. Reuse any CAs on disk (they outlive the datastore), or create new ones."""
         fresh = _new_authorities()
         return {name: file.read_text() for name in fresh if (file := self._tls / name).exists()} or fresh
 
@@ -274,7 +274,7 @@ class Server:
         return Access(url, self._store.certificate(""), "member", (self._tls / "server-ca.crt").read_text())
 
     def _replicate(self, api: Api, stop: threading.Event) -> None:
-        """Sync with each other server in its own thread, since an unreachable one blocks for seconds."""
+        """Sync with every other server, one thread per server, since an unreachable server blocks for seconds."""
         followed = {self._me.name}
         for _ in _times(stop):
             for name in self._store.members().keys() - followed:
@@ -310,7 +310,7 @@ class Server:
         write_private(file, text, int(self._options.value("write-kubeconfig-mode", "600"), 8))
 
     def _write_agent_token(self, authority: str) -> None:
-        """Write the agent token if there is a separate one, else a link to the server token."""
+        """Write the agent token file. If there is no separate agent token, link the file to the server token."""
         file, password = self._directory / "agent-token", agent_password(self._options)
         file.unlink(missing_ok=True)
         if password:

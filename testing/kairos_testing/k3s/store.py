@@ -75,7 +75,7 @@ class Store:
             state |= {"token": _digest(new), "rotations": state.get("rotations", 0) + 1}
 
     def certificate(self, node: str) -> str:
-        """Return the password that stands in for a node's certificate, or for etcd's if no name is given."""
+        """Return the password that the fake uses as a node's certificate. An empty name selects etcd's certificate."""
         key = self._state["secrets"]["server-ca.key"].encode()
         return hmac.new(key, node.encode(), "sha256").hexdigest()
 
@@ -90,7 +90,7 @@ class Store:
         return str(self._state.get("kind", ""))
 
     def beat(self, heartbeat: Heartbeat, *, is_first: bool) -> None:
-        """Record a heartbeat. For a deleted node, only the first heartbeat of a process counts.
+        """Record a node's heartbeat. A deleted node registers again only with the first heartbeat after a restart.
 
         Raises PermissionError when the name belongs to another machine.
         """
@@ -155,7 +155,7 @@ class Store:
             return "url" not in self._state["members"].get(name, {"url": ""})
 
     def deploy(self, addon: str, checksum: str, objects: tuple[str, ...]) -> None:
-        """Set the objects that a k3s AddOn owns, and delete the ones that it owned before but no longer lists."""
+        """Set the objects that a k3s AddOn owns. Delete the AddOn's earlier objects that are not in the new list."""
         with self._transaction() as state:
             change = state["addons"].get(addon, {}).get("change", 0) + 1
             state["addons"][addon] = {"change": change, "checksum": checksum, "objects": list(objects)}

@@ -1,4 +1,4 @@
-"""The download cache, which concurrent and interrupted runs share."""
+"""The download cache. It is safe to use when runs are concurrent or are interrupted."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def cache_directory() -> Path:
 
 
 def cached(name: str, fill: Callable[[Path], None]) -> Path:
-    """Return a cache directory. If no earlier call finished filling it, call `fill` with the empty directory.
+    """Return a cache directory. If the directory is missing or incomplete, first call `fill` on an empty one.
 
     The directory is filled in place, because conda packages contain their own path. Raises LabError.
     """

@@ -50,7 +50,7 @@ _CAPABILITIES = (
 
 
 def configure_containerd(machine: Machine, programs: Path) -> None:
-    """Write containerd's configuration. Every container gets the directory `programs` as /usr/local/bin.
+    """Write containerd's configuration, which mounts the directory `programs` at /usr/local/bin in every container.
 
     This keeps 400 MB of programs out of the images: no machine unpacks them, and all share one copy in memory.
     """

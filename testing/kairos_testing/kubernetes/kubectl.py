@@ -20,7 +20,7 @@ POLL = 1.0
 
 @dataclass(frozen=True, slots=True)
 class Kubectl:
-    """Runs kubectl on `machine` with that machine's `kubeconfig` file. For k3s, `command` is `("k3s", "kubectl")`."""
+    """Runs kubectl on a lab machine, with that machine's kubeconfig. For k3s, `command` is `("k3s", "kubectl")`."""
 
     machine: Machine
     kubeconfig: str
@@ -61,7 +61,7 @@ class Kubectl:
         async def check() -> None:
             nodes = await self.nodes()
             if missing := [name for name in names if not nodes.get(name)]:
-                raise LabError(f"not Ready: {', '.join(missing)}")
+                raise LabError(f"these nodes are not Ready: {', '.join(missing)}")
 
         await eventually(check, timeout)
 

@@ -20,7 +20,7 @@ APPLETS = frozenset({"sh", "sleep", "sed", "httpd", "wget", "nslookup", "timeout
 
 
 def fetch_containerd() -> Path:
-    """Return the directory that contains the programs of `CONTAINERD`. Raises LabError."""
+    """Return the directory that contains the containerd executables (`CONTAINERD`). Raises LabError."""
     if found := shutil.which("containerd"):
         directory = Path(found).parent
         version = re.search(r" v?(\d+)\.(\d+)\.", _output(found, "--version"))
@@ -31,7 +31,7 @@ def fetch_containerd() -> Path:
 
 
 def fetch_busybox() -> Path:
-    """Return a busybox that has the `APPLETS`. Raises LabError."""
+    """Return a busybox executable that provides all commands listed in `APPLETS`. Raises LabError."""
     if (found := shutil.which("busybox")) and set(applets(Path(found))) >= APPLETS:
         return Path(found)
     return cached("busybox", lambda directory: _unpack("busybox-static", ["busybox"], directory)) / "busybox"

@@ -22,7 +22,7 @@ _RESOLVE = f"timeout {REQUEST_TIMEOUT} nslookup -type=a $1 | grep -Fw $2"
 
 @dataclass(frozen=True, slots=True)
 class Answers:
-    """The results of the pods' connectivity checks, keyed by source node (in `pods`: by source and target node).
+    """The results of the pods' connectivity checks, keyed by source node. `pods` is keyed by source and target node.
 
     `dns` is empty if names were not checked.
     """
@@ -93,7 +93,7 @@ class Workload:
         )
 
     async def until_answering(self, nodes: Collection[str], timeout: float = 120.0) -> Answers:
-        """Wait until a `probe` of these nodes fully succeeds, and return its result. Raises LabError on a timeout."""
+        """Wait until the pods on these nodes pass all connectivity checks. Return the results. Raises LabError."""
 
         async def check() -> Answers:
             answers = await self.probe(nodes)

@@ -28,7 +28,7 @@ MAX_COMMAND_LINE = 2048
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """A request to run `entry` (`package.module:function`) in the namespaces at the given paths. Sent as JSON."""
+    """A JSON request to the fork server: run `entry` (`package.module:function`) in the given namespaces."""
 
     entry: str
     argv: Sequence[str]
@@ -132,7 +132,7 @@ class Followed:
 
 
 class ForkServer:
-    """Starts Python commands on lab machines in milliseconds, by forking a process that has done their imports.
+    """Starts Python commands on lab machines in milliseconds, by forking a process that has already imported them.
 
         with ForkServer({"kairos": "kairos_core.cli:main"}, ["kairos_testing.agents:preload"]) as forks:
             async with Lab(3, forks=forks) as lab: ...

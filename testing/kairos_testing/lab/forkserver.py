@@ -1,4 +1,4 @@
-"""The process behind `ForkServer`: imports commands once, and forks them onto lab machines.
+"""The process behind `ForkServer`. It imports the commands once, then forks to run each command on a lab machine.
 
 An agent's imports take a second of CPU time, far more than the rest of its startup. Each request carries the
 descriptors of stdout, stderr and a pipe. The server writes to the pipe the new pid, as seen from outside the lab, and
@@ -76,7 +76,7 @@ def _keep(order: Order, stdout: int, stderr: int, told: int) -> NoReturn:
 
 
 def _enter(namespaces: Sequence[str]) -> None:
-    """Join namespaces, see setns(2). Open all files first, since joining one can hide the /proc entries of others."""
+    """Enter namespaces with setns(2). All files are opened first, since entering a namespace can hide /proc entries."""
     libc = ctypes.CDLL(None, use_errno=True)
     descriptors = [os.open(path, os.O_RDONLY | os.O_CLOEXEC) for path in namespaces]
     for path, descriptor in zip(namespaces, descriptors, strict=True):
@@ -112,7 +112,7 @@ def _become(order: Order, stdout: int, stderr: int) -> NoReturn:
 
 
 def _show(argv: Sequence[str]) -> None:
-    """Make /proc show this command line, by overwriting the server's own arguments, which are long enough."""
+    """Make /proc show this command line, by overwriting the arguments inherited from the fork server (long enough)."""
     fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
     start, end = (int(field) for field in fields[45:47])  # arg_start and arg_end, see proc(5)
     words = b"".join(os.fsencode(word) + b"\0" for word in argv)[: end - start - 1]

@@ -1,4 +1,4 @@
-"""The lab: machines on one bridge, and network partitions between them."""
+"""The lab: test machines on one Linux bridge, with support for network partitions."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _UNLOCKED_GRACE = 60.0
 
 
 class Lab:
-    """A set of test machines on one bridge. They run in namespaces, so the host's network does not change.
+    """A set of test machines on one Linux bridge. The machines run in namespaces, so the host's network is unchanged.
 
     `rootless` puts everything into a user namespace (the default for all but root). `tunnel` raises early if
     machines could not open /dev/net/tun. `programs` is a directory that comes first in every machine's PATH; after it

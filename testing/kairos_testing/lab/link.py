@@ -40,7 +40,7 @@ class Link:
     _loss: int = field(default=0)
 
     async def wire(self, machine: Namespaces) -> None:
-        """Plug a freshly started machine into the bridge as `eth0`, with all its addresses."""
+        """Connect a newly started machine to the lab's Linux bridge as `eth0`, and assign its addresses."""
         self._machine, self._blocked, self._loss = machine, frozenset(), 0
         # A new name each time: the kernel takes a while to remove the port of a machine that lost power.
         self._boots += 1
@@ -63,7 +63,7 @@ class Link:
         await must_run([*machine.enter("net"), "ip", "-batch", "-"], stdin="\n".join(commands))
 
     async def down(self) -> None:
-        """Pull the cable: the machine keeps its addresses and loses the carrier."""
+        """Simulate an unplugged cable: the interface loses its carrier, but keeps its addresses."""
         await self._in_hub(f"link set {self._port} down")
 
     async def up(self) -> None:

@@ -76,13 +76,13 @@ class Machine:
         return Path(f"/proc/{self.pid}/root{inside}")
 
     def inside(self, namespace: str) -> Machine:
-        """Return a view of this machine that runs commands in one of its network namespaces, like a pod."""
+        """Return a copy of this machine object that runs commands in one of its network namespaces, such as a pod's."""
         pod = copy(self)
         pod._within = ("ip", "netns", "exec", namespace)
         return pod
 
     async def power_on(self) -> None:
-        """Start the machine with its old disk, and plug in the cable. Raises LabError."""
+        """Start the machine with its existing disk, and connect it to the network. Raises LabError."""
         if self._namespaces is not None:
             return
         hub = self.link.hub
@@ -145,7 +145,7 @@ class Machine:
         return ["env", "-i", *variables, *self._enter(), *self._within, *command]
 
     async def start(self, *command: str, env: Mapping[str, str] | None = None, log: str = "") -> Process:
-        """Start a command. Its output goes to the log named `log`, by default after the executable."""
+        """Start a command. `log` is the name of its log file, and defaults to the name of the executable."""
         command = (*self._within, *command)
         name, variables = Path(command[len(self._within)]).name, {**self._environment, **(env or {})}
         file = self.directory / "log" / f"{log or name}.log"
@@ -160,7 +160,7 @@ class Machine:
     async def run(
         self, *command: str, check: bool = True, env: Mapping[str, str] | None = None, timeout: float = 30.0
     ) -> Output:
-        """Run a command to completion. Raises LabError on a timeout, and with `check` if it fails."""
+        """Run a command to completion. Raises LabError on a timeout, or if `check` is set and the command fails."""
         variables, command = {**self._environment, **(env or {})}, (*self._within, *command)
         if forks := self._forks_of(command):
             output = await forks.run(self._places, command, variables, timeout)

@@ -86,7 +86,7 @@ def check_containers(*, rootless: bool) -> None:
 
 @dataclass(slots=True)
 class Namespaces:
-    """A set of namespaces and the process that keeps them alive. `pid` is the outside pid of their process 1."""
+    """A set of namespaces and the process that keeps them alive. `pid` is the host PID of their init process."""
 
     pid: int
     rootless: bool
@@ -94,7 +94,7 @@ class Namespaces:
 
     @classmethod
     async def make(cls, command: Sequence[str], *, rootless: bool) -> Namespaces:
-        """Start the holder process: a command that unshares namespaces and runs a script that prints `ready PID`.
+        """Start the process that creates and holds the namespaces. It runs a script that prints `ready PID`.
 
         Raises LabError with the command's output if it exits before that.
         """
@@ -114,7 +114,7 @@ class Namespaces:
         return cls(int(pid), rootless, holder)
 
     def has_own(self, kind: str) -> bool:
-        """Return True if the namespace of this kind (such as `cgroup`) differs from the caller's."""
+        """Return True if the namespace of the given kind (such as `cgroup`) is not shared with the current process."""
         return os.readlink(f"/proc/{self.pid}/ns/{kind}") != os.readlink(f"/proc/self/ns/{kind}")
 
     def enter(self, *kinds: str) -> list[str]:
@@ -127,12 +127,12 @@ class Namespaces:
         return [f"/proc/{self.pid}/ns/{kind}" for kind in (*(["user"] if self.rootless else []), *kinds)]
 
     def proceed(self) -> None:
-        """Send a line to the script in these namespaces, which waits for it before it continues."""
+        """Let the waiting script in these namespaces continue, by sending it a line."""
         assert self._holder.stdin is not None
         self._holder.stdin.write(b"\n")
 
     async def ended(self) -> None:
-        """Wait until process 1 has exited by itself."""
+        """Wait until the init process (PID 1) of these namespaces exits by itself."""
         await self._holder.wait()
 
     async def close(self, *, at_once: bool = False) -> None:

@@ -1,4 +1,4 @@
-"""Forwards a TCP port of the host's loopback to a machine's loopback, through a Unix socket that both can reach."""
+"""Forwards a TCP port from the host's loopback interface to a lab machine's, through a shared Unix socket."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Connect = Callable[[], Awaitable[tuple[StreamReader, StreamWriter]]]
 
 @asynccontextmanager
 async def forward_port(machine: Machine, port: int) -> AsyncIterator[int]:
-    """Forward a free port on the host's 127.0.0.1 to `port` on the machine's, and yield it. Raises LabError."""
+    """Forward a free loopback port of the host to a machine's loopback port. Yield the host port. Raises LabError."""
     path = f"/run/port-{port}.sock"
     inside = await machine.start(sys.executable, "-m", __name__, path, str(port), log="port-forward")
     while not machine.path(path).exists():

@@ -56,7 +56,7 @@ class Process:
 
     @classmethod
     async def spawn(cls, enter: Sequence[str], command: Sequence[str], log: Path, env: Mapping[str, str]) -> Process:
-        """Start `command` with the nsenter prefix `enter`, and append its output to `log`."""
+        """Start a command through nsenter, and append its output to a log. `enter` is the nsenter command prefix."""
         with log.open("ab") as file:
             nsenter = await asyncio.create_subprocess_exec(
                 *enter,

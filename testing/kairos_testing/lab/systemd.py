@@ -17,13 +17,13 @@ _JOURNALD = "[Journal]\nReadKMsg=no\nAudit=no\nRateLimitBurst=0\n"
 
 
 def check_systemd() -> None:
-    """Raise LabError if the host lacks systemd. It need not be running."""
+    """Raise LabError if systemd is not installed on the host. systemd does not have to be running."""
     if not os.path.exists("/lib/systemd/systemd") or shutil.which("setpriv") is None:
         raise LabError("the lab needs systemd and setpriv. Install them: apt-get install systemd util-linux")
 
 
 def configure(directory: Path, environment: Mapping[str, str]) -> None:
-    """Write the systemd and journald configuration into a machine's /etc/systemd. Services get `environment`."""
+    """Write a machine's systemd and journald settings in /etc/systemd. All services get the given environment."""
     words = (
         json.dumps(f"{name}={value}".replace("%", "%%"), ensure_ascii=False) for name, value in environment.items()
     )

@@ -1,4 +1,4 @@
-"""The simulator: whole networks of real nodes in virtual time, with all faults derived from a seed.
+"""The simulator: it runs networks of nodes with production code in virtual time. A random seed determines all faults.
 
 Start reading at `world` (nodes, time and faults), `node` (one machine), `invariants` and `scenarios`.
 `python -m kairos_testing.simulator --help` shows how to run the scenarios.

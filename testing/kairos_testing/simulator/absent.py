@@ -1,4 +1,4 @@
-"""Scenarios with machines that are off for days: values must persist, and deleted values must not return."""
+"""Scenarios in which machines are off for days. Ledger values must persist, and deleted values must not reappear."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SPREAD = 15.0
 
 
 class ExpectedValues:
-    """Sets and deletes values on random machines, and records the last write of each key as the expected value."""
+    """Sets and deletes ledger values on random machines, and remembers the expected value of each entry key."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -62,7 +62,7 @@ class ExpectedValues:
             self._world.run(until=self._world.now + 0.5)
 
     def differences(self, world: World) -> Iterator[str]:
-        """Yield the differences between the expected values and those that running machines read."""
+        """Yield each difference between the expected ledger values and the values that the running machines read."""
         running = world.up()
         if len({node.ledger.digest for node in running}) > 1:
             yield "the ledgers differ"
@@ -79,7 +79,7 @@ _WATCHED = (VALUES, VPN_PEERS)
 
 
 def advance_clocks(world: World, seconds: float) -> None:
-    """Advance all clocks by hours; running machines do their housekeeping meanwhile."""
+    """Advance all clocks by several hours. Running machines do their periodic maintenance during that time."""
     while seconds > 0.0:
         world.sleep(min(seconds, STEP))
         seconds -= STEP
@@ -105,7 +105,7 @@ def long_absences(world: World) -> None:
 
 @scenario
 def false_carriers(world: World) -> None:
-    """A member republishes forged entries, and entries that were replaced or deleted long ago."""
+    """A malicious member republishes forged ledger entries, and entries that were replaced or deleted long ago."""
     nodes, expected = _settled(world), ExpectedValues(world)
     liar = MaliciousMember(world, nodes[-1])
     for _ in range(4):
@@ -191,7 +191,7 @@ def _long_partition(world: World, nodes: list[SimulatedNode], expected: Expected
 
 
 def _new_machine_joins(world: World, nodes: list[SimulatedNode], expected: ExpectedValues) -> None:
-    """Add a machine while another is off, so that it must get that machine's values from the remaining nodes."""
+    """Add a machine while another is off. The new machine must get the offline machine's values from other nodes."""
     away = world.random.choice(nodes)
     away.crash()
     advance_clocks(world, _absence(world))

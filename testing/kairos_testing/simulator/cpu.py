@@ -1,4 +1,4 @@
-"""The CPU budget of a simulated node: work takes time, inputs queue up meanwhile, and a full socket drops datagrams."""
+"""Simulates a node's limited CPU: work takes time, inputs wait in a queue, and a full socket drops datagrams."""
 
 from __future__ import annotations
 
@@ -31,6 +31,6 @@ class Cpu:
         self.busy_until = max(self.busy_until, now) + seconds / self.share
 
     def spend_on(self, ready: Ready, now: float) -> None:
-        """Account for the work that produced a node's output."""
+        """Charge the simulated CPU for the work that produced a node's output."""
         sending = DATAGRAM_COST * len(ready.datagrams) + DIAL_COST * len(ready.dials)
         self.spend(INPUT_COST + ENTRY_COST * len(ready.entries) + sending, now)

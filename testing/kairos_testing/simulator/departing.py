@@ -15,7 +15,7 @@ from kairos_testing.simulator.world import World
 
 
 def boot_with_ha(world: World, counts: Sequence[int] = (5, 6, 7)) -> list[SimulatedNode]:
-    """Start a cluster with three masters and a size picked from `counts`, and wait until it converges."""
+    """Start a cluster with three masters, and wait until it converges. `counts` lists the possible cluster sizes."""
     count = world.random.choice(counts)
     rules = Rules("kairos", quorum=count // 2 + 1, nodes_to_start=count, expected=count, ha_masters=2)
     nodes = [world.add(rules) for _ in range(count)]
@@ -59,7 +59,7 @@ def departures(world: World) -> None:
 
 @scenario
 def lost_masters(world: World) -> None:
-    """Masters, possibly the first one, are lost one by one. Workers replace them, and some return.
+    """Masters fail one by one, possibly including the first master. Workers replace them, and some masters return.
 
     If no other worker is available, a master that was replaced earlier becomes a master again.
     """
@@ -90,7 +90,7 @@ def lost_masters(world: World) -> None:
 
 
 def _check_masters(world: World, decision: Decision, lost: SimulatedNode, *, is_master: bool) -> None:
-    """Check that three masters are serving and are the only etcd members, and whether `lost` is a master again."""
+    """Check that exactly three masters serve and form etcd. `is_master` says if the lost node must be one of them."""
     serving = {node.peer for node in _ready_masters(world)}
     if len(serving) != 3 or serving != world.etcd.voters(decision.cluster_id):
         names = [node.name for node in world.nodes if node.peer in world.etcd.voters(decision.cluster_id)]

@@ -1,4 +1,4 @@
-"""Simulates etcd membership, which decides whether a master can join and is ready.
+"""Simulates etcd membership, which determines whether a master can join the cluster and whether it is ready.
 
 It follows etcd's strict reconfiguration check (etcd-io/etcd, server/etcdserver/server.go): a member is added only while
 all others respond, and writes need a majority.

@@ -1,4 +1,4 @@
-"""A simulated machine in a network with an operator key. Its disk also holds signed orders and known members."""
+"""A simulated machine in a network with an operator key. Its disk also stores signed admin orders and known members."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ OPERATOR_KEY = Identity(bytes(range(32)))
 
 
 class GovernedNode(SimulatedNode):
-    """A node that applies and republishes signed orders."""
+    """A simulated node that applies and republishes orders signed with the operator key."""
 
     @property
     def governance(self) -> SignedOrders:

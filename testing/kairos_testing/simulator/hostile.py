@@ -34,7 +34,7 @@ from kairos_testing.simulator.world import World
 
 @scenario
 def absurd_claims(world: World) -> None:
-    """A member claims the highest election rounds and cluster generations, before, during and after the election."""
+    """A malicious member claims the highest round and cluster generation before, during and after an election."""
     world.outage = 0.0  # as after a long outage, the other nodes support any request for a generation
     quorum = world.random.choice((2, 3, 3, 4))
     rules = Rules("kairos", quorum=quorum, nodes_to_start=quorum, expected=quorum)
@@ -53,7 +53,7 @@ def absurd_claims(world: World) -> None:
 
 @scenario
 def forged_entries(world: World) -> None:
-    """A member forges other nodes' votes and peer entries and replays old entries, while disks are lost."""
+    """A member forges other nodes' votes and peer entries, and replays old entries. Meanwhile, machines lose disks."""
     quorum = world.random.choice((2, 3, 3))
     rules = Rules("kairos", quorum=quorum, nodes_to_start=quorum, expected=quorum)
     nodes = [world.add(rules) for _ in range(2 * quorum - 1)]
@@ -95,7 +95,7 @@ class MaliciousMember:
             self._received.append(entry)
 
     def claim_a_round(self) -> None:
-        """Prepare, vote or propose in a round so high that it could block all later rounds."""
+        """Send a prepare, vote or proposal with a round number so high that it could block later election rounds."""
         random, me = self._world.random, self._node.peer
         seen = max((register.promised.round for register in self._node.view().registers.values()), default=0)
         ballot = Ballot(random.choice((LAST_ROUND, LAST_ROUND - 1, min(LAST_ROUND, seen + 4 * MAX_ROUND_LEAP))), me)
@@ -121,7 +121,7 @@ class MaliciousMember:
             self._send(sign_entry(self._falsified(entry), self._node.identity, self._node.ledger.network).raw)
 
     def write_under_another_key(self) -> None:
-        """Send a validly signed entry of this node under a key that belongs to another node."""
+        """Send a ledger entry with this node's valid signature, but under an entry key that belongs to another node."""
         entry = self._of_another()
         if entry is not None:
             entry = replace(self._falsified(entry), author=self._node.peer)
@@ -131,7 +131,7 @@ class MaliciousMember:
         self._send(self._world.random.choice(self._received).raw)
 
     def carry_the_old(self) -> None:
-        """Republish an old value, possibly replaced or deleted since, as if its author were offline."""
+        """Republish an old ledger value as if its author were offline. The value may have been replaced or deleted."""
         old = [entry for entry in self._received if entry.bucket == buckets.VALUES and not entry.is_deleted]
         if old:
             self._carry(self._world.random.choice(old).raw)

@@ -29,7 +29,7 @@ class Violation(AssertionError):
 
 
 class InvariantChecker:
-    """Checks the actions of all nodes against the invariants, and records every decision."""
+    """Checks the actions of all nodes against the invariants, and records every election result."""
 
     def __init__(self, world: Environment) -> None:
         self._world = world
@@ -64,7 +64,7 @@ class InvariantChecker:
             self._took_role(node, after, decision)
 
     def started(self, node: SimulatedNode, actions: Actions) -> None:
-        """Check the start of Kubernetes on a node. A node with no API server to join initialises a cluster."""
+        """Check the invariants when a node starts Kubernetes. A node that joins no API server creates a new cluster."""
         self.joined(node)
         if actions.plan is None or actions.plan.join is not None or actions.decision is None:
             return
@@ -194,7 +194,7 @@ def _unsettled_roles(nodes: list[SimulatedNode]) -> Iterator[str]:
 
 
 def held(node: SimulatedNode) -> bool:
-    """Return True if a node holds a superseded control plane and waits for `kairos cluster adopt`."""
+    """Return True if a node still has the control plane of a replaced cluster, and waits for `kairos cluster adopt`."""
     decision, served = node.actions.decision, node.durable.served
     is_replaced = node.actions.message.startswith("replaced")
     return decision is not None and bool(served) and (served != decision.cluster_id or is_replaced)

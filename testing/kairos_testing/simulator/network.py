@@ -35,7 +35,7 @@ class SimulatedNetwork:
         self._blocked: set[tuple[str, str]] = set()
 
     def place(self, address: Address) -> None:
-        """Place an address at a random point: the latency of a link grows with the distance."""
+        """Give an address a random position in the simulated network. A link's latency grows with its length."""
         self._places[address.host] = self._random.random()
 
     def slow_down(self, address: Address, seconds: float) -> None:
@@ -43,7 +43,7 @@ class SimulatedNetwork:
         self._slowness[address.host] = seconds
 
     def part(self, *sides: Iterable[Address]) -> None:
-        """Partition the network: addresses reach only their own side. Unlisted addresses form one more side."""
+        """Partition the network. Addresses reach only their own partition, and unlisted addresses form one more."""
         self._sides = {address.host: number for number, side in enumerate(sides, 1) for address in side}
 
     def block(self, sources: Iterable[Address], destinations: Iterable[Address]) -> None:

@@ -157,11 +157,11 @@ class SimulatedNode:
         )
 
     def _load_trust_state(self) -> TrustState | None:
-        """Read the signed orders and known members from disk. Return None if the network has no operator key."""
+        """Read the operator's signed orders and known members from disk. Return None if there is no operator key."""
         return None
 
     def crash(self, *, loses_last_save: bool = False) -> None:
-        """Stop immediately. Saved state stays on disk, except for the last save with `loses_last_save`."""
+        """Crash the node. Saved state stays on disk. If `loses_last_save` is set, the most recent save is lost."""
         if self.is_up:
             self.is_up = False
             self.disk.power_off(self.world.now, self.world.random)
@@ -170,7 +170,7 @@ class SimulatedNode:
             self.world.note(self, "crashes")
 
     def wipe(self, *, keep_identity: bool = True) -> None:
-        """Crash and lose the disk; without its identity the machine comes back as a new one."""
+        """Crash the node and erase its disk. If `keep_identity` is False, the machine restarts with a new identity."""
         self.crash()
         identity = None if keep_identity else Identity(self.world.random.randbytes(32))
         incarnation = self.world.random.randbytes(8).hex()
@@ -209,7 +209,7 @@ class SimulatedNode:
         return self.replica.unix_now
 
     def get(self, bucket: str, key: str) -> Entry | None:
-        """Return the ledger entry that this node's readers see under a key."""
+        """Return the ledger entry with the given bucket and entry key, as this node sees it."""
         self.tick()
         return self.replica.get(bucket, key)
 
@@ -220,7 +220,7 @@ class SimulatedNode:
     # -- admin commands -----------------------------------------------------------------------------------------
 
     def publish(self, bucket: str, key: str, value: Any) -> bool:
-        """Write a ledger entry as this node, unless it already has this value. A value of None deletes it."""
+        """Write a ledger entry as this node, unless the entry already has this value. None deletes the entry."""
         self.tick()
         is_new = self.replica.publish(bucket, key, value)
         self.flush()
@@ -242,7 +242,7 @@ class SimulatedNode:
         self._command(partial(self.steering.leave, Leaving.ORDERLY))
 
     def _command(self, command: Callable[[], None]) -> None:
-        """Run a reconciler command, and save its durable state before returning."""
+        """Run a command on the cluster controller, and save the node's durable state before returning."""
         self.tick()
         command()
         if (durable := self.flush().durable) is not None:
@@ -335,7 +335,7 @@ class SimulatedNode:
         self.later(seconds, run)
 
     def look_soon(self) -> None:
-        """Schedule the next run of the cluster controller for the end of its minimum pause."""
+        """Schedule the cluster controller to run again as soon as the minimum pause between runs is over."""
         if not self._will_look:
             self._will_look = True
             self.later(pause_after(len(self.ledger) * LOOK_COST), self._look)
@@ -465,7 +465,7 @@ class SimulatedKubernetes:
         self._expelling: set[NodeRemoval] = set()
 
     def status(self, before: EngineStatus) -> EngineStatus:
-        """Return the status of the simulated Kubernetes, or the status `before` while it is not ready."""
+        """Return the status of the simulated Kubernetes. While it is not ready, return the argument `before`."""
         if self._ready_at is None or self._node.world.now < self._ready_at or self._runs is None:
             return before
         cluster_id, serves = self._runs
@@ -525,7 +525,7 @@ class SimulatedKubernetes:
         node.flush()
 
     def was_expelled(self) -> None:
-        """Sometimes rejoin after a removal, as if Kubernetes restarted before the node learned of the removal."""
+        """Sometimes make a removed node rejoin, as if Kubernetes restarted before the node learned of its removal."""
         random = self._node.world.random
         if self._runs is not None and random.random() < RETURNS:
             self._node.later(random.uniform(0.0, 2 * END), self._return)

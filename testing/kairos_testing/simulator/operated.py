@@ -13,7 +13,7 @@ from kairos_testing.simulator.world import World
 
 
 def new_generations(world: World) -> None:
-    """A new cluster generation replaces lost masters, which return during partitions. Then all nodes adopt it."""
+    """Lost masters return, during partitions, after a new cluster generation began. All nodes must adopt it."""
     nodes = boot_eagerly(world, within=0.5)
     world.settle(AGREE)
     for number in range(2, 2 + world.random.randint(1, 3)):
@@ -40,7 +40,7 @@ scenario(new_generations, weight=3)
 
 
 def _insist(world: World, nodes: list[SimulatedNode], number: int) -> None:
-    """Request a new cluster generation again if a master returned before its outage was noticed. Raises Violation."""
+    """Retry `kairos cluster new-generation` if a master returned before its outage was noticed. Raises Violation."""
     moved = [node for node in nodes if node.durable.generation >= number]
     if moved:
         raise Violation(f"generation {number} began for {', '.join(node.name for node in moved)} alone")
@@ -80,7 +80,7 @@ def _adopt_all(world: World) -> None:
 
 @scenario
 def two_clusters_meet(world: World) -> None:
-    """Two partitions each form a cluster, since the quorum is too small. After they meet, one cluster is fenced."""
+    """The quorum is too small, so two partitions each form a cluster. When the network heals, one cluster is fenced."""
     world.watch.allows_rivals = True
     quorum = world.random.choice((2, 2, 3))
     sizes = [quorum + world.random.randint(0, 2) for _ in range(2)]
@@ -117,7 +117,7 @@ def _restart_one_fenced(world: World) -> None:
 
 
 def unfenced(world: World) -> Iterator[str]:
-    """Yield the reasons why two clusters that met have not yet become one active and one fenced cluster."""
+    """Yield what is still wrong after two clusters reconnect. One must be active, and the other must be fenced."""
     running = world.up()
     if len({node.ledger.digest for node in running}) > 1:
         yield "the ledgers differ"

@@ -36,7 +36,7 @@ class RotatingNode(GovernedNode):
 
 @scenario
 def rotations(world: World) -> None:
-    """The network secret rotates during partitions and outages. All members must get it, and no attacker may."""
+    """The network secret rotates during partitions and outages. All members, but no attacker, must receive it."""
     world.node_type, world.outage = RotatingNode, 300.0
     for _ in range(MACHINES):
         world.add(Rules("kairos", quorum=3, nodes_to_start=MACHINES, expected=MACHINES))
@@ -98,7 +98,7 @@ class _Fleet:
         agent.flush()
 
     def forge_a_secret_version(self) -> None:
-        """Send a member a secret version that an attacker signed, using the enrollment protocol."""
+        """Use the enrollment protocol to send a member a new version of the network secret, signed by an attacker."""
         victim, door = self._running(self.members), EnrollmentProtocol(Keyring(TOKEN), self._random, Counter())
         signer = SecretVersionSigner(self._attackers[0], victim.book, self._random.randbytes)
         door.offer(pack([order.raw for order in signer.rotate([node.peer for node in self.members])]))
@@ -110,7 +110,7 @@ class _Fleet:
         victim.flush()
 
     def invent_a_member(self) -> PeerId:
-        """Send a member the peer entry of a new identity that has only the old token, as an isolated site might."""
+        """Send a member the peer entry of a fake node that has only the old token. An isolated site could do this."""
         victim, identity = self._running(self.members), self._attackers[0]
         model = victim.get(PEERS, str(victim.peer))
         assert model is not None

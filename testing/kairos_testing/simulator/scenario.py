@@ -67,7 +67,7 @@ def boot(world: World, rules: Rules) -> list[SimulatedNode]:
 
 
 def boot_eagerly(world: World, within: float) -> list[SimulatedNode]:
-    """Start as many voters as is safe, with election rules that let any quorum decide immediately."""
+    """Start the largest safe number of voting nodes. The election rules let any quorum decide without waiting."""
     quorum = world.random.choice((2, 2, 3, 3, 4))
     rules = Rules("kairos", quorum=quorum, nodes_to_start=quorum, expected=quorum)
     nodes = [world.add(rules) for _ in range(2 * quorum - 1)]
@@ -123,7 +123,7 @@ def first_leader(world: World) -> SimulatedNode:
 
 
 def write(world: World, nodes: list[SimulatedNode], count: int) -> None:
-    """Write `count` values on random running nodes. `settle` checks that none is lost."""
+    """Write `count` ledger values on random running nodes. `World.settle` later checks that no value is lost."""
     for node in world.random.choices([node for node in nodes if node.is_up], k=count):
         world.write(node, f"written-{len(world.written)}", world.random.randrange(1 << 30))
 

@@ -212,7 +212,7 @@ def wiped_disk(world: World) -> None:
 
 @scenario
 def late_joiners(world: World) -> None:
-    """Four machines join a running cluster: a plain node, a forced worker, a node without a role and a bridge."""
+    """Four machines join a running cluster: a normal node, a forced worker, one without a role and `kairos bridge`."""
     count = world.random.choice((3, 5))
     rules = replace(draw_rules(world, count), quorum=count)  # so that later machines stay within 2q - 1
     boot(world, rules)
@@ -238,7 +238,7 @@ def ha_control_plane(world: World) -> None:
 
 
 def big_network(world: World, count: int = 200) -> None:
-    """200 machines join, each knowing two peers, and some crash. Only seven may become masters."""
+    """200 machines join, each knowing two peers, and some crash. Only seven machines are allowed to become masters."""
     world.network.conditions = Conditions((0.001, 0.03), loss=0.01)
     rules = Rules("kairos", quorum=4, nodes_to_start=7, expected=7, ha_masters=2)
     voters = [world.add(rules) for _ in range(7)]

@@ -73,7 +73,7 @@ def _false_operator(world: World, attacker: StolenWorker) -> None:
 
 
 def _false_cluster(world: World, attacker: StolenWorker) -> None:
-    """Check that a new node ignores the attacker's fake cluster, and joins the real one once that is confirmed."""
+    """Check that a new node ignores the attacker's fake cluster, and joins the real one once an admin confirms it."""
     attacker.claim_a_larger_cluster()
     world.run(until=world.now + 3.0)
     world.watch.allows_rivals = True  # the newcomer may learn of the false decision, and must not act on it
@@ -108,7 +108,7 @@ def _lost_master(world: World, attacker: StolenWorker) -> None:
 
 @scenario
 def revoked_voter(world: World) -> None:
-    """Two of four voters elect a master in a partition, while the other side revokes one. One cluster must result."""
+    """Two of four voters elect a master in a partition. The other side revokes a voter. One cluster must result."""
     world.node_type = GovernedNode
     nodes = [world.add(Rules("kairos", quorum=2, nodes_to_start=2, expected=4)) for _ in range(4)]
     world.meet_all(within=0.2)
@@ -147,7 +147,7 @@ class StolenWorker:
         self.node.publish(buckets.ROLES, str(self.node.peer), {"role": Role.HA.value})
 
     def take_the_role_of_a_master(self) -> None:
-        """Try to demote a master, to free its slot."""
+        """Try to demote a master, so that the stolen worker can take its place."""
         master = self._world.random.choice(sorted(self._masters))
         role = self._world.random.choice((Role.WORKER, Role.NONE))
         self.node.publish(buckets.ROLES, str(master), {"role": role.value})
@@ -163,7 +163,7 @@ class StolenWorker:
         node.publish(buckets.ORDERS, f"role/{node.peer}", sign_order(order, node.identity, node.ledger.network).raw)
 
     def invent_voters(self) -> None:
-        """Request a new cluster generation in the name of a quorum of fake identities."""
+        """Create enough fake identities for a quorum, and request a new cluster generation from each of them."""
         for voter in self._invented():
             self._write_as(voter, buckets.GENERATIONS, "kairos", [(2).to_bytes(GENERATION_BYTES), None])
 

@@ -119,7 +119,7 @@ def shares(scenarios: Sequence[Scenario], seeds: int) -> dict[str, int]:
 
 
 def run_trial(work: dict[str, range], jobs: int, told: Callable[[Run], None] = lambda _: None) -> TrialReport:
-    """Run the seeds of each scenario in `jobs` processes; `told` is called for each run as it ends."""
+    """Run each scenario with its seeds in parallel. `jobs` is the process count, and `told` receives each result."""
     report, began = TrialReport({name: Tally() for name in work}, jobs=jobs), time.perf_counter()
     for run in _runs(work, jobs):
         report.tallies[run.scenario].count(run)

@@ -8,7 +8,7 @@ from kairos_core.ledger.ledger import Change, Ledger
 
 
 class SharedVerifier(Verifier):
-    """Caches decoded entries and signature checks. Both depend only on the bytes, so sharing changes no result."""
+    """Caches decoded ledger entries and signature checks for all nodes. The results depend only on an entry's bytes."""
 
     def __init__(self) -> None:
         self._entries: dict[bytes, Entry] = {}
@@ -23,7 +23,7 @@ class SharedVerifier(Verifier):
         return entry
 
     def vouch(self, entry: Entry) -> None:
-        """Mark an entry that an honest node has just signed as authentic, without verifying it."""
+        """Mark a ledger entry as authentic without verifying it, because an honest node has just signed it."""
         self._entries[entry.raw] = entry
         self._verdicts[entry.id, entry.signature] = True
         self._vouched.add(entry.id)
@@ -41,7 +41,7 @@ class SharedVerifier(Verifier):
 
 
 class VouchingLedger(Ledger):
-    """A ledger that registers each entry that it signs with the shared verifier."""
+    """A ledger that tells the shared verifier about every entry it signs, so that no node has to verify the entry."""
 
     def __init__(self, network: bytes, verifier: SharedVerifier) -> None:
         super().__init__(network, verifier)

@@ -108,7 +108,7 @@ class World:
         self.now = max(self.now, until)
 
     def settle(self, within: float, pause: float = 0.5, complaints: Complaints = unsettled) -> float:
-        """Run until `complaints` yields nothing (default: all nodes agree and have roles). Return the duration.
+        """Run until `complaints` reports no problem (default: all nodes agree and have roles). Return the duration.
 
         Raises Violation with the first complaint after `within` seconds.
         """
@@ -141,7 +141,7 @@ class World:
                 self.at(self.now + self.random.uniform(0.0, within), partial(node.found, other.address))
 
     def part(self, *sides: Iterable[SimulatedNode]) -> None:
-        """Partition the network: nodes reach only their own side. Unlisted nodes form one more side."""
+        """Partition the network. Nodes reach only their own partition, and unlisted nodes form one more."""
         parts = [list(side) for side in sides]
         self.network.part(*[[node.address for node in side] for side in parts])
         self.note(None, "the network parts: " + " | ".join(_names(side) for side in parts))
@@ -157,7 +157,7 @@ class World:
         self.note(None, "the network heals")
 
     def write(self, node: SimulatedNode, key: str, value: object) -> None:
-        """Write a value on a node; `settle` checks that it is not lost. Use each key only once."""
+        """Write a ledger value on a node. `settle` checks that the value is not lost. Use each entry key only once."""
         node.publish("values", key, value)
         self.written.append((node.name, key, value))
 

@@ -20,7 +20,7 @@ PLATFORMS = ("manylinux_2_17_x86_64", "manylinux2014_x86_64", "manylinux_2_28_x8
 
 
 def make_bundle(projects: Sequence[Path], system: System, directory: Path) -> Path:
-    """Build projects, install them with their dependencies into a new disk, and return it. Raises LabError."""
+    """Build the given Python projects, and install them with dependencies on a new disk. Return it. Raises LabError."""
     wheels, tree = directory / "wheels", directory / "bundle"
     wheels.mkdir(parents=True)
     for project in projects:
@@ -35,7 +35,7 @@ def make_bundle(projects: Sequence[Path], system: System, directory: Path) -> Pa
 
 
 def add_kit(tree: Path) -> None:
-    """Copy the test kit into a package tree that lacks it, so that the virtual machines can run the kit's fakes."""
+    """Copy the test kit into a package directory if it is missing, so that the virtual machines can run its fakes."""
     kit = Path(__file__).parents[1]
     if not (tree / kit.name).exists():
         shutil.copytree(kit, tree / kit.name, ignore=shutil.ignore_patterns("__pycache__"))

@@ -29,5 +29,5 @@ class Cable:
             raise LabError(f"a loss of {self.loss} % is not valid. Set loss between 0 and 100")
 
     def words(self) -> str:
-        """Return the kernel parameters from which the machine's `lab-link` script reads the faults."""
+        """Return the kernel parameters that pass the delay, jitter and loss to the machine's `lab-link` script."""
         return f"lab.delay={self.delay_ms}ms lab.jitter={self.jitter_ms}ms lab.loss={self.loss}%"

@@ -18,7 +18,7 @@ MAX_LINE = 64 << 20
 
 
 class Channel:
-    """A connection to QEMU or to a guest agent, with one request at a time, since answers come in order."""
+    """A connection to QEMU or to a QEMU guest agent. It sends one request at a time, since responses come in order."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -40,7 +40,7 @@ class Channel:
         self._reader = self._writer = None
 
     async def ask(self, command: str, timeout: float = 60.0, **arguments: Any) -> Any:
-        """Send a request and return the value in the answer. Raises LabError for a refusal or after `timeout`."""
+        """Send a request and return its result. Raises LabError on an error response or after `timeout` seconds."""
         async with self._turn:
             try:
                 async with asyncio.timeout(timeout):
@@ -79,7 +79,7 @@ class Channel:
             raise LabError(f"{self._path.parent.name} is switched off")
         line = await self._reader.readline()
         if not line:
-            raise LabError(f"{self._path.parent.name} has closed {self._path.name}")
+            raise LabError(f"the VM {self._path.parent.name} closed its socket {self._path.name}")
         try:
             answer = json.loads(line.rpartition(b"\xff")[2])
         except ValueError:  # the rest of an answer that a reset cut off

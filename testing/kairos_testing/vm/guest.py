@@ -23,14 +23,14 @@ LOOK = 0.25
 
 
 class Guest:
-    """Access to a booted machine through its guest agent."""
+    """Runs commands in a booted virtual machine through the QEMU guest agent."""
 
     def __init__(self, name: str, socket: Path) -> None:
         self.name = name
         self._channel = Channel(socket)
 
     async def wait(self, timeout: float) -> None:
-        """Wait until the guest agent answers after a boot. Raises LabError."""
+        """Wait until the QEMU guest agent responds after a boot. Raises LabError."""
         deadline = time.monotonic() + timeout
         while True:
             try:

@@ -1,4 +1,4 @@
-"""Virtual machines on one bridge in a namespace: nothing appears in the host's network, and nothing is left behind."""
+"""Runs virtual machines on one Linux bridge in a namespace. The host's network is unchanged, and nothing remains."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _HUB = Path(__file__).parents[1] / "lab/hub.sh"
 
 
 class VirtualLab:
-    """Virtual machines with Kairos and this kit. `projects` are the source directories of the core and plugins.
+    """Virtual machines with Kairos and the test kit. `projects` lists the source directories of the core and plugins.
 
     Each outgoing frame is delayed by `delay_ms` plus or minus up to `jitter_ms`, which reorders frames, and `loss`
     percent are dropped. Raises LabError for invalid values.

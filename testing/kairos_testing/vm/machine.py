@@ -30,7 +30,7 @@ TRANSLATED = 64
 
 @dataclass(frozen=True, slots=True)
 class Hardware:
-    """A machine's hardware. `clock` is its clock offset in seconds, and `link` holds kernel parameters for its link."""
+    """A VM's hardware. `clock` is its clock offset in seconds, and `link` has kernel parameters for its network."""
 
     number: int
     clock: float
@@ -59,7 +59,7 @@ class VirtualMachine:
         return f"VirtualMachine({self.name})"
 
     async def start(self, enter: list[str]) -> None:
-        """Start QEMU with the nsenter prefix `enter`, and wait until the machine has booted. Raises LabError."""
+        """Start QEMU and wait until the machine has booted. `enter` is the nsenter command prefix. Raises LabError."""
         make_layer(self._system.disk, self.directory / "disk.qcow2")
         log = self.directory / "qemu.log"
         self._qemu = await Process.spawn(enter, self._argv(), log, {"PATH": os.environ.get("PATH", os.defpath)})
@@ -95,7 +95,7 @@ class VirtualMachine:
         stdin: str = "",
         timeout: float = 60.0,
     ) -> Output:
-        """Run a command to completion. Raises LabError on a timeout, and with `check` if it fails."""
+        """Run a command to completion. Raises LabError on a timeout, or if `check` is set and the command fails."""
         output = await self.guest.run(command, env=env or {}, stdin=stdin.encode(), timeout=timeout)
         if check and output.code:
             said = " ".join((output.stderr or output.stdout).split())

@@ -34,6 +34,6 @@ def check_requirements() -> None:
 
 
 def has_kvm(cpuinfo: Path = Path("/proc/cpuinfo")) -> bool:
-    """Return True if the CPU supports virtualization and /dev/kvm is usable. The device alone may be emulated."""
+    """Return True if the CPU supports virtualization and /dev/kvm is usable. /dev/kvm alone could be emulated."""
     flags = next((line.split() for line in cpuinfo.read_text().splitlines() if line.startswith("flags")), [])
     return bool({"vmx", "svm"} & set(flags)) and os.access("/dev/kvm", os.R_OK | os.W_OK)

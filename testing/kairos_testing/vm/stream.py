@@ -64,7 +64,7 @@ _ports = count(5001)
 
 
 class Stream:
-    """A TCP test stream that immediately starts sending `blocks` to the receiver, one every `pause` seconds.
+    """A TCP test stream that starts sending at once. `blocks` is the block count; `pause` is the gap in seconds.
 
     Create it in a running event loop, and wait for it with `whole` or `end`.
     """
@@ -106,7 +106,7 @@ class Stream:
         return int(received[0])
 
     async def end(self) -> int:
-        """Stop the running sender, then wait for the remaining blocks as `whole` does. Raises LabError."""
+        """Stop the sender, and wait until the remaining blocks have arrived. Raises LabError."""
         self._require_running()
         await self._sender.run("touch", f"/run/enough-{self._port}")
         return await self.whole()
