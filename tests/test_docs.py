@@ -206,7 +206,7 @@ def test_the_documentation_command_checker_detects_mistakes() -> None:
 
 
 @pytest.mark.parametrize("fence", [f for f in ALL_FENCES if f.language in SHELL], ids=str)
-def test_every_documented_run_command_exists(fence: Fence) -> None:
+def test_every_documented_subcommand_of_the_run_script_exists(fence: Fence) -> None:
     # The case labels of the script, such as `python | kairos | pytest)`.
     labels = re.findall(r"^([\w| -]+)\) ", (ROOT / "run").read_text(), flags=re.MULTILINE)
     known = {word for label in labels for word in re.split(r"[| ]+", label)}
@@ -282,7 +282,7 @@ def rows(page: Path) -> dict[str, list[str]]:
     return found
 
 
-def test_the_reference_lists_exactly_the_drop_reasons_in_the_code() -> None:
+def test_the_reference_lists_exactly_the_packet_drop_reasons_in_the_code() -> None:
     plain = (Drop, TlsDrop, DhtDrop, PortmapDrop, RelayDrop)
     names = {*(str(drop) for drops in plain for drop in drops), *(f"vpn_{drop}" for drop in VpnDrop)}
     documented = rows(DOCS / "reference" / "drops.md")

@@ -35,6 +35,6 @@ def test_an_invalid_guest_access_rule_is_rejected_and_grants_no_access(rule: obj
 
 
 @pytest.mark.parametrize("allow", [None, "all", ["all"], {}, []])
-def test_only_a_guest_without_the_allow_field_is_unrestricted(allow: object) -> None:
+def test_a_guest_has_unrestricted_access_only_if_it_has_no_allow_list(allow: object) -> None:
     assert GuestAccess.of({"allow": allow}).rules == ()
     assert not GuestAccess.of({}).is_restricted

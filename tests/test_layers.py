@@ -132,7 +132,7 @@ def test_a_vpn_package_imports_only_lower_vpn_layers(layer: str) -> None:
                 assert parts[1] in allowed, f"{relative(path)}:{line}: {layer} must not import {name}"
 
 
-def test_the_simulator_uses_the_controller_only_through_the_io_free_node() -> None:
+def test_the_simulator_reaches_the_controller_only_through_the_node_state_machine() -> None:
     barred = ("kairos_core.runtime", "kairos_core.cluster.controller", "kairos_core.gossip.stream_sync")
     names = {name for path in KIT if path.parent.name == "simulator" for name, _ in imports(path)}
     assert "kairos_core.node.state_machine.PureNode" in names
@@ -150,7 +150,7 @@ def test_the_api_reaches_the_agent_only_through_its_control_interface() -> None:
 @pytest.mark.parametrize(
     "path", [path for path in CORE if layer_of(path) in PURE or any(map(path.match, PURE_MODULES))], ids=relative
 )
-def test_io_free_modules_use_no_clock_file_or_socket(path: Path) -> None:
+def test_modules_declared_free_of_io_use_no_clock_file_or_socket(path: Path) -> None:
     for name, line in imports(path):
         is_pure = name.split(".")[0] not in IMPURE or name.startswith(PURE_PARTS)
         assert is_pure, f"{relative(path)}:{line}: pure code must not import {name}"

@@ -64,5 +64,5 @@ def test_the_status_command_does_not_search_for_plugins() -> None:
 
 
 @pytest.mark.parametrize("module", ["kairos_core.model", "kairos_core.settings", "kairos_core.crypto.token"])
-def test_the_shared_value_modules_do_not_import_pydantic(module: str) -> None:
+def test_the_shared_data_type_modules_do_not_import_pydantic(module: str) -> None:
     assert not loaded(f"import {module}") & {"pydantic", "pydantic_core"}

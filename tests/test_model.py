@@ -10,7 +10,7 @@ PLAN = NodePlan(Role.MASTER, "a", Attachment())
 JOIN = Join("https://10.1.0.2:6443", SecretStr("hidden"))
 
 
-def test_plan_validation_rejects_a_plan_that_no_engine_can_run() -> None:
+def test_validation_rejects_a_kubernetes_configuration_that_no_engine_can_run() -> None:
     with pytest.raises(EngineError, match="nothing to apply"):
         replace(PLAN, role=Role.NONE).check()
     with pytest.raises(EngineError, match=r"and joins https://10\.1\.0\.2:6443") as caught:
@@ -19,7 +19,7 @@ def test_plan_validation_rejects_a_plan_that_no_engine_can_run() -> None:
 
 
 @pytest.mark.parametrize("role", [role for role in Role if role is not Role.NONE])
-def test_plan_check_accepts_any_plan_that_some_engine_could_run(role: Role) -> None:
+def test_validation_accepts_a_kubernetes_configuration_that_some_engine_could_run(role: Role) -> None:
     replace(PLAN, role=role).check()
     if role is not Role.CLUSTER_INIT:
         replace(PLAN, role=role, join=JOIN).check()

@@ -88,7 +88,7 @@ def assemble(offers: Iterable[Provider], more: str, kind: str, directory: Path) 
         ("  disable_dht: true\n  relays: ['127.0.0.1:443']", "node", [("vpn", True)], False),
     ],
 )
-def test_a_declared_feature_and_a_reserved_name_select_the_same_providers(
+def test_a_provider_is_selected_equally_by_its_declared_feature_or_reserved_name(
     offers, tmp_path, *, known_by, more, kind, networks, is_alone
 ):
     def disguised(offer: Provider) -> Provider:
@@ -101,7 +101,9 @@ def test_a_declared_feature_and_a_reserved_name_select_the_same_providers(
     assert ["no discovery can find" in warning for warning in parts.warnings] == [True] * is_alone
 
 
-def test_installing_another_overlay_does_not_replace_the_built_in_one(offers: list[Provider], tmp_path: Path) -> None:
+def test_installing_another_vpn_plugin_does_not_replace_the_built_in_one(
+    offers: list[Provider], tmp_path: Path
+) -> None:
     overlay = next(offer for offer in offers if offer.feature == "overlay")
     others = (replace(overlay, name="acme"), replace(overlay, name="plain", feature=None))
     assert assemble((*offers, *others), "", "node", tmp_path).chosen["network"] == ("vpn", "plain")

@@ -16,13 +16,13 @@ def test_the_rate_limiter_allows_each_key_a_burst_and_then_a_steady_rate() -> No
     assert sum(limiter.allow("a", 3600.0) for _ in range(50)) == 5
 
 
-def test_a_refused_request_takes_no_tokens() -> None:
+def test_a_refused_request_takes_nothing_from_the_token_bucket() -> None:
     limiter = RateLimiter(rate=1, burst=10)
     assert not limiter.allow(None, 0.0, amount=11)
     assert limiter.allow(None, 0.0, amount=10)
 
 
-def test_spending_too_many_tokens_returns_the_seconds_to_wait() -> None:
+def test_overdrawing_the_token_bucket_returns_the_seconds_to_wait() -> None:
     limiter = RateLimiter(rate=100, burst=25)
     assert [limiter.spend(None, 25, 0.0) for _ in range(3)] == [0.0, 0.25, 0.5]
     assert limiter.spend(None, 0, 0.5) == 0.0

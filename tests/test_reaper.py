@@ -44,7 +44,7 @@ def test_a_leftover_daemon_is_killed_and_reported_with_the_test_that_started_it(
     assert not Path(f"/proc/{pid}").exists()
 
 
-def test_ctrl_c_reaches_a_worker_in_its_own_session() -> None:
+def test_ctrl_c_reaches_a_test_worker_that_runs_in_its_own_session() -> None:
     heeded = "import signal; signal.signal(2, signal.default_int_handler)"  # background jobs inherit it as ignored
     worker = f"{heeded}; import os, time; os.setsid(); print('ready', flush=True); time.sleep(60)"
     program = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {worker!r}])"

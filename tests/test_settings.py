@@ -115,7 +115,7 @@ def test_an_error_in_a_settings_section_names_file_line_and_closest_key() -> Non
     assert "a.yaml, line 5: p2p.example.password: the value is a list, expected text." in str(caught.value)
 
 
-def test_the_schema_shows_the_rules_of_a_section() -> None:
+def test_the_json_schema_shows_the_defaults_and_limits_of_each_setting() -> None:
     schema = config_schema({"p2p.example": Example})
     section = schema["properties"]["p2p"]["properties"]["example"]["properties"]
     assert section["port"] == {"default": 1, "description": "Where.", "maximum": 65535, "minimum": 1, "type": "integer"}

@@ -77,7 +77,7 @@ def test_by_default_no_routes_are_advertised_or_accepted() -> None:
     assert settings.ipv6
 
 
-def test_routes_and_accept_routes_support_ipv4_and_ipv6() -> None:
+def test_the_route_settings_support_ipv4_and_ipv6() -> None:
     settings = VpnSettings.checked({"routes": ["192.168.5.0/24", "2001:db8::/48", "0.0.0.0/0"]})
     assert [str(route) for route in settings.routes] == ["192.168.5.0/24", "2001:db8::/48", "0.0.0.0/0"]
     for written, expected in (("none", []), ("all", ["0.0.0.0/0", "::/0"]), (["10.0.0.0/8"], ["10.0.0.0/8"]), ([], [])):
@@ -85,7 +85,7 @@ def test_routes_and_accept_routes_support_ipv4_and_ipv6() -> None:
         assert [str(prefix) for prefix in accepted] == expected
 
 
-def test_networks_also_parse_from_strict_json() -> None:
+def test_subnet_and_route_settings_are_parsed_from_json_in_strict_mode() -> None:
     text = '{"subnet": "10.2.0.0/24", "routes": ["192.168.5.0/24", "2001:db8::/48"], "accept_routes": "all"}'
     settings = TypeAdapter(VpnSettings).validate_json(text, strict=True)  # the way a configuration file is parsed
     assert settings.pool == IPv4Network("10.2.0.0/24")

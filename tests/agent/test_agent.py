@@ -1,7 +1,7 @@
 """The ledger entries that remain after a node leaves permanently."""
 
 
-async def test_a_leaving_node_deletes_its_own_entries_but_keeps_the_values_it_set(world):
+async def test_a_leaving_node_deletes_its_status_but_keeps_user_values_in_the_ledger(world):
     peer = await world.peer("one")
     peer.driver.publish("values", "site", "north")
     peer.write("reports", {"phase": "ready"})

@@ -104,7 +104,7 @@ def test_a_missing_plugin_causes_no_warning_if_its_feature_is_not_needed(tmp_pat
     assert parts(tmp_path, without("discovery-mdns", "discovery-dht"), seeds).warnings == []
 
 
-def test_a_node_without_mdns_warns_only_if_it_has_neither_the_dht_nor_relays(tmp_path):
+def test_a_missing_mdns_plugin_gives_a_warning_only_without_dht_and_relays(tmp_path):
     dht = "  bootstrap: ['192.0.2.1:7373']\n"
     assert set(parts(tmp_path, load_plugins(), dht).discoveries) == {"mdns", "dht", "portmap", "relay"}
     assert "dht" not in parts(tmp_path, load_plugins(), dht + "  disable_dht: true\n").discoveries
@@ -115,7 +115,7 @@ def test_a_node_without_mdns_warns_only_if_it_has_neither_the_dht_nor_relays(tmp
     assert "waits until others dial it" in warning
 
 
-def test_a_bridge_runs_no_kubernetes_and_announces_no_elastic_ip(tmp_path):
+def test_kairos_bridge_runs_no_kubernetes_and_announces_no_elastic_ip(tmp_path):
     made = parts(tmp_path, load_plugins(), more="kubevip:\n  eip: 192.0.2.99\n", kind="operator")
     assert made.engine is None
     assert made.chosen["network"] == ("vpn",)
@@ -137,7 +137,7 @@ def test_k3s_is_the_default_when_two_engines_are_installed(tmp_path):
     assert parts(tmp_path, load_plugins(), "  plugins:\n    engine: k0s\n").chosen["engine"] == ("k0s",)
 
 
-def test_enabling_the_section_of_an_unused_engine_gives_a_warning(tmp_path):
+def test_enabling_the_config_section_of_an_unused_engine_gives_a_warning(tmp_path):
     [warning] = parts(tmp_path, load_plugins(), more="k0s:\n  enabled: true\n").warnings
     named = "  plugins:\n    engine: k0s\n"
     assert warning == "k0s.enabled is true, but the engine is k3s. Set p2p.plugins.engine: k0s"
@@ -146,7 +146,7 @@ def test_enabling_the_section_of_an_unused_engine_gives_a_warning(tmp_path):
 
 @pytest.mark.parametrize(("engine", "master", "worker"), [("k3s", "k3s", "k3s-agent"), ("k0s", "k0s", "k0s-worker")])
 @pytest.mark.parametrize("how", ["blocks", "both", "role", "automatic", "disabled"])
-def test_without_automatic_roles_the_enabled_engine_section_sets_the_role(engine, master, worker, how):
+def test_without_automatic_roles_the_enabled_kubernetes_block_sets_the_node_role(engine, master, worker, how):
     plugins = load_plugins()
 
     def role_of(blocks: str, p2p: str = "", *, auto: bool = False) -> Role | None:
@@ -168,7 +168,7 @@ def test_without_automatic_roles_the_enabled_engine_section_sets_the_role(engine
         assert role_of(serves.replace("true", "false") + works) is Role.WORKER
 
 
-def test_a_section_of_an_unused_engine_sets_no_role():
+def test_the_config_section_of_an_unused_engine_sets_no_node_role():
     plugins = load_plugins()
     text = (
         f"p2p: {{network_token: {TOKEN}, plugins: {{engine: k0s}}, auto: {{enable: false}}}}\nk3s: {{enabled: true}}\n"

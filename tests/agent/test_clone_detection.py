@@ -107,7 +107,7 @@ async def test_a_machine_with_a_new_network_interface_keeps_its_identity_if_ther
     assert not detection.is_copy.is_set()
 
 
-async def test_a_nodes_own_looped_back_entry_is_not_mistaken_for_a_clone(start: Any, world: Any) -> None:
+async def test_receiving_its_own_ledger_entry_does_not_make_a_node_suspect_a_clone(start: Any, world: Any) -> None:
     one, detection = await start(ORIGINAL)
     witness = await world.peer("witness")
     await world.meet(one, witness)

@@ -30,7 +30,7 @@ def test_the_identity_file_is_persistent_and_private(tmp_path: Path) -> None:
     assert mode(tmp_path / "state/identity") == 0o600
 
 
-def test_election_promises_survive_a_restart(tmp_path: Path) -> None:
+def test_the_promises_of_a_paxos_voter_survive_a_restart(tmp_path: Path) -> None:
     election = StateDirectory(tmp_path).election(NETWORK, "kairos")
     ballot, value = Ballot(3, PEER), Decision("kairos-1", PEER, "i", (PEER,), 2)
     ballots = Ballots(VoterRegister(ballot, ballot, value), 7, value)
@@ -41,7 +41,7 @@ def test_election_promises_survive_a_restart(tmp_path: Path) -> None:
     assert [mode(file) for file in tmp_path.glob("election-*")] == [0o600]
 
 
-def test_a_new_state_directory_gets_a_persistent_incarnation_number(tmp_path: Path) -> None:
+def test_a_new_state_directory_gets_a_persistent_id(tmp_path: Path) -> None:
     one = StateDirectory(tmp_path / "one").election(NETWORK, "kairos")
     other = StateDirectory(tmp_path / "other").election(NETWORK, "kairos")
     assert one.load().incarnation == one.load().incarnation != other.load().incarnation
@@ -80,7 +80,7 @@ def test_loading_a_damaged_election_file_raises_an_error(tmp_path: Path, content
     assert file.read_bytes() == content.encode("latin-1"), "the damaged file is kept for recovery"
 
 
-def test_the_recovery_and_generation_state_survives_a_restart(tmp_path: Path) -> None:
+def test_election_recovery_state_and_cluster_generation_survive_a_restart(tmp_path: Path) -> None:
     election = StateDirectory(tmp_path).election(NETWORK, "kairos")
     recovery = Recovery(Ballot(1 << 33, PEER), 2)
     saved = DurableState(
@@ -90,7 +90,7 @@ def test_the_recovery_and_generation_state_survives_a_restart(tmp_path: Path) ->
     assert election.load() == saved
 
 
-def test_a_lost_election_file_starts_voter_recovery(tmp_path: Path) -> None:
+def test_a_node_that_lost_its_election_file_starts_election_recovery(tmp_path: Path) -> None:
     election = StateDirectory(tmp_path).election(NETWORK, "kairos")
     before = election.load()
     assert before.ballots.recovery is None, "a new machine is a plain new voter"
@@ -101,14 +101,14 @@ def test_a_lost_election_file_starts_voter_recovery(tmp_path: Path) -> None:
     assert election.load() == after
 
 
-def test_an_older_incarnation_in_the_ledger_starts_recovery_only_with_a_fresh_election_file() -> None:
+def test_a_wiped_node_starts_election_recovery_if_the_ledger_shows_its_old_disk() -> None:
     fresh, used = DurableState("new"), DurableState("new", Ballots(max_round=1))
     assert forgotten(fresh, "old").ballots.recovery == Recovery()
     assert forgotten(fresh, "new") == forgotten(fresh, "") == fresh
     assert forgotten(used, "old") == used
 
 
-def test_voter_recovery_changes_the_incarnation_unless_the_node_initialised_a_cluster() -> None:
+def test_election_recovery_changes_the_disk_id_unless_the_node_created_a_cluster() -> None:
     before = DurableState("old")
     lost = replace(before, ballots=Ballots(recovery=Recovery()))
     assert fenced_off(before, lost, lambda: 0.5).incarnation != "old"
@@ -220,7 +220,7 @@ def test_a_machine_gets_a_new_identity_after_it_leaves(tmp_path: Path) -> None:
     assert again.election(NETWORK, "kairos").load().leaving is Leaving.NO
 
 
-def test_renewing_a_copied_state_directory_creates_a_new_identity(tmp_path: Path) -> None:
+def test_a_copied_state_directory_can_be_given_a_new_identity(tmp_path: Path) -> None:
     state = StateDirectory(tmp_path / "state")
     before = state.identity().peer_id
     state.election(NETWORK, "kairos").load()
@@ -231,7 +231,7 @@ def test_renewing_a_copied_state_directory_creates_a_new_identity(tmp_path: Path
     assert state.identity().peer_id != before
 
 
-def test_the_leaving_state_survives_a_restart(tmp_path: Path) -> None:
+def test_a_node_remembers_after_a_restart_that_it_is_leaving(tmp_path: Path) -> None:
     election = StateDirectory(tmp_path).election(NETWORK, "kairos")
     for how in Leaving:
         election.save(replace(election.load(), leaving=how))

@@ -46,7 +46,7 @@ def test_a_flood_from_spoofed_addresses_creates_a_bounded_number_of_counters() -
     assert meter.whole().received == MAX_ACCOUNTS + 10
 
 
-async def test_a_metered_transport_passes_the_transport_conformance_checks() -> None:
+async def test_the_traffic_counting_transport_passes_the_conformance_checks() -> None:
     meter, plugins = Meter(lambda: 0.0), load_plugins()
 
     def make() -> Transport:
@@ -56,7 +56,7 @@ async def test_a_metered_transport_passes_the_transport_conformance_checks() -> 
     assert all(carried.received and carried.sent for carried in meter.by_lane().values())
 
 
-def test_tunnel_byte_totals_never_decrease_and_have_rates():
+def test_the_vpn_traffic_counters_never_decrease_and_report_rates():
     meter = TunnelMeter(iter((0.0, 10.0, 20.0, 30.0)).__next__)
 
     def read(*counters):

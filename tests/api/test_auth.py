@@ -21,7 +21,7 @@ from kairos_testing.served import ServedNode, served_node
 @pytest.mark.parametrize(
     "host", ["evil.example", "evil.example:8080", "127.0.0.1.evil.example", "", "localhost.", "[::2]"]
 )
-def test_a_foreign_host_header_is_refused_over_tcp(shared_agent: ServedNode, host: str) -> None:
+def test_a_tcp_request_with_an_unknown_host_header_is_refused(shared_agent: ServedNode, host: str) -> None:
     answer = shared_agent.ask("GET", "/api/v1/status", tcp=True, headers={"Host": host})
     assert (answer.status, answer.code) == (403, "bad_host")
 
@@ -206,7 +206,7 @@ def test_a_body_that_trickles_in_is_answered_with_408(agent: ServedNode, monkeyp
     assert b" 408 " in _exchange(agent, head, tcp=False).splitlines()[0]
 
 
-def test_invalid_http_gets_a_typed_error(shared_agent: ServedNode) -> None:
+def test_invalid_http_gets_an_error_response_with_an_error_code(shared_agent: ServedNode) -> None:
     answer = _exchange(shared_agent, b"\x16\x03\x01 nonsense\r\n\r\n")
     assert b" 400 " in answer.splitlines()[0]
     assert json.loads(answer.split(b"\r\n\r\n", 1)[1])["error"]["code"] == "bad_request"

@@ -51,7 +51,7 @@ def test_the_api_flag_takes_precedence_over_the_environment_and_the_defaults() -
     assert [str(each) for each in find_endpoints(None, {})] == ["unix:///run/kairos/api.sock", "http://127.0.0.1:8080"]
 
 
-def test_an_existing_rootless_bridge_socket_is_tried_before_the_tcp_port(tmp_path: Path) -> None:
+def test_the_client_tries_the_socket_of_kairos_bridge_before_the_tcp_port(tmp_path: Path) -> None:
     environment, socket = {"XDG_RUNTIME_DIR": str(tmp_path)}, tmp_path / "kairos/api.sock"
     agent, port = find_endpoints(None, environment)
     socket.parent.mkdir()
@@ -116,7 +116,7 @@ def test_the_connection_error_says_if_the_machine_has_left_its_network(
         ApiClient(nobody, {}).get("status")
 
 
-def test_a_revoked_machine_is_not_told_to_join(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_revoked_machine_is_not_advised_to_run_kairos_join(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     state = StateDirectory(tmp_path / "state")
     state.forget(is_revoked=True)
     monkeypatch.setattr(client_module, "LEFT_MARK", str(left_mark(state.path)))

@@ -78,7 +78,7 @@ def test_stalled_clients_use_little_memory_and_do_not_block_others(agent: Served
         assert len(agent.ask("GET", "/api/v1/ledger").body) > 30 << 20, "the unix socket has its own slots"
 
 
-def test_a_request_gets_503_if_no_slot_becomes_free_in_time(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_request_gets_503_while_the_server_is_too_busy(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(concurrency, "WAIT", 0.1)
     fill(agent, 8)
     with ExitStack() as stack:
@@ -89,7 +89,7 @@ def test_a_request_gets_503_if_no_slot_becomes_free_in_time(agent: ServedNode, m
         assert (answer.status, answer.code) == (503, "busy")
 
 
-def test_stalled_clients_are_disconnected_and_release_their_slots(
+def test_stalled_clients_are_disconnected_to_make_room_for_other_requests(
     agent: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ends, connection_lost = threading.Semaphore(0), connection.Connection.connection_lost

@@ -37,7 +37,7 @@ def test_the_status_response_contains_every_node_status_field(agent: ServedNode)
     assert status["milestones"] == {"started": 1000.0, "discovered": 1001.5}
 
 
-def test_the_machines_and_plugins_routes_match_the_status(agent: ServedNode) -> None:
+def test_the_machines_and_plugins_endpoints_agree_with_the_status_endpoint(agent: ServedNode) -> None:
     status = agent.get("/api/v1/status")
     assert agent.get("/api/v1/machines") == status["machines"]
     assert agent.get("/api/v1/plugins") == status["plugins"] != []
@@ -125,7 +125,7 @@ def test_an_internal_error_is_logged_and_its_details_are_not_returned(
     assert "PUT /api/v1/ledger/b/k failed" in caplog.text
 
 
-def test_a_role_is_set_by_peer_id_short_form_or_name(agent: ServedNode) -> None:
+def test_setting_a_role_accepts_a_full_or_short_peer_id_or_a_name(agent: ServedNode) -> None:
     peer = PeerId.parse(TWO)
     for node, wanted, expected in (
         (TWO, "master", Role.MASTER),
@@ -179,7 +179,9 @@ def test_the_kubeconfig_route_returns_yaml_or_404_with_the_reason(agent: ServedN
         ("?direct=false", "192.0.2.7", b"local"),
     ],
 )
-async def test_a_client_on_another_machine_gets_the_direct_kubeconfig(query: str, host: str, expected: bytes) -> None:
+async def test_a_remote_client_gets_a_kubeconfig_without_the_local_load_balancer(
+    query: str, host: str, expected: bytes
+) -> None:
     control = FakeControl()
     control.config, control.direct_config = "local", "direct"
     guard = make_guard(Path("api.token"), "0.0.0.0", ())
@@ -225,7 +227,7 @@ def test_a_head_request_returns_the_get_headers_without_a_body(agent: ServedNode
         assert (answer.status, answer.body) == (200, b"")
 
 
-def test_the_metrics_include_drops_peers_milestones_and_traffic(agent: ServedNode) -> None:
+def test_the_metrics_include_dropped_packets_peers_startup_times_and_traffic(agent: ServedNode) -> None:
     agent.control.carried = Traffic(5, 6, 0, 0)
     answer = agent.ask("GET", "/metrics")
     assert answer.headers["content-type"].startswith("text/plain; version=")
@@ -260,7 +262,7 @@ def test_the_api_refuses_an_unsafe_new_cluster_generation_unless_forced(agent: S
         assert agent.ask("POST", path, body).code == "bad_body"
 
 
-def test_the_adopt_route_selects_a_cluster_by_name(agent: ServedNode) -> None:
+def test_the_adopt_endpoint_selects_which_cluster_to_keep_by_name(agent: ServedNode) -> None:
     assert agent.ask("POST", "/api/v1/cluster/adopt", b'{"cluster_id": "k-2"}').json == {"cluster_id": "k-2"}
     assert agent.control.adopted == ["k-2"]
     assert agent.ask("POST", "/api/v1/cluster/adopt", b"{}").code == "bad_body"
@@ -277,7 +279,7 @@ def test_the_leave_route_is_graceful_unless_forced(agent: ServedNode) -> None:
     assert agent.ask("POST", "/api/v1/leave", b"{}").status == 409
 
 
-def test_the_network_routes_return_plugin_state_and_pass_on_requests(agent: ServedNode) -> None:
+def test_the_api_returns_a_network_plugins_state_and_forwards_requests_to_it(agent: ServedNode) -> None:
     assert agent.get("/api/v1/networks/vpn") == {"peers": 2, "interface": "kairos0"}
     assert agent.ask("GET", "/api/v1/networks/none").code == "no_network"
     agent.control.answer = {"done": True}
@@ -288,7 +290,7 @@ def test_the_network_routes_return_plugin_state_and_pass_on_requests(agent: Serv
 
 
 @pytest.mark.parametrize("body", [b"[]", b"5", b"{", b'"peer_add"'])
-def test_a_network_request_must_be_a_json_object(agent: ServedNode, body: bytes) -> None:
+def test_a_request_to_a_network_plugin_must_be_a_json_object(agent: ServedNode, body: bytes) -> None:
     answer = agent.ask("POST", "/api/v1/networks/vpn", body)
     assert (answer.status, answer.code) == (400, "bad_body")
     assert not agent.control.orders

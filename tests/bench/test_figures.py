@@ -61,7 +61,7 @@ def test_the_json_groups_results_by_node_count_and_loss(bench: Any) -> None:
     assert bench.figures.table(rows).count("\n| 20/1 |") == 3
 
 
-def test_the_edgevpn_ratio_is_given_only_for_known_network_sizes(bench: Any) -> None:
+def test_results_are_compared_with_edgevpn_only_for_known_network_sizes(bench: Any) -> None:
     ours = {"bytes_per_update": 60.9, "idle_bytes": 304.5}
     assert bench.figures.against_edgevpn(ours, 50) == pytest.approx({"bytes_per_update": 0.001, "idle_bytes": 0.001})
     assert bench.figures.against_edgevpn(ours, 51) == {}

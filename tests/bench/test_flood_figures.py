@@ -45,7 +45,7 @@ def verdicts(found: Any) -> dict[str, bool | None]:
 # -- the attacker
 
 
-def test_each_flood_initiation_is_unique_and_made_for_the_targets_key(bench: Any) -> None:
+def test_each_flood_packet_is_a_unique_handshake_initiation_for_the_target(bench: Any) -> None:
     local = noise.LocalKeys(X25519PrivateKey.generate(), bytes(32))
     knocks = [bench.spoof.initiation(local.public, number) for number in range(100)]
     for knock in knocks:
@@ -78,7 +78,7 @@ def test_every_flood_source_has_a_routed_address_and_a_valid_port(bench: Any) ->
 # -- statistics
 
 
-def test_ratios_compare_the_flood_with_each_condition_of_the_same_round(bench: Any) -> None:
+def test_throughput_under_flood_is_compared_with_baselines_of_the_same_round(bench: Any) -> None:
     found = document(
         bench,
         one_round(bench, quiet=4.0, control=3.0, flood=3.0),
@@ -113,7 +113,7 @@ def test_the_session_renewal_check_uses_the_age_of_the_session(
     assert verdicts(found)["a session is renewed within 140 s"] is met
 
 
-def test_the_table_shows_each_condition_with_its_flood_ratio(bench: Any) -> None:
+def test_the_results_table_compares_the_flood_with_each_baseline(bench: Any) -> None:
     found = document(bench, one_round(bench, quiet=4.0, control=3.5, flood=3.0))
     rows = bench.flood.table(found).splitlines()[2:]
     assert rows == [

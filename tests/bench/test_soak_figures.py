@@ -30,7 +30,7 @@ def test_an_hour_without_stalls_or_memory_growth_passes(soak: Any) -> None:
     assert missed(soak, soak.calm) == []
 
 
-def test_memory_growth_compares_the_first_tenth_with_the_last_and_ignores_spikes(soak: Any) -> None:
+def test_memory_growth_compares_the_start_and_end_of_a_run_ignoring_spikes(soak: Any) -> None:
     assert soak.endurance.growth([100] * 10 + [900] * 20 + [104] * 10) == pytest.approx(0.04)
     assert soak.endurance.growth([100]) == 0
 
@@ -46,7 +46,7 @@ def test_memory_growth_compares_the_first_tenth_with_the_last_and_ignores_spikes
         ({"answers": 39}, "28 to 38 handshakes"),
     ],
 )
-def test_each_soak_limit_can_fail_independently(soak: Any, change: dict[str, Any], bound: str) -> None:
+def test_exceeding_any_single_limit_fails_the_soak_test(soak: Any, change: dict[str, Any], bound: str) -> None:
     [found] = missed(soak, replace(soak.calm, **change))
     assert bound in found
 

@@ -128,7 +128,7 @@ def verdicts(bench: Any, found: Any, profile: str = "default", loss: float = 0.0
     return {each["bound"]: each["met"] for each in told}
 
 
-def test_each_target_of_the_default_profile_is_checked_at_its_limit(bench: Any) -> None:
+def test_each_performance_target_of_the_default_profile_is_checked_at_its_threshold(bench: Any) -> None:
     good = {"wireguard-go": {"tcp1": 9.0, "udp64": 4.0, "udpmix": 1.5, "rtt": 1.0}, "bare": {"tcp1": 0.25}}
     bad = {"wireguard-go": {"tcp1": 8.9, "udp64": 3.9, "udpmix": 1.4, "rtt": 1.1}, "bare": {"tcp1": 0.24}}
     good["pods"], bad["pods"] = {"tcp1": 1.11}, {"tcp1": 1.12}
@@ -137,11 +137,11 @@ def test_each_target_of_the_default_profile_is_checked_at_its_limit(bench: Any) 
     assert len(verdicts(bench, bad)) == 6
 
 
-def test_an_unmeasured_target_is_neither_met_nor_missed(bench: Any) -> None:
+def test_a_performance_target_without_a_measurement_is_neither_met_nor_missed(bench: Any) -> None:
     assert set(verdicts(bench, {"nebula": {"tcp1": 99.0}}).values()) == {None}
 
 
-def test_the_wire_profile_has_its_own_performance_target(bench: Any) -> None:
+def test_the_link_profile_named_wire_has_its_own_throughput_target(bench: Any) -> None:
     assert verdicts(bench, {"bare": {"tcp1": 0.45}}, "wire")["tcp1 >= 0.45 x bare"] is True
     assert verdicts(bench, {"bare": {"tcp1": 0.44}}, "wire")["tcp1 >= 0.45 x bare"] is False
 
@@ -149,14 +149,14 @@ def test_the_wire_profile_has_its_own_performance_target(bench: Any) -> None:
 @pytest.mark.parametrize(
     ("bare", "wireguard", "met"), [(1.2, 1.0, True), (0.1, 4.5, True), (1.1, 4.4, False), (None, 4.4, None)]
 )
-def test_with_packet_loss_meeting_one_of_two_targets_is_enough(
+def test_with_packet_loss_meeting_one_of_two_performance_targets_is_enough(
     bench: Any, bare: float | None, wireguard: float, met: bool | None
 ) -> None:
     found = {"wireguard-go": {"tcp1": wireguard}} | ({} if bare is None else {"bare": {"tcp1": bare}})
     assert list(verdicts(bench, found, "wire", 1.0).values()) == [met]
 
 
-def test_unlisted_loss_rates_have_no_performance_target(bench: Any) -> None:
+def test_a_packet_loss_rate_without_a_performance_target_gets_no_verdict(bench: Any) -> None:
     assert verdicts(bench, {"bare": {"tcp1": 1.0}}, "wire", 0.1) == {}
 
 
@@ -167,7 +167,7 @@ def grown(bench: Any, **octets: int) -> dict[str, Any]:
     return {name.replace("_", "-"): bench.Traffic(count, 0.0) for name, count in octets.items()}
 
 
-def test_a_vpn_that_runs_through_another_is_detected(bench: Any) -> None:
+def test_the_benchmark_detects_traffic_that_crosses_the_wrong_vpn(bench: Any) -> None:
     before = grown(bench, ours=100, bare=100, wireguard_go=100)
     apart = grown(bench, ours=10_100, bare=11_100, wireguard_go=400)
     through = grown(bench, ours=10_100, bare=12_100, wireguard_go=11_100)

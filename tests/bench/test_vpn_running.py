@@ -25,7 +25,7 @@ def bench(tmp_path: Path, *arguments: str) -> subprocess.Popen[str]:
     )  # fmt: skip
 
 
-def test_one_round_reports_results_for_the_vpn_and_the_bare_link(tmp_path: Path) -> None:
+def test_a_benchmark_round_measures_the_link_with_and_without_the_vpn(tmp_path: Path) -> None:
     file = tmp_path / "figures.json"
     options = ("--peers", "bare", "--tests", "rtt,tcp1,udpmix", "--rounds", "1", "--seconds", "1", "--json", str(file))
     process = bench(tmp_path, *options)
@@ -93,7 +93,7 @@ def test_a_short_soak_with_packet_loss_completes_and_reports_its_counters(tmp_pa
 
 
 @pytest.mark.thorough
-def test_flood_packets_reach_the_vpn_and_control_packets_do_not(tmp_path: Path) -> None:
+def test_flood_packets_reach_the_vpn_and_baseline_packets_do_not(tmp_path: Path) -> None:
     file = tmp_path / "flood.json"
     words = ("--rounds", "1", "--seconds", "1", "--rate", "1000", "--no-renewal", "--json", str(file))
     done = subprocess.run(

@@ -38,7 +38,7 @@ def spend(probe: Any, ns: int) -> None:
     probe.clock.now += ns
 
 
-def test_time_between_two_calls_is_attributed_to_the_first(probe: Any) -> None:
+def test_the_profiler_attributes_time_between_two_calls_to_the_first_call(probe: Any) -> None:
     watch = probe.module.Stopwatch()
     read, send = watch.around("tun_read", lambda: spend(probe, 7)), watch.around("udp_send", lambda: spend(probe, 20))
     spend(probe, 1)
@@ -76,7 +76,7 @@ def reading(**stages: list[int]) -> dict[str, Any]:
     return {"stages": stages, "own_cost": [100.0, 50.0], "now": stages["wait"][1] * 2}
 
 
-def test_stage_cost_is_reported_per_unit_without_the_probes_overhead(stages: Any) -> None:
+def test_the_profiler_subtracts_its_own_overhead_from_the_cost_of_each_stage(stages: Any) -> None:
     before = reading(wait=[1, 1_000_000, 500], seal=[10, 5_000, 5_000])
     after = reading(wait=[3, 9_000_000, 10_600], seal=[50, 65_000, 29_000])
     found = stages.between(before, after, 4)

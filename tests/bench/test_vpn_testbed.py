@@ -51,7 +51,7 @@ async def test_frames_are_dropped_in_both_directions_at_the_requested_rate(bench
     assert await lost_percent(bed) == 0
 
 
-async def test_only_handshake_responses_are_counted(bench: Any) -> None:
+async def test_the_testbed_packet_counter_counts_only_handshake_responses(bench: Any) -> None:
     bed = await bench.testbed.lay(bench.lab, "wire", lossy=True)
     await bench.testbed.lose(bed, 0)
     for text in (INITIATION, ANSWER, NO_ANSWER, ANSWER):
@@ -68,7 +68,7 @@ async def test_without_loss_the_machines_are_connected_directly(bench: Any) -> N
         await bench.testbed.lose(bed, 1)
 
 
-async def test_the_wire_profile_segments_large_buffers(bench: Any) -> None:
+async def test_the_link_profile_named_wire_turns_segmentation_offload_off(bench: Any) -> None:
     bed = await bench.testbed.lay(bench.lab, "wire", lossy=False)
     for machine in bed.machines:
         found = await offloads(machine)

@@ -85,7 +85,7 @@ def test_a_slash_inside_a_url_path_segment_is_not_a_separator(agent: ServedNode)
     assert agent.get("/api/ledger/a") is None
 
 
-def test_a_value_cannot_pose_as_an_entry_of_another_bucket(agent: ServedNode) -> None:
+def test_a_user_value_cannot_imitate_an_entry_of_another_ledger_bucket(agent: ServedNode) -> None:
     agent.control.buckets["values"] = {"buckets/role/node-2": "master", "buckets/peers/x": 1}
     assert agent.get("/api/ledger") == {"role": {"node-2": '"worker"'}}
     assert agent.get("/api/ledger/role/node-2") == '"worker"'
@@ -153,7 +153,7 @@ def test_an_invalid_dns_record_is_a_bad_request(agent: ServedNode, body: bytes) 
     assert (answer.status, answer.code) == (400, "bad_body")
 
 
-def test_the_block_response_contains_the_ledger_and_its_hash(agent: ServedNode) -> None:
+def test_the_blockchain_endpoint_returns_the_ledger_and_its_hash(agent: ServedNode) -> None:
     block = agent.get("/api/blockchain")
     assert list(block) == ["Index", "Timestamp", "Storage", "Hash", "PrevHash"]
     assert block["Storage"] == {"role": {"node-2": '"worker"'}}

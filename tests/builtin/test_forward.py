@@ -141,13 +141,13 @@ async def test_only_the_allowed_ports_are_forwarded(rig, caplog):
     ]
 
 
-async def test_a_node_that_accepts_no_forwards_refuses_the_stream(rig, caplog):
+async def test_a_node_with_port_forwarding_disabled_refuses_the_connection(rig, caplog):
     rig.target._ports = PortRanges()
     await expect_refusal(rig, "accepts no forwards. Set p2p.incoming_forwards")
     assert caplog.text.count(f"({rig.laptop.id}): refused (disabled)") == 1
 
 
-async def test_an_older_caller_treats_unknown_refusal_reasons_as_refusals(rig, monkeypatch):
+async def test_an_older_client_reports_an_unknown_refusal_code_as_a_generic_refusal(rig, monkeypatch):
     known = {reason: text for reason, text in caller._REFUSALS.items() if reason <= Reason.NOT_ADMITTED}
     monkeypatch.setattr(caller, "_REFUSALS", known)
     rig.target._ports = PortRanges.parse([1])
@@ -156,7 +156,7 @@ async def test_an_older_caller_treats_unknown_refusal_reasons_as_refusals(rig, m
     await expect_refusal(rig, "the machine refuses to forward")
 
 
-def test_forward_logging_is_limited_per_caller_and_in_total(caplog):
+def test_port_forward_logging_is_limited_per_connecting_peer_and_in_total(caplog):
     log = access_log.AccessLog()
     for number in range(30):
         for port in range(1, 50):
@@ -168,7 +168,7 @@ def test_forward_logging_is_limited_per_caller_and_in_total(caplog):
     assert caplog.messages[-1] == f"forward from 'laptop' ({NODE.peer}) to port 22: refused (busy)"
 
 
-async def test_a_forward_keeps_its_target_when_another_machine_takes_the_same_name(rig):
+async def test_a_port_forward_keeps_its_target_when_another_machine_takes_its_name(rig):
     (original,) = rig.members
     for absent in ([replace(original, alive=False)], []):
         rig.members = [*absent, NAMESAKE]
@@ -184,7 +184,7 @@ async def test_concurrent_connections_do_not_mix_their_data(rig):
     await asyncio.gather(*(exchange(*pair, bytes([n]) * 3000 * n) for n, pair in enumerate(pairs)))
 
 
-async def test_a_stalled_reader_slows_its_writer_and_no_other_connection(rig):
+async def test_a_stalled_reader_slows_down_only_its_own_connection(rig):
     (client, served), payload = await rig.pair(), random.Random(1).randbytes(1 << 20) * 64
     writing = asyncio.create_task(send_and_end(client, payload))
     await asyncio.wait({writing}, timeout=0.5)
@@ -252,7 +252,7 @@ async def test_the_connections_of_a_revoked_peer_are_reset(rig):
     await expect_reset(rig.connect())
 
 
-async def test_a_non_member_cannot_forward_until_it_is_admitted(rig, world, caplog):
+async def test_a_machine_cannot_forward_ports_until_it_is_admitted_to_the_network(rig, world, caplog):
     pair = await rig.pair()
     rig.node.driver.screen.hide("test", [rig.laptop.id])
     await expect_reset(rig.connect(), *pair)

@@ -23,5 +23,5 @@ def test_arbitrary_bytes_are_rejected_or_decode_to_a_valid_frame(kind: int, rest
         assert encode_control(frame.kind, frame.channel, frame.number) == message
 
 
-def test_buffers_for_512_stalled_channels_stay_under_100_mib() -> None:
+def test_buffers_for_512_stalled_connections_stay_under_100_mib() -> None:
     assert sum(window_among(count) for count in range(1, 513)) < 100 << 20

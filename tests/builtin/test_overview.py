@@ -33,11 +33,11 @@ def judged(message: str, remedy: str = "", *others: Finding) -> dict:
         ("node-2: k3s has ended", "", ""),
     ],
 )
-def test_the_headline_is_the_first_part_of_the_health_summary(headline: str, between: str, detail: str) -> None:
+def test_the_dashboard_headline_is_the_start_of_the_health_summary(headline: str, between: str, detail: str) -> None:
     assert judged(headline + between + detail)["verdict"] == {"mood": "wrong", "headline": headline, "detail": detail}
 
 
-def test_the_overview_lists_errors_first_and_each_remedy_once() -> None:
+def test_the_overview_lists_errors_first_and_each_suggested_fix_once() -> None:
     full = Finding("disk", Severity.WRONG, "the disk is full", "make room")
     note, clock = Finding("n", Severity.NOTE, "slow"), Finding("clock", Severity.WRONG, "late", "on b: kairos doctor")
     steps = judged(full.message, full.remedy, note, full, clock)["todo"]
@@ -80,7 +80,7 @@ async def test_the_stream_sends_the_full_overview_first_and_then_only_updates(
         assert await anext(events) == b"event: overview\ndata: {}\n\n"
 
 
-async def test_dashboard_clients_share_one_status_sample_while_any_is_connected(
+async def test_all_connected_dashboards_share_one_copy_of_the_status(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(overview_feed, "SAMPLE_INTERVAL", 3600)
@@ -101,5 +101,5 @@ def test_another_website_cannot_read_the_overview_or_remove_a_machine(agent: Ser
     assert agent.ask("POST", leave, headers=with_token, tcp=True).code == "cross_site"
 
 
-def test_the_dashboard_recognizes_the_check_and_the_remedy_that_the_core_reports() -> None:
+def test_the_dashboard_and_the_health_summary_use_the_same_text_constants() -> None:
     assert (CABLE, WATCH) == (summary.CABLE, summary.WATCH)

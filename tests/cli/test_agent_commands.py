@@ -56,7 +56,7 @@ def _fail(agent: ServedNode, command: click.Command, *arguments: str) -> str:
     return str(result.exception)
 
 
-def test_status_shows_phase_guarantee_machines_drops_and_warnings(agent: ServedNode) -> None:
+def test_status_shows_the_node_state_machines_dropped_packets_and_warnings(agent: ServedNode) -> None:
     agent.control.change(warnings=("the clock is off by 90 s",))
     lines = _run(agent, status.status).stdout.splitlines()
     assert lines[0].startswith("node        node-1 (12D3KooW")
@@ -154,7 +154,7 @@ def test_role_commands_fail_for_a_different_network_id(agent: ServedNode) -> Non
     assert "not 'other'" in _fail(agent, roles["set"], TWO, "worker", "--network-id", "other")
 
 
-def test_role_list_omits_bridges(agent: ServedNode) -> None:
+def test_role_list_omits_machines_that_run_kairos_bridge(agent: ServedNode) -> None:
     rows = json.loads(_run(agent, role_command.role, "list", "--json").stdout)
     assert [(row["name"], row["role"]) for row in rows] == [
         ("node-1", "master"),

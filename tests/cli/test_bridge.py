@@ -96,14 +96,14 @@ def test_bridge_flags_set_the_vpn_settings(
     assert {name: getattr(settings, name) for name in expected} == expected
 
 
-def test_the_dht_flag_accepts_go_style_values(tmp_path: Path, run: Run) -> None:
+def test_the_dht_flag_accepts_boolean_values_in_golang_syntax(tmp_path: Path, run: Run) -> None:
     for options, expected in ((["--dht=false"], True), (["--dht"], False), ([], False)):
         bridge(tmp_path, *options, KAIROS_TOKEN=TOKEN)
         assert run.config.p2p is not None
         assert run.config.p2p.disable_dht is expected
 
 
-def test_a_bridge_keeps_its_identity_only_with_the_lease_dir_option(tmp_path: Path, run: Run) -> None:
+def test_kairos_bridge_keeps_its_identity_only_with_the_lease_dir_option(tmp_path: Path, run: Run) -> None:
     bridge(tmp_path, KAIROS_TOKEN=TOKEN)
     assert not run.state.exists()
     bridge(tmp_path, "--lease-dir", str(tmp_path / "leases"), KAIROS_TOKEN=TOKEN)
@@ -127,7 +127,7 @@ def test_unsupported_edgevpn_flags_are_ignored_with_a_warning(tmp_path: Path, ru
     assert run.config.settings["p2p.vpn"].mtu == 1300
 
 
-def test_go_style_flags_and_listen_addresses_are_accepted(tmp_path: Path, run: Run) -> None:
+def test_flags_and_listen_addresses_in_golang_syntax_are_accepted(tmp_path: Path, run: Run) -> None:
     (tmp_path / "token").write_text(TOKEN)
     result = bridge(tmp_path, "-config", str(tmp_path / "token"), "-mtu=1300", "-concurrency", "4", "-api", ":8080")
     assert result.output == "Warning: ignoring these EdgeVPN flags: --concurrency\n"

@@ -48,7 +48,7 @@ def fresh_plugins() -> Any:
 
 
 @pytest.mark.parametrize("name", COMMANDS)
-def test_the_help_in_the_command_table_matches_each_command(name: str) -> None:
+def test_the_command_list_shows_the_same_help_text_as_each_command(name: str) -> None:
     module, _, attribute = COMMANDS[name].target.partition(":")
     command = getattr(import_module(module), attribute)
     assert isinstance(command, click.Command)
@@ -77,7 +77,7 @@ def test_help_imports_neither_the_commands_nor_their_dependencies() -> None:
     assert not any(name.startswith(("kairos_core.runtime", "kairos_core.gossip", "kairos_net")) for name in loaded)
 
 
-def test_the_cli_can_be_run_with_python_m() -> None:
+def test_the_cli_can_be_run_as_a_python_module() -> None:
     argv = [sys.executable, "-m", "kairos_core.cli", "--version"]
     assert subprocess.run(argv, check=True, capture_output=True, text=True).stdout.startswith("kairos, version ")
 
@@ -103,7 +103,7 @@ def test_an_unknown_command_gets_a_suggestion() -> None:
     assert "No such command 'generate-tokem'. Did you mean 'generate-token'?" in result.stderr
 
 
-def test_the_short_aliases_of_upstream_kairos_work_and_are_not_listed() -> None:
+def test_the_short_command_aliases_of_upstream_kairos_work_but_are_hidden() -> None:
     assert ALIASES == {"g": "generate-token", "c": "create-config"}
     assert run("c").stdout.startswith("#cloud-config")
     assert "  c " not in run("--help").output
@@ -154,7 +154,7 @@ def test_help_does_not_import_a_plugin_that_declares_its_commands(install: Any) 
     assert run("scan").output == "scanned\n"
 
 
-def test_an_older_plugin_with_only_a_commands_constant_still_works(install: Any) -> None:
+def test_an_older_plugin_that_lists_its_commands_in_a_constant_still_works(install: Any) -> None:
     install("acme-scan", 'COMMANDS = {"scan": "Scan the sky."}\n' + dedent(COMMAND.format(name="scan")))
     assert re.search(r"  scan +Scan the sky\.", run("--help").output)
     assert run("scan").output == "scanned\n"
@@ -176,7 +176,7 @@ def test_each_declared_command_exists_and_has_the_declared_help(point: EntryPoin
         ("x = 1", "acme_gone", True),
     ],
 )
-def test_an_undeclared_plugin_is_imported_only_if_it_may_have_commands(
+def test_a_plugin_that_declares_no_commands_is_imported_only_if_it_may_have_some(
     install: Any, source: str, value: str, expected: bool
 ) -> None:
     (point,) = install("acme-x", source, value=value)

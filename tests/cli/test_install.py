@@ -106,7 +106,7 @@ def test_install_rejects_a_broken_configuration_with_the_same_errors_as_validate
     ],
     ids=["no network", "address", "relative", "missing"],
 )
-def test_install_rejects_a_configuration_that_start_would_reject(
+def test_kairos_install_rejects_a_configuration_that_kairos_start_would_reject(
     image: Path, text: str, options: tuple[str, ...], reason: str
 ) -> None:
     (image / "etc/kairos/kairos.yaml").write_text(text)

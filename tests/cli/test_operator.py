@@ -56,7 +56,7 @@ def test_no_command_overwrites_an_operator_key_file_even_if_it_is_damaged(comman
     assert str(operator_key_file) in result.stderr
 
 
-def test_operator_create_prints_how_to_add_the_key_to_a_network(operator_key_file):
+def test_the_operator_create_command_explains_how_to_add_the_key_to_a_network(operator_key_file):
     file = run("create-config", "--no-operator-key").stdout
     assert (named(file), operator_key_file.exists()) == (None, False)
     lines = run("operator", "create").stdout

@@ -60,13 +60,13 @@ def planned(directory: Path, text: str, *options: str) -> Result:
 
 
 @pytest.mark.parametrize("name", EXAMPLES)
-def test_the_plan_of_each_example_matches_its_golden_file(name: str, tmp_path: Path) -> None:
+def test_kairos_plan_output_matches_the_golden_file_of_each_example(name: str, tmp_path: Path) -> None:
     result = planned(tmp_path, EXAMPLES[name])
     assert result.exit_code == 0, result.output
     assert result.stdout == (PLANS / f"{name}.txt").read_text(), "regenerate as the head of this file says"
 
 
-def test_plan_shows_the_firewall_rules_only_when_they_take_effect(tmp_path: Path) -> None:
+def test_kairos_plan_shows_the_firewall_rules_only_when_they_take_effect(tmp_path: Path) -> None:
     text = f"{P2P}  vpn:\n    firewall: true\n"
     closed = "6443/tcp, 10250/tcp, 8472/udp accept only kairos0, this machine and its pods"
     assert planned(tmp_path, text).stdout.endswith(f"Firewall (p2p.vpn.firewall): {closed}\n")
@@ -79,14 +79,14 @@ def test_plan_shows_the_firewall_rules_only_when_they_take_effect(tmp_path: Path
 
 
 @pytest.mark.parametrize("name", EXAMPLES)
-def test_every_step_of_a_plan_has_a_reason(name: str, tmp_path: Path) -> None:
+def test_kairos_plan_prints_a_reason_for_every_step(name: str, tmp_path: Path) -> None:
     for document in json.loads(planned(tmp_path, EXAMPLES[name], "--json").stdout):
         steps = [step for head in ("arguments", "environment", "files") for step in document[head]]
         assert steps
         assert all(step["why"] for step in steps)
 
 
-def test_plan_shows_no_secret(tmp_path: Path) -> None:
+def test_kairos_plan_prints_no_secret(tmp_path: Path) -> None:
     text = f"{P2P}  auto: {{ha: {{enable: true, external_db: 'postgres://u:{HUSH}@db/k'}}}}\n"
     text += f"k3s:\n  args: [--token={HUSH}, --debug]\n  env: {{SECRET: {HUSH}}}\n"
     for options in ((), ("--json",)):
@@ -112,7 +112,7 @@ def test_a_user_argument_is_shown_with_the_default_that_it_replaces(tmp_path: Pa
         ("k3s: {args: [--flannel-iface=eth1]}", "pod traffic is routed by flannel"),
     ],
 )
-def test_the_plan_shows_whether_the_vpn_or_flannel_routes_pod_traffic(more: str, said: str, tmp_path: Path) -> None:
+def test_kairos_plan_shows_whether_the_vpn_or_flannel_routes_pod_traffic(more: str, said: str, tmp_path: Path) -> None:
     assert said in planned(tmp_path, P2P + more, "--role=master").stdout
 
 
@@ -121,16 +121,16 @@ def test_a_worker_uses_the_flannel_backend_that_is_set_for_masters(tmp_path: Pat
     assert "pod traffic is routed by flannel" in said
 
 
-def test_plan_shows_only_the_forced_role_if_one_is_configured(tmp_path: Path) -> None:
+def test_kairos_plan_shows_only_the_forced_role_if_one_is_configured(tmp_path: Path) -> None:
     documents = json.loads(planned(tmp_path, f"{P2P}  role: worker\n", "--json").stdout)
     assert [document["role"] for document in documents] == ["worker"]
 
 
-def test_the_plan_for_role_none_reports_no_kubernetes(tmp_path: Path) -> None:
+def test_kairos_plan_reports_that_the_role_none_runs_no_kubernetes(tmp_path: Path) -> None:
     assert "does not run Kubernetes" in planned(tmp_path, f"{P2P}  role: none\n").stdout
 
 
-def test_the_plan_command_explains_why_a_plan_cannot_run(tmp_path: Path) -> None:
+def test_kairos_plan_fails_for_a_worker_without_a_server_to_join(tmp_path: Path) -> None:
     result = planned(tmp_path, f"{P2P}  auto: {{enable: false}}\n  role: worker\n")
     assert result.exit_code == 1
     assert "needs a server to join" in str(result.exception)

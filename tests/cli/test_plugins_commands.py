@@ -103,7 +103,7 @@ def test_a_missing_configuration_file_is_an_error() -> None:
     assert "/nowhere.yaml" in result.stderr
 
 
-def test_plugins_new_has_templates_for_all_plugin_kinds_except_routes_and_peer_services() -> None:
+def test_plugin_templates_exist_for_all_kinds_except_routes_and_peer_services() -> None:
     assert set(KINDS) == set(Kind) - {Kind.PEER_SERVICE, Kind.ROUTES} == {*PATTERNS, "commands"}
 
 
@@ -153,14 +153,14 @@ def test_the_generated_test_passes_only_after_the_plugin_is_implemented(tmp_path
 
 
 @pytest.mark.parametrize("name", ["9lives", "Owl", "a-b", "../up", "", "a" * 40])
-def test_plugins_new_refuses_a_name_that_python_cannot_import(name: str, tmp_path: Path) -> None:
+def test_creating_a_plugin_fails_for_a_name_that_python_cannot_import(name: str, tmp_path: Path) -> None:
     result = run("plugins", "new", "engine", name, str(tmp_path / "new"))
     assert result.exit_code == 1
     assert "is not a valid plugin name" in result.stderr
     assert not (tmp_path / "new").exists()
 
 
-def test_plugins_new_refuses_a_directory_that_is_not_empty(tmp_path: Path) -> None:
+def test_creating_a_plugin_fails_in_a_directory_that_is_not_empty(tmp_path: Path) -> None:
     (tmp_path / "mine").write_text("work of a week")
     result = run("plugins", "new", "engine", "owl", str(tmp_path))
     assert result.exit_code == 1

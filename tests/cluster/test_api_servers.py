@@ -43,7 +43,7 @@ def test_a_master_prefers_its_own_api_server_and_other_nodes_prefer_the_first_ma
     assert (order(view(B)), order(view())) == ([B, C, A], [C, A, B])
 
 
-def test_api_servers_are_ordered_ready_then_starting_then_dead() -> None:
+def test_api_servers_are_sorted_with_ready_ones_first_and_dead_ones_last() -> None:
     state = view(WORKER, C)
     assert order(replace(state, reports={**state.reports, A: Report(engine="starting")})) == [B, A, C]
 
@@ -61,7 +61,7 @@ def test_a_cluster_with_an_elastic_ip_needs_no_balancer() -> None:
     assert not needs_balancer(replace(state, servers=of_older_masters), DECISION)
 
 
-def test_a_dead_master_does_not_make_the_elastic_ip_count_as_dead() -> None:
+def test_the_elastic_ip_is_never_listed_among_the_dead_api_servers() -> None:
     for elastic in ("", ELASTIC):
         addresses = api_addresses(view(WORKER, C, elastic=elastic), DECISION)
         assert (addresses.dead, addresses.remote) == ({at(C)}, (at(A), at(B)))

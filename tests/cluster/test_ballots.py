@@ -10,7 +10,7 @@ from kairos_core.model import PeerId
 PEERS = [PeerId(bytes([n]) * 32) for n in range(1, 8)]
 
 
-def test_a_voter_detects_an_outdated_disk_from_its_own_vote_in_the_ledger() -> None:
+def test_a_voter_detects_that_its_disk_is_older_than_its_published_vote() -> None:
     ballot, value = Ballot(3, PEERS[1]), Decision("kairos-1", PEERS[1], "i")
     old, new = Ballots(VoterRegister(Ballot(2, PEERS[1]))), VoterRegister(ballot, ballot, value)
     assert voter_recovery.is_outranked(old, new)
@@ -21,7 +21,7 @@ def test_a_voter_detects_an_outdated_disk_from_its_own_vote_in_the_ledger() -> N
 
 
 @given(st.binary(max_size=90), st.one_of(st.none(), st.dictionaries(st.text(max_size=12), st.integers())))
-def test_decoding_a_random_voter_register_raises_only_the_documented_errors(
+def test_decoding_random_voter_state_raises_only_the_documented_errors(
     rank: bytes, value: dict[str, int] | None
 ) -> None:
     try:
@@ -31,7 +31,7 @@ def test_decoding_a_random_voter_register_raises_only_the_documented_errors(
     assert len(rank) >= 40
 
 
-def test_ballots_decisions_and_registers_round_trip_through_their_encoding() -> None:
+def test_ballots_decisions_and_voter_state_round_trip_through_their_encoding() -> None:
     ballot = Ballot(7, PEERS[0])
     value = Decision("kairos-1", PEERS[1], "abc", (PEERS[2],), 2)
     assert Ballot.decode(ballot.encode()) == ballot

@@ -48,7 +48,7 @@ def spec(**changes: object) -> Spec:
 DECISION = Decision("kairos-1", A, "1")
 
 
-def test_the_first_master_saves_its_intent_when_it_plans_to_create_the_cluster() -> None:
+def test_the_first_master_records_on_disk_that_it_will_create_the_cluster() -> None:
     actions = reconcile(view(A), spec(), local(DECISION), MOMENT)
     assert actions.role is Role.MASTER
     assert actions.local.durable.intent == "kairos-1"
@@ -110,7 +110,7 @@ def test_workers_and_masters_join_with_different_tokens() -> None:
         assert plan.join.token.get_secret_value() == expected
 
 
-def test_the_worker_token_is_published_until_it_has_been_withdrawn() -> None:
+def test_a_master_shares_the_worker_join_token_only_while_it_has_one() -> None:
     token = SecretStr("workers")
     apart = replace(serving(DECISION), engine=EngineStatus(EngineState.READY, worker_token=token))
     for state, is_shared in (
@@ -167,7 +167,7 @@ def test_the_first_master_starts_with_the_rotated_join_token() -> None:
         assert (plan.join, plan.cluster_token.get_secret_value()) == (None, token)
 
 
-def test_the_first_ha_master_plans_to_rejoin_through_another_live_master() -> None:
+def test_the_first_ha_master_is_configured_to_rejoin_through_another_live_master() -> None:
     decision = Decision("kairos-1", A, "1", (B, C), 1)
     b, c = ApiServer(B, "kairos-1", "10.1.0.5"), ApiServer(C, "kairos-1", "10.1.0.6")
     alone = reconcile(view(A), spec(), local(decision), MOMENT)
@@ -184,7 +184,7 @@ def test_the_first_ha_master_plans_to_rejoin_through_another_live_master() -> No
     assert cut_off.plan.rejoin == servers[-1], "the others may give it up meanwhile"
 
 
-def test_a_single_master_has_no_server_to_rejoin() -> None:
+def test_a_single_master_is_not_configured_to_rejoin_through_another_server() -> None:
     servers = (ApiServer(C, "kairos-1", "10.6.6.6"),)
     assert reconcile(view(A, servers=servers), spec(), local(DECISION), MOMENT).plan.rejoin is None
 
@@ -246,7 +246,7 @@ def test_additional_masters_join_one_at_a_time_with_a_timeout() -> None:
     assert look(C, replace(serving(decision, intent=None), join_token=state.join_token), b="starting").plan is not None
 
 
-def test_a_ready_master_shares_the_kubeconfig_only_with_masters_and_bridges() -> None:
+def test_the_kubeconfig_is_shared_only_with_masters_and_kairos_bridge() -> None:
     nodes = {**view(A).nodes, D: NodeEntry(D, "laptop", kind="operator")}
     ready = serving(DECISION)
     actions = reconcile(view(A, nodes=nodes), spec(), ready, MOMENT)
@@ -328,7 +328,7 @@ def test_an_elected_first_master_joins_an_existing_cluster_instead_of_creating_o
     assert (actions.role, actions.local.durable.intent) == (Role.WORKER, None)
 
 
-def test_the_assignment_epoch_increases_only_when_the_masters_change() -> None:
+def test_the_role_assignment_version_increases_only_when_the_masters_change() -> None:
     decision = Decision("kairos-1", A, "1", (B,), 2)
     nodes = {**view(A).nodes, D: NodeEntry(D, "n3")}
     here = frozenset((A, B, C, D))
@@ -342,7 +342,7 @@ def test_the_assignment_epoch_increases_only_when_the_masters_change() -> None:
     assert [p.value["epoch"] for p in again.publish if p.bucket == "assignments"] == [1]
 
 
-def test_a_bridge_and_a_node_with_role_none_run_no_kubernetes() -> None:
+def test_kairos_bridge_and_a_node_with_role_none_run_no_kubernetes() -> None:
     for changes in ({"kind": "operator", "rules": Rules("kairos", votes=False)}, {"wish": Role.NONE}):
         nodes = {**view(B).nodes, B: NodeEntry(B, "n1", wish=Role.NONE)}
         actions = reconcile(view(B, nodes=nodes), spec(**changes), local(DECISION), MOMENT)

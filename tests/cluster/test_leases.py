@@ -28,13 +28,13 @@ CLAIMS = st.builds(
 
 
 @given(st.lists(CLAIMS, max_size=8), st.randoms())
-def test_the_address_holder_does_not_depend_on_the_order_of_the_claims(claims: list[Claim], random: object) -> None:
+def test_the_winner_of_an_ip_address_does_not_depend_on_claim_order(claims: list[Claim], random: object) -> None:
     before = holders(claims, POOL)
     random.shuffle(claims)
     assert holders(claims, POOL) == before
 
 
-def test_the_claim_with_more_renewals_wins_an_address() -> None:
+def test_the_lease_with_more_renewals_wins_a_disputed_ip_address() -> None:
     address = IPv4Address("10.1.0.3")
     assert holders([Claim(address, PEERS[0], 0, 5), Claim(address, PEERS[1], 0, 4)], POOL) == {address: PEERS[0]}
 
@@ -62,7 +62,7 @@ def test_a_node_with_several_leases_uses_the_lowest_address() -> None:
     assert held_by(PEERS[2], held) is None
 
 
-def test_malformed_claims_are_ignored() -> None:
+def test_malformed_address_lease_entries_are_ignored() -> None:
     good = Entry("leases", f"10.1.0.1/{PEERS[0]}", pack({"renewals": 1}), PEERS[0], 1)
     bad = [
         Entry("leases", f"not-an-address/{PEERS[0]}", pack({"renewals": 1}), PEERS[0], 1),
@@ -80,7 +80,7 @@ def test_renewing_a_lease_increments_only_its_own_renewal_count() -> None:
     assert renewed(other) == other
 
 
-def test_a_renewed_lease_claim_keeps_its_guest() -> None:
+def test_renewing_a_guests_address_lease_keeps_the_guest_name() -> None:
     entry = Entry("leases", f"10.1.0.1/{PEERS[0]}", pack({"renewals": 1, "guest": "phone"}), PEERS[0], 1)
     assert renewed(entry).content == {"renewals": 2, "guest": "phone"}
     (claim,) = read_claims([renewed(entry)])
@@ -94,7 +94,7 @@ def test_an_address_leased_for_a_guest_is_not_the_nodes_own_address() -> None:
     assert without_guests({guest: PEERS[1]}, claims) == {guest: PEERS[1]}
 
 
-def test_a_masters_testimony_about_a_lease_has_priority_only_in_its_own_cluster() -> None:
+def test_a_master_has_priority_in_address_disputes_only_within_its_own_cluster() -> None:
     address = IPv4Address("10.1.0.1")
     one, two, master, *others = (PeerId(bytes([number]) * 32) for number in range(5))
     rivals = [Claim(address, one, 0, 0), Claim(address, two, 0, 0)]
@@ -103,7 +103,7 @@ def test_a_masters_testimony_about_a_lease_has_priority_only_in_its_own_cluster(
     assert holders(rivals, POOL, standings(rivals, lists, {master}, is_within_cluster=False)) == {address: two}
 
 
-def test_a_node_cannot_confirm_its_own_address_claim() -> None:
+def test_a_node_cannot_confirm_its_own_address_lease() -> None:
     address = IPv4Address("10.1.0.1")
     light, heavy = rivals = [Claim(address, PEERS[0], 0, 0), Claim(address, PEERS[1], 9, 9)]
     assert holders(rivals, POOL, standings(rivals, {light.peer: [light.holding]}, ())) == {address: heavy.peer}

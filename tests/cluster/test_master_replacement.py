@@ -90,7 +90,7 @@ def test_a_master_that_is_not_ready_removes_no_lost_master() -> None:
     assert actions_for(state, later, REPLACE_AFTER).expel == ()
 
 
-def test_a_lost_master_is_not_removed_without_a_replacement() -> None:
+def test_a_lost_master_is_not_removed_if_no_node_can_replace_it() -> None:
     assert after_timeout(view(A, C, D, E)).expel == ()
 
 
@@ -160,7 +160,7 @@ def test_a_replaced_master_can_be_promoted_again_once_its_old_data_is_gone() -> 
     assert assigned(actions_for(held, local(A)))["ha"] == [B.public_key]
 
 
-def test_removed_masters_are_remembered_when_an_older_release_republishes_the_role_assignment() -> None:
+def test_the_list_of_removed_masters_survives_an_update_by_an_older_release() -> None:
     state = replaced(C, A)
     places = {(ID, B): (B, C, D), (ID, D): (B, C, D)}
     for by in places:
@@ -202,7 +202,7 @@ def test_a_replaced_master_is_promoted_again_if_no_other_node_is_eligible(again:
     assert assigned(back)["ha"] == value["ha"]
 
 
-def test_a_master_missing_from_the_assignment_after_a_crash_is_assigned_again() -> None:
+def test_a_master_dropped_from_the_role_assignment_by_a_crash_is_added_again() -> None:
     """The first master crashed before its last assignment was saved, and restarted with a shorter list."""
     state = view(A, assignments={(ID, A): (B,)}, epochs={(ID, A): 1})
     state = replace(state, reports=state.reports | {C: Report(engine="ready")})
@@ -213,7 +213,7 @@ def test_a_master_missing_from_the_assignment_after_a_crash_is_assigned_again() 
     ("engine", "author", "is_expelled"),
     [("starting", B, True), ("failed", B, True), ("ready", B, False), ("stopped", B, False), ("starting", D, False)],
 )
-def test_a_master_that_returns_during_a_failed_removal_is_replaced_unless_it_becomes_ready(
+def test_a_master_returning_during_its_failed_removal_stays_only_if_it_becomes_ready(
     engine: str, author: PeerId, is_expelled: bool
 ) -> None:
     state = view(

@@ -103,7 +103,7 @@ def test_kubernetes_is_uninstalled_only_after_a_master_reports_the_removal_as_do
         assert ("drain is blocked" in actions.message) == (failed in farewells.values())
 
 
-def test_a_master_removes_a_node_again_after_its_kubernetes_has_stopped() -> None:
+def test_a_master_repeats_a_node_removal_after_that_node_has_stopped_kubernetes() -> None:
     removed_once = {(ID, B, A): RemovalStatus(is_done=True)}
     ended = running(B, leaving=Leaving.ORDERLY, is_dismissed=True)
     asking = actions_for(view(B, departures={(ID, B): Departure("b")}, farewells=removed_once), ended)
@@ -257,7 +257,7 @@ def test_only_the_latest_role_assignment_by_a_master_counts() -> None:
     assert of({B: ((B, D), 1), C: ((C, E), 1)}) == of({C: ((C, E), 1), B: ((B, D), 1)})
 
 
-def test_a_returning_first_master_continues_from_the_latest_assignment() -> None:
+def test_a_returning_first_master_continues_from_the_latest_role_assignment() -> None:
     state = view(A, assignments={(ID, B): (B, C, D)}, epochs={(ID, B): 1})
     assert assigned(state, HA) == Assignment((B, C, D), 1)
     [value] = published(actions_for(state, running(A)), "assignments").values()

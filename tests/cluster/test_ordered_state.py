@@ -34,7 +34,7 @@ def view_of(ha=(), epoch=0, **ordered):
     return screen.view(replace(view, assignments={("kairos-1", A): ha}, epochs={("kairos-1", A): epoch}))
 
 
-def test_the_state_from_signed_orders_names_the_latest_cluster_of_its_network_id():
+def test_signed_orders_select_the_latest_cluster_generation_of_the_same_network_id():
     second = replace(DECISION, generation=2)
     book = book_of(
         (GENERATION, "kairos/2", second.encode()),
@@ -47,12 +47,12 @@ def test_the_state_from_signed_orders_names_the_latest_cluster_of_its_network_id
     assert OrderedStateReader(book, "kairos").read() == OrderedState(roles={B: Role.WORKER}, cluster=second)
 
 
-def test_any_node_may_fill_the_initially_planned_master_positions():
+def test_any_node_may_become_one_of_the_initial_masters():
     first = roles.assignment(view_of(), DECISION)
     assert (len(first), len(roles.assignment(view_of(first, 1), DECISION))) == (1, 2)
 
 
-def test_a_vacated_master_position_goes_only_to_a_designated_spare():
+def test_only_a_designated_spare_node_may_replace_a_master():
     assert roles.assignment(view_of((B, C), 2, revoked={C: "c"}), DECISION) == (B,)
     assert roles.assignment(view_of((B,), 3), DECISION) == (B,)
     assert roles.role_of(view_of((B,), 3), DECISION, D) is Role.WORKER
@@ -67,7 +67,7 @@ def test_a_new_cluster_generation_starts_on_a_designated_spare_node():
         assert draft_generation(view_of(spares={peer}), "new", None).init == peer
 
 
-def test_a_revoked_node_is_removed_unless_it_claimed_the_name_of_another_node():
+def test_a_revoked_node_is_not_deleted_if_it_uses_another_nodes_name():
     expelled = node_removal.nodes_to_remove(view_of(revoked={C: "c", D: "A"}), DECISION)
     assert [(each.node_name, each.is_revoked) for each in expelled] == [("c", True)]
 

@@ -184,7 +184,7 @@ def decisions(seed: int, voters: int, quorum: int) -> set[Decision]:
 
 @pytest.mark.simulation
 @pytest.mark.parametrize(("voters", "quorum"), [(1, 1), (2, 2), (3, 2), (5, 3), (7, 4), (4, 2), (5, 2)])
-def test_at_most_one_value_is_ever_decided(voters: int, quorum: int, share: Share) -> None:
+def test_paxos_never_decides_two_different_values(voters: int, quorum: int, share: Share) -> None:
     reached, seeds = 0, share(400)
     for seed in seeds:
         learnt = decisions(seed, voters, quorum)
@@ -205,7 +205,7 @@ def test_a_voter_that_claims_the_highest_rounds_cannot_block_the_election(
 
 
 @pytest.mark.simulation
-def test_a_malicious_voter_exhausts_the_rounds_if_round_jumps_are_unlimited(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_a_round_limit_a_malicious_voter_can_use_up_all_round_numbers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(paxos, "MAX_ROUND_LEAP", 1 << 70)
     with pytest.raises(OverflowError):  # a round above the last one cannot be written
         [play_with_a_liar(seed, 3, 2) for seed in range(20)]
@@ -223,7 +223,7 @@ def test_a_ballot_that_skips_too_many_rounds_is_ignored() -> None:
     assert paxos.propose(ours, registers, 2, value) is None, "it is no promise for ours either"
 
 
-def test_votes_for_another_value_under_the_same_ballot_do_not_count_together() -> None:
+def test_votes_for_different_values_in_one_ballot_are_counted_separately() -> None:
     ballot = Ballot(1, PEERS[0])
     one, other = Decision("kairos-1", PEERS[0], "1"), Decision("kairos-2", PEERS[2], "1")
     registers = {PEERS[2]: VoterRegister(ballot, ballot, other), PEERS[0]: VoterRegister(ballot, ballot, one)}
@@ -232,7 +232,7 @@ def test_votes_for_another_value_under_the_same_ballot_do_not_count_together() -
     assert paxos.decided(registers, 2) == one
 
 
-def test_a_recovering_voter_does_not_vote_when_the_highest_rounds_are_claimed() -> None:
+def test_a_recovering_voter_does_not_vote_if_a_peer_claims_the_highest_rounds() -> None:
     claimed = {PEERS[1]: VoterRegister(Ballot(paxos.LAST_ROUND, PEERS[1]))}
     state = Ballots(recovery=Recovery())
     assert voter_recovery.recover(PEERS[0], state, claimed, [], 1) == state
@@ -269,7 +269,7 @@ MUTANTS = {
 
 @pytest.mark.simulation
 @pytest.mark.parametrize("mutant", sorted(MUTANTS))
-def test_random_schedules_detect_each_injected_paxos_bug(mutant: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_randomized_runs_detect_each_injected_paxos_bug(mutant: str, monkeypatch: pytest.MonkeyPatch) -> None:
     name, broken = MUTANTS[mutant]
     monkeypatch.setattr(paxos, name, broken)
     assert any(len(decisions(seed, 5, 3)) > 1 for seed in range(400))
@@ -331,7 +331,7 @@ WIPED_MUTANTS = {
 
 @pytest.mark.simulation
 @pytest.mark.parametrize("mutant", sorted(WIPED_MUTANTS))
-def test_random_schedules_with_lost_disks_detect_each_injected_recovery_bug(
+def test_randomized_runs_with_lost_disks_detect_each_injected_recovery_bug(
     mutant: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     module, name, broken = WIPED_MUTANTS[mutant]
@@ -375,10 +375,10 @@ def hidden_promise() -> set[Decision]:
     return {value for value in (first, paxos.decided(leader.registers, 3)) if value}
 
 
-def test_recovery_keeps_a_lost_promise_that_only_its_proposer_has_seen() -> None:
+def test_a_wiped_voter_honours_a_promise_that_only_the_proposer_has_seen() -> None:
     assert len(hidden_promise()) == 1
 
 
-def test_a_lost_promise_allows_two_decisions_if_recovery_skips_no_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_paxos_can_decide_twice_if_a_wiped_voter_skips_no_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(voter_recovery, "RECOVERY_GAP", 1)
     assert len(hidden_promise()) == 2

@@ -21,7 +21,7 @@ VIEW = View(FIRST, nodes=NODES, alive=frozenset(NODES))
 
 
 @pytest.mark.parametrize("setter", [FIRST, SECOND, BRIDGE, GONE])
-def test_masters_bridges_and_departed_nodes_may_set_any_role(setter: PeerId) -> None:
+def test_masters_kairos_bridge_and_former_members_may_set_any_role(setter: PeerId) -> None:
     assert may_set(VIEW, MASTERS, setter, WORKER, Role.HA)
     assert may_set(VIEW, MASTERS, setter, SECOND, Role.NONE)
 
@@ -48,7 +48,7 @@ def test_a_configured_master_role_counts_only_for_an_elected_master() -> None:
     assert authorized_view(replace(VIEW, nodes=nodes), alone).wish_of(WORKER) is Role.HA, "it waits, and says why"
 
 
-def test_filtering_leaves_a_view_without_unauthorized_role_requests_unchanged() -> None:
+def test_the_role_filter_changes_nothing_if_all_role_requests_are_authorized() -> None:
     assert authorized_view(VIEW, DECISION) is VIEW
 
 

@@ -72,7 +72,7 @@ def test_the_masters_token_is_never_shared_in_place_of_a_missing_worker_token() 
     assert texts == ["of masters", "", ""]
 
 
-def test_no_secret_is_shared_before_the_engine_reports_it() -> None:
+def test_no_secret_is_shared_before_the_kubernetes_engine_provides_it() -> None:
     share: Share = {JOIN_TOKEN: (WORKER,), KUBECONFIG: (SECOND,)}
     starting = EngineStatus(EngineState.STARTING)
     assert [text_to_share(name, share, starting, MASTERS, "") for name in share] == [None, None]

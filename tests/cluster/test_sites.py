@@ -28,7 +28,7 @@ def test_all_masters_come_from_the_site_with_most_machines() -> None:
         assert {first, *roles.first_ha(view(), first, 2, generation)} <= SHOP
 
 
-def test_without_sites_masters_are_chosen_by_hash_only() -> None:
+def test_masters_are_chosen_by_hash_if_no_machine_has_a_site() -> None:
     for generation in range(1, 20):
         first, *others = roles.initialisers(without_sites(), generation)
         assert [first, *others] == roles.order(PEERS, generation)

@@ -92,7 +92,7 @@ STEPS = st.lists(
 
 
 @given(STEPS, st.lists(st.sampled_from([0, 1, 3]), min_size=25, max_size=25))
-def test_an_incrementally_updated_cluster_view_equals_a_rebuilt_one(
+def test_incrementally_updated_cluster_state_equals_state_rebuilt_from_the_ledger(
     steps: list[Entry | int | float], least: list[int]
 ) -> None:
     assert is_exchange_key(KEY)
@@ -116,7 +116,7 @@ def test_an_incrementally_updated_cluster_view_equals_a_rebuilt_one(
         assert read_view(reversed(visible), PEERS[0], alive, "net", generation) == fresh, "no order of arrival counts"
 
 
-def test_the_view_builder_reuses_the_cluster_view_if_nothing_changed() -> None:
+def test_the_cached_cluster_state_is_reused_if_nothing_changed() -> None:
     identity = Identity(bytes(32))
     ledger, reading = Ledger(bytes(16)), ViewBuilder("net")
     ledger.write(identity, draft(identity.peer_id, buckets.REPORTS, str(identity.peer_id), {"phase": "waiting"}), NOW)
@@ -135,7 +135,7 @@ def test_the_view_builder_reuses_the_cluster_view_if_nothing_changed() -> None:
     assert look().reports == {}
 
 
-def test_the_view_builder_ignores_a_second_ledger_key_of_the_same_author() -> None:
+def test_a_second_membership_entry_of_the_same_node_is_ignored() -> None:
     author = PEERS[0]
     true = Entry(buckets.PEERS, str(author), pack(NODE), author, stamp(NOW))
     false = replace(true, key=f"else/{author}", value=pack({**NODE, "incarnation": "another"}))
@@ -169,7 +169,7 @@ def test_a_master_or_a_quorum_can_start_a_new_cluster_generation() -> None:
     assert latest(3, asks(PEERS[1], 5), asks(PEERS[0], 2)) == (1, 2)
 
 
-def test_a_request_for_a_generation_too_far_ahead_is_ignored() -> None:
+def test_a_request_that_skips_too_many_cluster_generations_is_ignored() -> None:
     def asks(author: PeerId, number: int) -> Entry:
         return Entry(buckets.GENERATIONS, f"net/{author}", pack([number.to_bytes(4), None]), author, stamp(NOW))
 

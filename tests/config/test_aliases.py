@@ -111,7 +111,7 @@ def test_a_plugins_misplaced_subkeys_are_moved_with_a_warning() -> None:
     )
 
 
-def test_no_break_spaces_and_invisible_characters_in_arguments_are_repaired() -> None:
+def test_non_breaking_spaces_and_invisible_characters_in_arguments_are_repaired() -> None:
     config = read("k3s:\n  enabled: true\n  args:\n  - --disable\u00a0trae\u00adfik\u00a0\u2014debug\n  - --label=ü")
     assert config.k3s.args == ("--disable traefik --debug", "--label=ü")
     assert "a.yaml, line 4: k3s.args[0] has no-break spaces" in config.warnings[0]

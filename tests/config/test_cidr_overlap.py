@@ -53,7 +53,7 @@ def test_an_overlapping_or_unusable_range_gives_a_warning(token: str, vpn: str, 
         ("{}", "k3s: {args: [--cluster-cidr=what]}"),
     ],
 )
-def test_separate_ranges_give_no_warning(token: str, vpn: str, more: str) -> None:
+def test_address_ranges_that_do_not_overlap_give_no_warning(token: str, vpn: str, more: str) -> None:
     assert "10." not in warnings(token, vpn, more)
 
 

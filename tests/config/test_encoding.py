@@ -18,7 +18,7 @@ def test_a_dos_end_of_file_marker_is_removed() -> None:
     assert decode_text(b"a: 1\r\n\x1a") == "a: 1\r\n"
 
 
-def test_a_windows_code_page_gives_an_error_with_the_line() -> None:
+def test_a_file_in_a_windows_encoding_gives_an_error_with_the_line_number() -> None:
     with pytest.raises(ConfigError, match=r"^is not UTF-8 text: byte 30 is invalid \(line 2, 0xdf; perhaps a Windows"):
         decode_text(TEXT.encode("cp1252"))
 

@@ -125,7 +125,7 @@ def test_conflicting_spellings_of_a_key_give_an_error_without_secret_values(toke
     )
 
 
-def test_a_p2p_block_of_the_wrong_type_is_reported_even_beside_the_old_block(token: str) -> None:
+def test_a_p2p_block_of_the_wrong_type_is_reported_despite_a_valid_kairos_block(token: str) -> None:
     expected = "a.yaml, line 1: p2p: the value is a list, expected keys and values below it."
     assert error("p2p: [a]", f"kairos: {{network_token: {token}}}") == expected
 

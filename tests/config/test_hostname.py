@@ -54,7 +54,7 @@ def test_a_host_name_template_is_rendered(template: str, name: str) -> None:
     assert render(template) == name
 
 
-def test_the_random_field_has_one_value_within_a_host_name() -> None:
+def test_repeated_random_placeholders_in_a_host_name_get_the_same_value() -> None:
     letters = iter("ab")
     assert render_hostname("{{ trunc 2 .Random }}-{{ trunc 2 .Random }}", "", lambda n: next(letters) * n) == "aa-aa"
 

@@ -125,7 +125,7 @@ def test_every_role_can_be_forced(token: str, role: Role) -> None:
     assert p2p(token, f"role: {role.value}").role is role
 
 
-def test_keys_that_upstream_kairos_lacks_are_parsed(token: str) -> None:
+def test_settings_that_do_not_exist_in_upstream_kairos_are_parsed(token: str) -> None:
     settings = p2p(
         token,
         "peers: ['192.168.1.10:7373', '[fe80::1%eth0]:7373', 'edge.example:1']",
@@ -201,7 +201,7 @@ vpn:
     assert "kairos.hybrid is deprecated; use p2p.vpn.create: false and p2p.vpn.use: false." in old
 
 
-def test_the_hybrid_setting_keeps_the_vpn_if_hybrid_vpn_is_set(token: str) -> None:
+def test_the_deprecated_hybrid_vpn_setting_keeps_the_vpn_enabled(token: str) -> None:
     config = read(f"kairos: {{network_token: {token}, hybrid: true, hybrid_vpn: true}}")
     assert config.p2p is not None
     assert config.p2p.vpn.used

@@ -192,7 +192,7 @@ def test_control_characters_in_file_names_and_keys_are_escaped_in_errors() -> No
 
 
 @given(st.text("ab:-[]{}|>'\"“”–\u00a0\u200b #\n\t`=", max_size=200))
-def test_repair_keeps_the_number_of_lines(text: str) -> None:
+def test_repairing_a_config_file_keeps_its_number_of_lines(text: str) -> None:
     once = repair(text).text
     assert once.count("\n") == text.count("\n")
 
@@ -216,7 +216,7 @@ def test_repair_keeps_the_number_of_lines(text: str) -> None:
         "A\n",
     ],
 )
-def test_repair_takes_linear_time(unit: str) -> None:
+def test_repairing_a_config_file_takes_linear_time(unit: str) -> None:
     lines = min(300_000 // len(unit), 19_000 if "\n" in unit else 300_000)
     start = time.process_time()
     repair("network_token: " + unit * lines)

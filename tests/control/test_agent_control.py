@@ -93,7 +93,7 @@ async def test_dns_records_can_be_written_in_the_edgevpn_format(control):
     assert control.ledger("values") == {"values": {"dns/web": {"A": "10.1.0.9"}}}
 
 
-async def test_the_api_cannot_write_to_buckets_that_nodes_own(control):
+async def test_the_api_cannot_write_to_ledger_buckets_reserved_for_agents(control):
     await control.put("values", "k", {"a": [1, 2.5, None, True]})
     assert control.ledger("values") == {"values": {"k": {"a": [1, 2.5, None, True]}}}
     await control.delete("values", "k")
@@ -166,7 +166,7 @@ async def test_the_error_explains_why_no_kubeconfig_is_available(control, node):
         control.kubeconfig()
 
 
-async def test_the_kubeconfig_has_the_server_of_the_master(control, node):
+async def test_the_kubeconfig_points_to_the_api_server_of_the_master(control, node):
     decision = decide(node, node.driver.me)
     node.reconciler.vault.share(decision.cluster_id, "kubeconfig", KUBECONFIG, [], View(me=node.driver.me))
     node.driver.publish(CLUSTERS, f"{decision.cluster_id}/{node.driver.me}", {"endpoint": "10.1.0.7"})
@@ -182,7 +182,7 @@ async def test_a_worker_is_told_where_to_get_the_kubeconfig(control, node):
         control.kubeconfig()
 
 
-async def test_the_status_and_the_ledger_view_contain_no_secret(control, node):
+async def test_the_status_and_the_ledger_listing_contain_no_secret(control, node):
     decision = decide(node, node.driver.me)
     node.reconciler.vault.share(decision.cluster_id, "kubeconfig", KUBECONFIG, [], View(me=node.driver.me))
     assert "hush" not in repr(control.status()) + json.dumps(control.ledger())
@@ -255,7 +255,7 @@ async def test_status_and_doctor_warn_before_the_ledger_is_full(control, node, m
     await control.put("values", "one more", 1)
 
 
-async def test_the_status_warns_while_the_node_cannot_publish_its_report(control, node, monkeypatch):
+async def test_the_status_warns_while_the_node_cannot_publish_its_state_to_peers(control, node, monkeypatch):
     monkeypatch.setattr(quota, "MAX_PER_AUTHOR", 1)
     await node.reconciler._once()
     assert any("cannot write reports/" in warning for warning in control.status().warnings)

@@ -42,7 +42,7 @@ def test_hotp_matches_the_rfc_4226_test_vectors() -> None:
         (20000000000, "77737706"),
     ],
 )
-def test_one_time_passwords_end_in_the_rfc_6238_test_digits(unix_time: int, code: str) -> None:
+def test_one_time_passwords_match_the_rfc_6238_vectors_in_their_last_digits(unix_time: int, code: str) -> None:
     ours = one_time_password("12345678901234567890123456789012", unix_time // 30)
     assert len(ours) == 10
     assert ours.endswith(code), "eight digits are the last eight of ten"
@@ -66,7 +66,7 @@ def test_key_derivation_is_rfc_5869_hkdf_with_the_kairos_label() -> None:
     assert hkdf(secret, salt, "purpose", 16) == expanded[:16]
 
 
-def test_an_epoch_is_the_number_of_intervals_since_1970() -> None:
+def test_the_key_epoch_counts_rotation_intervals_since_1970() -> None:
     ring = keyring()
     assert ring.epoch(NOON) == 500_000
     assert ring.epoch(NOON + 1799.9) == 500_000
@@ -75,7 +75,7 @@ def test_an_epoch_is_the_number_of_intervals_since_1970() -> None:
     assert ring.epoch_ends(1_800_003_600) == 1_800_007_200
 
 
-def test_the_keyring_lists_the_current_key_before_adjacent_epoch_and_join_keys() -> None:
+def test_the_keyring_lists_the_key_of_the_current_epoch_first() -> None:
     assert [key.label for key in keyring().accepted(NOON)] == ["e500000", "e500001", "e499999", JOIN]
 
 
@@ -87,14 +87,14 @@ def test_nodes_with_clocks_one_interval_apart_accept_each_others_keys(skew: int)
 
 
 @pytest.mark.parametrize("skew", [-7200, 7200, -NOON, 10**9])
-def test_nodes_with_clocks_further_apart_still_share_the_join_key(skew: int) -> None:
+def test_nodes_with_very_different_clocks_still_share_the_clock_independent_key(skew: int) -> None:
     mine, theirs = keyring().accepted(NOON), keyring().accepted(NOON + skew)
     assert mine[0] not in theirs
     assert mine[-1] == theirs[-1]
     assert mine[-1].label == JOIN
 
 
-def test_rendezvous_names_are_derived_for_the_epochs_and_for_joining() -> None:
+def test_discovery_names_change_with_the_epoch_except_the_name_for_joining() -> None:
     ring = keyring()
     now, later, far = ring.rendezvous(NOON), ring.rendezvous(NOON + 3600), ring.rendezvous(NOON + 10**7)
     assert set(now.announce) <= later.accept
@@ -105,7 +105,7 @@ def test_rendezvous_names_are_derived_for_the_epochs_and_for_joining() -> None:
     assert len(ring.rendezvous(NOON, join=True).announce) == 2
 
 
-def test_rendezvous_names_are_26_lower_case_base32_characters() -> None:
+def test_discovery_names_are_26_lower_case_base32_characters() -> None:
     for name in keyring().rendezvous(NOON, join=True).accept:
         assert len(name) == 26
         assert set(name) <= set("abcdefghijklmnopqrstuvwxyz234567")

@@ -40,23 +40,23 @@ def test_an_encrypted_datagram_round_trips(plaintext: bytes, nonce: bytes) -> No
 
 
 @pytest.mark.parametrize("skew", [-3600, 3600])
-def test_a_datagram_from_a_neighbouring_epoch_is_decrypted(skew: float) -> None:
+def test_a_datagram_encrypted_with_the_previous_or_next_key_is_decrypted(skew: float) -> None:
     assert seal_at(NOON + skew).open(seal_at(NOON).seal(b"hello", NONCE)) == b"hello"
 
 
 @pytest.mark.parametrize("skew", [-7200, 7200, -NOON])
-def test_a_datagram_from_a_distant_epoch_is_dropped_as_unknown_key(skew: float) -> None:
+def test_a_datagram_from_a_distant_key_epoch_is_dropped_as_undecryptable(skew: float) -> None:
     assert drop_of(seal_at(NOON + skew), seal_at(NOON).seal(b"hello", NONCE)) == Drop.UNKNOWN_KEY
 
 
-def test_a_node_with_a_wrong_clock_can_send_with_the_join_key() -> None:
+def test_a_node_with_a_wrong_clock_can_send_with_the_clock_independent_key() -> None:
     ring = Keyring(new_token(random.Random(1).choice))
     joining = DatagramSeal()
     joining.use((ring.key(None),))
     assert seal_at(NOON).open(joining.seal(b"let me in", NONCE)) == b"let me in"
 
 
-def test_a_datagram_with_another_token_is_dropped_as_unknown_key() -> None:
+def test_a_datagram_encrypted_for_another_network_token_is_dropped() -> None:
     assert drop_of(seal_at(NOON), seal_at(NOON, seed=2).seal(b"hello", NONCE)) == Drop.UNKNOWN_KEY
 
 

@@ -63,7 +63,7 @@ def test_each_problem_is_reported_with_a_fix(check: str, machine: MachineFacts, 
     assert findings[check].remedy
 
 
-def test_an_unreadable_firewall_is_only_a_note(config: Config) -> None:
+def test_unreadable_firewall_rules_are_reported_as_a_note_not_an_error(config: Config) -> None:
     assert found(replace(HEALTHY, ruleset=None), config)["firewall"].verdict is Severity.NOTE
 
 
@@ -117,6 +117,6 @@ def test_kubernetes_health_is_checked_without_an_agent(
     assert bool(found.remedy) is (verdict is Severity.WRONG)
 
 
-def test_an_unreadable_engine_record_is_reported(config: Config) -> None:
+def test_doctor_reports_an_unreadable_state_file_of_the_kubernetes_service(config: Config) -> None:
     [found] = health(Left(trouble="the record is readable only by root"), config)
     assert (found.verdict, found.message) == (Severity.WRONG, "the record is readable only by root")

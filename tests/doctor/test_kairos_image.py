@@ -32,12 +32,12 @@ def checks(files: list[Path], root: Path) -> dict[str, str]:
     return {finding.check: finding.remedy for finding in examine_image(files, root)}
 
 
-def test_the_persistent_directory_is_oem_on_kairos_images_and_etc_elsewhere(root: Path, tmp_path: Path) -> None:
+def test_the_config_directory_is_slash_oem_on_kairos_images_and_slash_etc_elsewhere(root: Path, tmp_path: Path) -> None:
     assert lasting_directory(root) == "/oem"
     assert lasting_directory(root / "oem") == "/etc/kairos"
 
 
-def test_only_a_file_in_the_memory_overlay_is_reported_as_lost_at_boot(root: Path) -> None:
+def test_doctor_warns_that_a_file_in_the_ram_overlay_is_lost_at_reboot(root: Path) -> None:
     (root / "system/providers/agent-provider-kairos").unlink()
     ours, built_in = write(root, "etc/kairos/kairos.yaml", "etc/kairos/built-in.yaml")
     write(root, "run/overlay/etc/.overlay/upper/kairos/kairos.yaml")
@@ -47,7 +47,7 @@ def test_only_a_file_in_the_memory_overlay_is_reported_as_lost_at_boot(root: Pat
     assert checks([root / "oem/kairos.yaml", built_in], root) == {}
 
 
-def test_doctor_reports_the_upstream_provider_of_the_image_until_it_is_disabled(root: Path) -> None:
+def test_doctor_reports_the_upstream_kairos_provider_until_it_is_disabled(root: Path) -> None:
     files = write(root, "oem/90_custom.yaml")
     remedies = checks(files, root)
     assert list(remedies) == ["provider"]
@@ -62,7 +62,7 @@ def test_without_systemd_doctor_suggests_an_image_without_the_upstream_provider(
     assert "variant core" in checks(write(root, "oem/90_custom.yaml"), root)["provider"]
 
 
-def test_a_configuration_that_the_provider_does_not_read_is_no_conflict(root: Path) -> None:
+def test_a_config_file_that_upstream_kairos_does_not_read_is_no_conflict(root: Path) -> None:
     assert checks(write(root, "opt/kairos.yaml"), root) == {}
 
 

@@ -94,7 +94,7 @@ ALLOWED = """
 """
 
 
-def test_ufw_is_evaluated_from_its_own_rules_file() -> None:
+def test_the_ufw_firewall_is_checked_by_reading_its_rules_file() -> None:
     found = examine_firewall(UFW, "### tuple ### limit tcp 22 0.0.0.0/0 any 0.0.0.0/0 in\n", openings("eth0"), LAN)
     assert found.message.startswith("ufw blocks 7373/tcp, 7373/udp, 6443/tcp")
     assert found.remedy.split("; ") == [

@@ -69,7 +69,7 @@ def test_a_node_starts_no_ledger_comparison_during_a_large_sync(filled: tuple[Go
     assert [each for each in meet(newcomer, other, 10.0 + FILL_TIMEOUT + 1.0) if isinstance(each, Compare)]
 
 
-def test_a_node_in_a_large_sync_tells_comparing_peers_to_retry_later(filled: tuple[Gossip, Gossip]) -> None:
+def test_a_node_busy_with_a_large_sync_tells_peers_to_retry_later(filled: tuple[Gossip, Gossip]) -> None:
     newcomer, other = filled
     heard = meet(other, newcomer, 10.5)
     assert [each for each in heard if isinstance(each, Cells)] == [Cells(newcomer.ledger.digest, 0, b"")]
@@ -82,7 +82,7 @@ def test_a_node_in_a_large_sync_tells_comparing_peers_to_retry_later(filled: tup
     assert other.ledger.digest == newcomer.ledger.digest
 
 
-def test_announcements_of_entries_from_a_stream_are_rate_limited(alice: Identity, bob: Identity) -> None:
+def test_a_node_limits_how_many_synced_entries_it_announces_to_peers(alice: Identity, bob: Identity) -> None:
     newcomer = machine(alice)
     newcomer.met(bob.peer_id, ELSEWHERE, 0.0)
     for author in range(3):
@@ -93,7 +93,7 @@ def test_announcements_of_entries_from_a_stream_are_rate_limited(alice: Identity
     assert ANNOUNCED_BURST - 32 <= len(announced) <= ANNOUNCED_BURST
 
 
-def test_a_large_entry_found_by_a_comparison_is_fetched_over_a_stream(alice: Identity, bob: Identity) -> None:
+def test_a_large_missing_ledger_entry_is_fetched_over_a_stream(alice: Identity, bob: Identity) -> None:
     one, other = machine(alice), machine(bob)
     one.met(bob.peer_id, ELSEWHERE, 0.0)
     other.met(alice.peer_id, HERE, 0.0)

@@ -16,7 +16,7 @@ def test_a_sender_is_blocked_temporarily_after_too_many_forged_entries() -> None
 
 
 @given(st.lists(st.floats(0.0, 3600.0), max_size=200))
-def test_signature_checks_for_a_forger_stay_within_the_rate_limit(pauses: list[float]) -> None:
+def test_signature_checks_are_rate_limited_for_a_sender_of_forged_entries(pauses: list[float]) -> None:
     blocklist, now, looked = Blocklist(), 0.0, 0
     for pause in pauses:
         now += pause

@@ -75,7 +75,7 @@ class Star:
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("size", [3, 10])
-def test_indirect_probes_track_members_that_only_a_third_node_reaches(size: int, seed: int) -> None:
+def test_a_member_reachable_only_through_a_third_node_is_probed_indirectly(size: int, seed: int) -> None:
     star = Star(size, seed)
     star.run(10)
     assert star.run(60) == {size}

@@ -70,7 +70,7 @@ def test_two_nodes_discover_each_other_after_one_sends_a_hello(pair: tuple[Machi
     assert not other.drops
 
 
-def test_a_node_asks_an_unknown_sender_of_a_ping_for_its_peer_entry(pair: tuple[Machine, Machine]) -> None:
+def test_a_node_asks_an_unknown_sender_of_a_ping_to_identify_itself(pair: tuple[Machine, Machine]) -> None:
     one, other = pair
     one.take_entries([entry.raw for entry in other.ledger.read(UNIX)], 1.0, UNIX, sender=other.identity.peer_id)
     list(one.datagrams_to_send())
@@ -80,7 +80,7 @@ def test_a_node_asks_an_unknown_sender_of_a_ping_for_its_peer_entry(pair: tuple[
     assert other.knows(one)
 
 
-def test_the_source_address_of_a_hello_is_tried_first(pair: tuple[Machine, Machine], bob: Identity) -> None:
+def test_a_new_peer_is_contacted_first_at_its_source_address(pair: tuple[Machine, Machine], bob: Identity) -> None:
     one, other = pair
     elsewhere = Address("192.0.2.7", 40_000)
     other.hail(HERE, UNIX)
@@ -140,7 +140,7 @@ def test_the_answer_to_an_unknown_nodes_ping_is_no_longer_than_the_ping(
     assert len(seal.open(answer)) == len(ping)
 
 
-def test_a_who_message_that_answers_no_ping_is_dropped(pair: tuple[Machine, Machine]) -> None:
+def test_an_identity_request_without_a_matching_earlier_ping_is_dropped(pair: tuple[Machine, Machine]) -> None:
     one, other = pair
     one.met(other.identity.peer_id, THERE, 0.0)
     list(one.datagrams_to_send())
@@ -154,7 +154,7 @@ def member(number: int) -> MemberState:
     return MemberState(peer, number.to_bytes(8), [Address(f"10.0.{number >> 8}.{number & 255}", 1)])
 
 
-def test_new_entries_are_announced_to_a_new_peer_only_in_its_first_second() -> None:
+def test_a_new_peer_gets_extra_entry_announcements_only_for_one_second() -> None:
     catchup, newcomer, author = JoinCatchup(), member(1), member(2)
     catchup.add(newcomer, 10.0)
     catchup.note(b"before it", {author.peer}, 10.0)
@@ -167,7 +167,7 @@ def test_new_entries_are_announced_to_a_new_peer_only_in_its_first_second() -> N
     assert catchup.due == float("inf")
 
 
-def test_announcements_to_new_peers_are_bounded() -> None:
+def test_the_number_of_entry_announcements_to_new_peers_is_limited() -> None:
     catchup = JoinCatchup()
     for number in range(2 * MAX_NEW_PEERS):
         catchup.add(member(number), 1.0)

@@ -27,7 +27,7 @@ def table(*tags: int) -> tuple[Membership, list[MemberState]]:
     return membership, members
 
 
-def test_a_membership_update_wins_by_higher_incarnation_and_then_by_worse_state() -> None:
+def test_membership_updates_are_ranked_by_incarnation_number_and_then_by_severity() -> None:
     membership, (member,) = table(1)
     assert membership.believe(member, MembershipUpdate(Life.SUSPECT, 5, member.tag), NOW)
     assert not membership.believe(member, MembershipUpdate(Life.ALIVE, 5, member.tag), NOW), (
@@ -66,7 +66,7 @@ def test_a_peer_from_the_ledger_is_alive_only_after_it_has_answered() -> None:
     assert [m.peer for m in membership.alive()] == [member.peer]
 
 
-def test_the_ring_of_live_peers_is_ordered_by_tag_and_wraps_around() -> None:
+def test_live_peers_form_a_ring_sorted_by_their_short_ids() -> None:
     membership, (one, two, three) = table(0x10, 0x60, 0x90)
     assert membership.neighbours() == (one, two)
     membership.become(two, Life.DEAD)
@@ -105,7 +105,7 @@ def test_comparing_two_membership_summaries_reveals_the_one_differing_peer(
 
 
 @given(st.sets(st.integers(2, 38)), st.sets(st.integers(2, 38)), st.integers(0, 1 << 32))
-def test_repeated_membership_summaries_find_every_difference_in_liveness(
+def test_repeated_summary_exchanges_find_every_disagreement_about_which_peers_are_alive(
     ours: set[int], theirs: set[int], seed: int
 ) -> None:
     one, other = seeing(TAGS[0], ours | {1}), seeing(TAGS[1], theirs | {0})
@@ -129,7 +129,7 @@ def test_the_suspicion_timeout_grows_with_the_network_size() -> None:
     assert 2.5 < large.suspicion < 3.0
 
 
-def test_the_newest_update_per_peer_is_piggybacked_a_limited_number_of_times() -> None:
+def test_each_membership_update_is_attached_to_a_limited_number_of_datagrams() -> None:
     queue = UpdateQueue()
     queue.add(MembershipUpdate(Life.SUSPECT, 1, b"a" * 8), members=50, now=NOW)
     queue.add(MembershipUpdate(Life.DEAD, 1, b"a" * 8), members=50, now=NOW)
@@ -140,7 +140,7 @@ def test_the_newest_update_per_peer_is_piggybacked_a_limited_number_of_times() -
     assert list(queue.to_push(NOW + 2)) == []
 
 
-def test_a_datagram_to_a_suspected_peer_carries_the_suspicion_first() -> None:
+def test_a_suspected_peer_is_told_of_the_suspicion_before_other_updates() -> None:
     queue = UpdateQueue()
     for n in range(100):
         queue.add(MembershipUpdate(Life.DEAD, 1, bytes([n]) * 8), members=200, now=NOW)

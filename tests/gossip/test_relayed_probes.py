@@ -117,7 +117,7 @@ def test_a_relayed_address_in_a_membership_entry_is_ignored(alice: Identity) -> 
     assert addresses_of(entry) == [LANS[0]]
 
 
-def test_a_peer_met_over_a_relayed_stream_is_probed_at_its_relayed_address(alice: Identity, bob: Identity) -> None:
+def test_a_peer_that_connected_through_a_relay_is_probed_through_the_relay(alice: Identity, bob: Identity) -> None:
     node = Gossip(alice, KEYRING, Ledger(KEYRING.network), Random(1), lambda _: RELAYED[1])
     node.met(bob.peer_id, None, 0.0)
     assert node.membership.members[bob.peer_id].address is None

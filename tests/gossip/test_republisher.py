@@ -81,7 +81,7 @@ def test_another_member_republishes_an_entry_when_its_republisher_goes_offline(m
     assert sum(member.republish(rest, LATE + 0.8 * LEASE) for member in rest) == 1
 
 
-def test_a_member_that_fails_to_republish_an_entry_is_skipped(members: list[Member]) -> None:
+def test_another_member_takes_over_if_one_fails_to_republish_an_entry(members: list[Member]) -> None:
     crowd = [*members, *(Member(f"bridge {number}") for number in range(40))]
     write(members, {"site": "north"})
     rounds = 0
@@ -99,7 +99,7 @@ def test_republishing_stops_when_the_key_is_overwritten(members: list[Member]) -
     assert {member.reads("site", LATE + 60) for member in members} == {"south"}
 
 
-def test_one_of_two_members_stops_republishing_the_same_entry(members: list[Member]) -> None:
+def test_if_two_members_republish_the_same_entry_one_of_them_stops(members: list[Member]) -> None:
     one, other = members[:2]
     write([one, other], {"site": "north"})
     for alone in (one, other):
@@ -127,7 +127,7 @@ def test_republishing_batches_small_values_and_splits_the_largest_in_two(members
     assert sum(entry.bucket == "values" for entry in newcomer.ledger.read(now)) == 201
 
 
-def test_a_round_publishes_a_bounded_number_of_entries(members: list[Member]) -> None:
+def test_each_republishing_round_publishes_a_limited_number_of_entries(members: list[Member]) -> None:
     one, *_ = members
     write([one], {f"k{n}": "x" * 9000 for n in range(100)})
     changed = [one.republish([], LATE + 60 * n) for n in range(8)]
@@ -136,7 +136,7 @@ def test_a_round_publishes_a_bounded_number_of_entries(members: list[Member]) ->
     assert changed[-1] == 0
 
 
-def test_a_forged_copy_does_not_count_as_republished(members: list[Member]) -> None:
+def test_a_forged_copy_does_not_stop_members_from_republishing_the_real_entry(members: list[Member]) -> None:
     one, liar, *_ = members
     write([one], {"site": "north"})
     (original,) = one.ledger.archive

@@ -59,7 +59,7 @@ def test_a_silent_peer_becomes_suspect_and_then_dead(pair: tuple[Gossip, Gossip]
     ]
 
 
-def test_a_stalled_node_waits_for_queued_answers_before_it_suspects_a_peer(
+def test_a_node_reads_queued_replies_after_a_pause_before_it_suspects_a_peer(
     pair: tuple[Gossip, Gossip], bob: Identity
 ) -> None:
     one, other = pair
@@ -83,7 +83,7 @@ def test_a_peer_that_sends_on_a_stream_is_not_declared_dead(pair: tuple[Gossip, 
     assert [member.peer for member in one.membership.alive()] == [bob.peer_id]
 
 
-def test_random_bytes_and_unknown_senders_are_counted_as_drops(pair: tuple[Gossip, Gossip]) -> None:
+def test_random_bytes_and_datagrams_from_unknown_senders_are_dropped_and_counted(pair: tuple[Gossip, Gossip]) -> None:
     one, _ = pair
     unknown = Gossip(Identity(b"s" * 32), KEYRING, Ledger(KEYRING.network), Random(9))
     unknown.write(draft(unknown.identity.peer_id, "values", "of an unknown node", 1), 0.0, UNIX)
@@ -94,7 +94,7 @@ def test_random_bytes_and_unknown_senders_are_counted_as_drops(pair: tuple[Gossi
     assert one.drops == {"unknown_sender": 1, "truncated": 1}
 
 
-def test_the_rate_limiter_allows_a_burst_and_then_its_rate_per_key() -> None:
+def test_the_rate_limiter_allows_each_key_a_burst_and_then_a_steady_rate() -> None:
     pace = RateLimiter(rate=20.0, burst=256.0)
     for _ in range(256):
         assert pace.has("a", 1.0, 100.0)
@@ -122,7 +122,7 @@ def test_replacing_an_entry_faster_than_the_rate_limit_is_rejected(alice: Identi
     assert refused == 300 - 256 - 1, "the first one replaced nothing"
 
 
-def test_a_joining_node_does_not_rate_limit_new_ledger_keys_of_one_author(alice: Identity) -> None:
+def test_the_ledger_rate_limit_does_not_apply_to_new_entry_keys(alice: Identity) -> None:
     writer, reader = Ledger(KEYRING.network), Ledger(KEYRING.network)
     for n in range(600):
         reader.take(writer.write(alice, draft(alice.peer_id, "values", f"{n}", n), UNIX).entry.raw, UNIX)
@@ -130,7 +130,7 @@ def test_a_joining_node_does_not_rate_limit_new_ledger_keys_of_one_author(alice:
     assert len(writer.renewals(alice.peer_id, UNIX + 22_000)) == MAX_RENEWALS
 
 
-def test_a_peers_tag_differs_between_networks(alice: Identity) -> None:
+def test_a_peers_short_id_differs_between_networks(alice: Identity) -> None:
     other = Keyring(new_token(Random(2).choice))
     here, there = (Gossip(alice, keyring, Ledger(keyring.network), Random(0)) for keyring in (KEYRING, other))
     assert here._tag != there._tag

@@ -31,13 +31,13 @@ def test_all_findings_of_a_healthy_network_are_ok() -> None:
     assert {finding.verdict for finding in examine(HEALTHY)} == {Severity.OK}
 
 
-def test_a_worker_configured_as_a_master_gets_the_command_to_promote_it() -> None:
+def test_doctor_prints_how_to_promote_a_worker_that_is_configured_as_a_master() -> None:
     it = replace(HEALTHY, spec=replace(HEALTHY.spec, wish=Role.HA), actions=replace(HEALTHY.actions, role=Role.WORKER))
     assert findings(it)["role"].remedy == "on a master: kairos role set b master/ha"
     assert "role" not in findings(replace(it, actions=replace(it.actions, role=Role.HA)))
 
 
-def test_too_many_voters_for_the_quorum_are_noted_only_before_the_election() -> None:
+def test_doctor_warns_about_a_too_small_quorum_only_before_the_election() -> None:
     four = replace(VIEW, nodes={**NODES, D: NodeEntry(D, "d")})
     undecided = findings(replace(HEALTHY, view=four, actions=replace(HEALTHY.actions, decision=None)))["guarantee"]
     assert (undecided.verdict, undecided.remedy) == (Severity.NOTE, "kairos generate-token --nodes 4")
@@ -89,7 +89,7 @@ def test_the_finding_shows_why_an_unresponsive_master_cannot_be_replaced() -> No
     assert "cannot be replaced yet: etcd does not answer" in findings(it)["further masters"].message
 
 
-def test_a_failing_removal_of_a_revoked_node_is_in_the_summary_until_it_succeeds() -> None:
+def test_the_health_summary_reports_a_failing_node_removal_until_it_succeeds() -> None:
     failed = {("kairos-1", D, A): RemovalStatus(is_done=False, message="a webhook refuses")}
     state = replace(VIEW, mandate=OrderedState(revoked={D: "d"}), reports={A: Report(engine="ready")}, farewells=failed)
     for alive in (frozenset(NODES), frozenset((A, B))):
@@ -113,7 +113,7 @@ def test_a_disconnected_machine_does_not_report_problems_of_other_machines() -> 
     assert {finding.verdict for finding in found.values()} == {Severity.OK}
 
 
-def test_with_two_machines_a_lost_master_does_not_suggest_a_new_generation() -> None:
+def test_doctor_suggests_no_new_cluster_if_one_of_two_machines_is_lost() -> None:
     two = {peer: NODES[peer] for peer in (A, B)}
     finding = look(nodes=two, alive=frozenset((B,)))["first master"]
     assert finding.verdict is Severity.WRONG
@@ -121,7 +121,7 @@ def test_with_two_machines_a_lost_master_does_not_suggest_a_new_generation() -> 
     assert "this machine's cable" in finding.remedy
 
 
-def test_a_second_cluster_is_reported_on_both_sides() -> None:
+def test_two_competing_clusters_are_reported_on_the_nodes_of_both() -> None:
     other = Decision("kairos-2", C, "1")
     winner = look(claims={A: DECISION, C: other})["one cluster"]
     assert (winner.verdict, winner.remedy) == (Severity.WRONG, "on those nodes: kairos cluster adopt kairos-1")
@@ -169,7 +169,7 @@ def test_configuration_advice_is_only_a_note() -> None:
     assert findings(replace(HEALTHY, advice=("p2p.ha has moved",)))["advice"].verdict is Severity.NOTE
 
 
-def test_doctor_suggests_cluster_adopt_for_a_disk_with_an_old_control_plane() -> None:
+def test_doctor_suggests_the_adopt_command_for_a_disk_with_old_control_plane_data() -> None:
     durable = DurableState("1", runs="kairos-0", serves=True)
     it = replace(HEALTHY, actions=replace(HEALTHY.actions, local=LocalState(durable), phase="waiting", message="held"))
     assert findings(it)["this disk"].remedy == "kairos cluster adopt kairos-1"

@@ -19,7 +19,7 @@ INSIDE, OUTSIDE = "192.168.5.2:7373", "203.0.113.5:7373"
         ("2001:db8::2", "cone", "cone", "direct: by IPv6"),
     ],
 )
-def test_a_path_counts_as_hole_punched_only_between_two_nats(host: str, ours: str, theirs: str, expected: str) -> None:
+def test_hole_punching_is_reported_only_if_both_peers_use_nat(host: str, ours: str, theirs: str, expected: str) -> None:
     path = explain_path(PathFacts(Address(host, 4000), published=(INSIDE, OUTSIDE), ours=ours, theirs=theirs))
     assert f"{path.kind}: {path.reason}".startswith(expected)
 
@@ -34,7 +34,7 @@ def test_a_path_counts_as_hole_punched_only_between_two_nats(host: str, ours: st
         ("cone", "of a later version", "a firewall drops it"),
     ],
 )
-def test_the_reason_for_a_relayed_path_says_what_blocks_a_direct_one(ours: str, theirs: str, reason: str) -> None:
+def test_a_relayed_connection_is_reported_with_what_prevents_a_direct_one(ours: str, theirs: str, reason: str) -> None:
     path = explain_path(PathFacts(relay="hub", ours=ours, theirs=theirs))
     assert (path.kind, path.relay) == ("relayed", "hub")
     assert reason in path.reason

@@ -23,7 +23,7 @@ def seen(*alive: PeerId, me: PeerId = B, **changes: object) -> Finding:
     return judge(replace(HEALTHY, view=view), ())
 
 
-def test_nodes_and_bridges_report_healthy_when_all_nodes_are_ready() -> None:
+def test_the_summary_is_healthy_on_every_member_when_all_nodes_are_ready() -> None:
     assert judge(HEALTHY, ()) == Finding("network", Severity.OK, "all 5 machines are ready")
     bridge = {**NODES, LAPTOP: NodeEntry(LAPTOP, "laptop", kind="operator")}
     assert seen(*bridge, me=LAPTOP, nodes=bridge).verdict is Severity.OK
@@ -56,7 +56,7 @@ def test_a_machine_that_reaches_no_peer_reports_itself_as_cut_off() -> None:
     assert seen(B, LAPTOP).check == "network", "it still reaches a bridge"
 
 
-def test_with_two_machines_the_link_state_shows_which_one_is_disconnected() -> None:
+def test_with_two_machines_the_network_carrier_shows_which_one_is_disconnected() -> None:
     two = replace(VIEW, nodes={A: NODES[A], B: NODES[B]}, alive=frozenset((B,)))
     assert judge(replace(HEALTHY, view=two), ()).message.startswith("a does not answer")
     unplugged = judge(replace(HEALTHY, view=two, is_linked=False), ())
@@ -109,6 +109,6 @@ def test_deleting_a_dead_worker_is_suggested_only_if_its_name_is_safe_and_unique
     assert not any("kubectl" in named(name).remedy for name in ("a", "--all", "e; reboot", ""))
 
 
-def test_machines_are_reported_as_waiting_before_the_election_and_as_starting_after() -> None:
+def test_the_summary_says_waiting_before_the_election_and_starting_after_it() -> None:
     assert judge(Situation(replace(VIEW, reports={})), ()).message == "5 machines are waiting for the election"
     assert seen(*NODES, reports={}).message == "all 5 machines are starting"

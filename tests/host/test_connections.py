@@ -33,7 +33,7 @@ def test_only_connections_to_the_given_host_and_port_are_closed(host: str, diale
         assert close_connections(Address(host, port)) == 0
 
 
-def test_closing_connections_without_privileges_only_logs_the_reason_once() -> None:
+def test_closing_connections_without_privileges_fails_and_logs_the_reason_once() -> None:
     script = """
 import os, socket
 from kairos_core import Address, close_connections

@@ -36,7 +36,7 @@ def test_a_byte_order_mark_is_stripped(tmp_path: Path) -> None:
     assert read_documents([tmp_path / "x"])[0][1] == "a: 1"
 
 
-def test_a_named_file_that_is_missing_is_an_error(tmp_path: Path) -> None:
+def test_a_missing_config_file_is_an_error_if_the_user_specified_it(tmp_path: Path) -> None:
     with pytest.raises(
         ConfigError, match=r"the file .*/x cannot be read: No such file or directory\. Check the path\."
     ):

@@ -98,7 +98,7 @@ class TestInNamespace:
         ip("link set eth0 down", "link set eth0 name lan0")
         assert InterfaceAddress("lan0", ip_interface("192.0.2.1/24")) in interface_addresses()
 
-    def test_changed_traffic_counters_do_not_cause_decoding(self, monkeypatch):
+    def test_an_interface_is_not_parsed_again_if_only_its_traffic_counters_changed(self, monkeypatch):
         before = netlink.find_interface("lo")
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
             udp.sendto(b"counted", ("127.0.0.1", 9))

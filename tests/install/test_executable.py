@@ -34,12 +34,12 @@ def test_symlinked_directories_are_not_resolved(venv: Path, tmp_path: Path) -> N
     assert running_program(str(called), "/usr/bin/python3") == (str(called),)
 
 
-def test_when_run_as_a_module_the_script_next_to_the_interpreter_is_used(venv: Path, tmp_path: Path) -> None:
+def test_running_as_a_module_finds_the_kairos_script_beside_the_interpreter(venv: Path, tmp_path: Path) -> None:
     module = tmp_path / "kairos_core/cli/__main__.py"
     assert running_program(str(module), str(venv / "python")) == (str(venv / "kairos"),)
 
 
-def test_without_a_script_the_service_runs_python_with_the_module(tmp_path: Path) -> None:
+def test_the_service_runs_the_python_module_if_no_kairos_script_exists(tmp_path: Path) -> None:
     interpreter = str(tmp_path / "python")
     assert running_program("/x/__main__.py", interpreter) == (interpreter, "-P", "-m", "kairos_core.cli")
 

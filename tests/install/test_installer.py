@@ -65,7 +65,7 @@ def test_new_options_change_only_the_unit_and_restart_the_agent(live: Installati
     assert not (tmp_path / OWED.format("kairos")[1:]).exists()
 
 
-def test_a_change_without_the_now_option_leaves_the_service_restart_pending(live: Installation, init: Any) -> None:
+def test_reinstalling_without_the_now_option_postpones_the_service_restart(live: Installation, init: Any) -> None:
     live.install(SERVICE, now=True)
     assert live.install(OTHER, now=False).owed
     init.told.clear()
@@ -96,7 +96,7 @@ def test_a_service_that_was_disabled_is_enabled_without_a_restart(
     assert init.told == ["reload", "start"]
 
 
-def test_a_relative_boot_link_from_systemctl_counts_as_up_to_date(live: Installation, tmp_path: Path) -> None:
+def test_a_relative_symlink_created_by_systemctl_enable_is_not_rewritten(live: Installation, tmp_path: Path) -> None:
     live.install(SERVICE, now=True)
     (tmp_path / WANTED).unlink()
     (tmp_path / WANTED).symlink_to("../kairos.service")

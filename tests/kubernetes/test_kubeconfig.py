@@ -58,7 +58,7 @@ current-context: kubernetes-admin@kubernetes
     ]
 
 
-def test_rewriting_also_replaces_the_address_of_a_master() -> None:
+def test_rewriting_a_kubeconfig_also_replaces_the_address_of_a_master() -> None:
     text = K3S.replace("127.0.0.1:6443", "10.1.0.8:6443")
     assert _server(rewrite_kubeconfig(text, SERVER, "home", masters=["10.1.0.8"])) == SERVER
 
@@ -69,7 +69,7 @@ def test_rewriting_a_kubeconfig_is_idempotent() -> None:
     assert rewrite_kubeconfig(once, "https://192.0.2.1:6443", "home") == once
 
 
-def test_rewriting_to_the_context_name_default_changes_only_the_server() -> None:
+def test_rewriting_changes_only_the_server_if_the_context_is_named_default() -> None:
     assert rewrite_kubeconfig(K3S, SERVER, "default") == K3S.replace("https://127.0.0.1:6443", SERVER)
 
 

@@ -72,7 +72,7 @@ def test_merging_the_same_cluster_again_updates_its_address() -> None:
     assert "10.1.0.7" not in moved
 
 
-def test_overwriting_a_different_cluster_of_the_same_name_requires_replace() -> None:
+def test_overwriting_another_cluster_of_the_same_name_requires_the_replace_option() -> None:
     with pytest.raises(ConfigError, match=r"another cluster is called 'work'.*--context NAME.*--replace"):
         merge_kubeconfig(THEIRS, OURS, "work")
     assert names(merge_kubeconfig(THEIRS, OURS, "work", replace=True), "clusters") == ["work"]

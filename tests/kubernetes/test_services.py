@@ -107,7 +107,7 @@ async def test_without_kube_proxy_or_its_metric_nothing_is_reported(cluster: Clu
 
 @pytest.mark.parametrize("step", [-3600, 3600])
 @pytest.mark.parametrize("is_before", [False, True])
-async def test_setting_the_clock_causes_no_false_report(cluster: Cluster, step: int, is_before: bool) -> None:
+async def test_a_clock_change_causes_no_false_alarm(cluster: Cluster, step: int, is_before: bool) -> None:
     cluster.epoch += step if is_before else 0
     cluster.change()
     cluster.epoch += 0 if is_before else step

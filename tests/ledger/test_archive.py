@@ -58,7 +58,7 @@ def reads(ledger: Ledger, now: float, place: tuple[str, str] = SITE) -> object:
     return entry.content if entry else None
 
 
-def test_stored_values_persist_after_expiry_but_membership_entries_do_not() -> None:
+def test_user_values_are_archived_after_expiry_but_membership_entries_are_not() -> None:
     ledger = Ledger(NETWORK)
     wrote(ledger, "north", NOW)
     transient = wrote(ledger, {"name": "a"}, NOW, place=("peers", str(ALICE.peer_id)))
@@ -77,7 +77,7 @@ def test_expired_persistent_entries_are_loaded_from_disk(place: tuple[str, str])
     assert reads(after, LATER, place) == {"role": "worker"}
 
 
-def test_persistent_entries_saved_by_a_release_without_an_archive_are_loaded() -> None:
+def test_entries_saved_by_a_release_that_had_no_archive_are_loaded() -> None:
     ledger = Ledger(NETWORK)
     for saved in SAVED_BEFORE[:-1]:
         ledger.take(b85decode(saved), LATER, is_ours=True)
@@ -104,7 +104,7 @@ def test_a_republished_entry_is_visible_like_the_original() -> None:
     assert seen == ["carried", "values"]
 
 
-def test_a_republisher_cannot_restore_a_replaced_or_deleted_value() -> None:
+def test_republishing_cannot_restore_a_replaced_or_deleted_value() -> None:
     ledger = Ledger(NETWORK)
     old, new, deletion = (wrote(ledger, value, NOW + n) for n, value in enumerate(("north", "south", None)))
     ledger.expire(LATER)
@@ -135,7 +135,7 @@ def false_originals() -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("kind", list(false_originals()))
-def test_a_republisher_cannot_forge_entries(kind: str) -> None:
+def test_a_node_cannot_forge_entries_by_republishing_them(kind: str) -> None:
     ledger = Ledger(NETWORK)
     honest = wrote(Ledger(NETWORK), 1, NOW, place=("values", "after it"))
     ledger.take(republish([false_originals()[kind], honest.raw], LATER), LATER)

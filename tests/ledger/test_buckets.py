@@ -48,7 +48,7 @@ def test_the_merge_tests_cover_every_bucket_policy() -> None:
     assert {policy_of(bucket) for bucket in BUCKETS.values()} == set(Policy)
 
 
-def test_only_shared_buckets_let_a_node_write_another_nodes_key() -> None:
+def test_a_node_can_write_another_nodes_entry_only_in_a_shared_bucket() -> None:
     alice, bob = PEOPLE[0].peer_id, PEOPLE[1].peer_id
     assert is_writer("peers", str(alice), alice)
     assert is_writer("leases", f"10.1.0.7/{alice}", alice)
@@ -58,7 +58,7 @@ def test_only_shared_buckets_let_a_node_write_another_nodes_key() -> None:
     assert is_writer("values", "anything", bob)
 
 
-def test_the_first_claim_of_a_key_wins_and_its_author_may_renew_it() -> None:
+def test_the_first_node_to_claim_an_entry_key_wins_and_may_renew_it() -> None:
     def claim(who: Identity, since: int, hlc: int) -> Entry:
         return sign_entry(Entry("claims", "k", pack(None), who.peer_id, hlc, epoch=since), who, NETWORK)
 

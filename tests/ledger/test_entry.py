@@ -86,7 +86,7 @@ def test_a_tombstone_has_no_content() -> None:
 
 
 @given(st.binary(max_size=200))
-def test_unpacking_random_bytes_raises_only_malformed_errors(raw: bytes) -> None:
+def test_unpacking_random_bytes_succeeds_or_reports_malformed_data(raw: bytes) -> None:
     try:
         unpack(raw)
     except ProtocolError as error:

@@ -36,7 +36,7 @@ def test_an_entry_written_in_another_nodes_name_is_rejected() -> None:
         Ledger(NETWORK).take(stolen.body + BOB.sign(b"kairos entry 1" + NETWORK + stolen.body), NOW)
 
 
-def test_an_older_entry_of_the_same_key_is_stale() -> None:
+def test_an_older_version_of_a_ledger_entry_is_treated_as_stale() -> None:
     mine, theirs = Ledger(NETWORK), Ledger(NETWORK)
     old = mine.write(ALICE, own(1), NOW).entry
     new = mine.write(ALICE, own(2), NOW).entry
@@ -72,7 +72,7 @@ def test_an_entry_from_the_far_future_is_rejected_without_moving_the_clock() -> 
     assert ledger.write(BOB, own("now", BOB), NOW).entry.signed_at < NOW + 1
 
 
-def test_after_the_clock_is_set_back_future_entries_are_hidden_until_renewed() -> None:
+def test_entries_dated_after_a_clock_rollback_are_hidden_until_they_are_renewed() -> None:
     ledger, peer = Ledger(NETWORK), Ledger(NETWORK)
     early = ledger.write(ALICE, own("written"), NOW + 86_400).entry
     assert ledger.get("peers", str(ALICE.peer_id), NOW) is None
@@ -83,7 +83,7 @@ def test_after_the_clock_is_set_back_future_entries_are_hidden_until_renewed() -
     assert peer.take(again.raw, NOW) is not None
 
 
-def test_saved_entries_are_kept_when_the_clock_is_behind_them() -> None:
+def test_saved_entries_are_kept_when_their_timestamps_are_in_the_future() -> None:
     saved = Ledger(NETWORK).write(ALICE, own("saved"), NOW).entry
     ledger = Ledger(NETWORK)
     assert ledger.take(saved.raw, NOW - 86_400, is_ours=True) is not None

@@ -163,7 +163,7 @@ def test_full_ledgers_with_different_entries_have_equal_digests() -> None:
 
 
 @pytest.mark.usefixtures("small")
-def test_an_entry_declined_for_lack_of_space_is_forgotten_when_it_expires() -> None:
+def test_the_ledger_forgets_an_entry_refused_for_lack_of_space_when_it_expires() -> None:
     ledger = Ledger(NETWORK)
     for number in range(80):
         take(ledger, value(ALICE, f"key {number}", LARGE))
@@ -173,7 +173,7 @@ def test_an_entry_declined_for_lack_of_space_is_forgotten_when_it_expires() -> N
 
 
 @pytest.mark.usefixtures("small")
-def test_a_newer_entry_declined_for_lack_of_space_still_displaces_the_older_one() -> None:
+def test_a_full_ledger_drops_an_old_entry_even_if_its_update_does_not_fit() -> None:
     ledger = filled()
     take(ledger, value(BOB, "small", 1))
     assert not take(ledger, value(BOB, "small", LARGE, NOW + 1), NOW + 1)

@@ -41,7 +41,7 @@ def test_a_sketch_does_not_depend_on_the_order_of_additions_and_removals(
     ("differences", "cells", "least"), [(1, 16, 200), (10, 32, 190), (40, 128, 195), (300, 512, 195)]
 )
 @pytest.mark.simulation
-def test_a_difference_is_usually_decoded_from_the_expected_number_of_cells(
+def test_a_set_difference_is_usually_recovered_from_a_sketch_of_the_expected_size(
     differences: int, cells: int, least: int
 ) -> None:
     draw = random.Random(differences)
@@ -55,7 +55,7 @@ def test_a_difference_is_usually_decoded_from_the_expected_number_of_cells(
     assert found >= least
 
 
-def test_decoding_with_too_few_cells_returns_none() -> None:
+def test_decoding_a_sketch_that_is_too_short_returns_none() -> None:
     ids = {bytes([n]) * 8 for n in range(100)}
     assert sketch_of(ids).difference(decode_cells(Sketch(NETWORK).encode(0, 32))) is None
 
@@ -66,7 +66,7 @@ def test_different_networks_map_entry_ids_to_different_sketch_cells() -> None:
 
 
 @given(st.binary(max_size=CELL * 80))
-def test_decoding_random_cells_gives_a_bounded_result_or_an_error(raw: bytes) -> None:
+def test_decoding_a_random_sketch_gives_a_bounded_result_or_an_error(raw: bytes) -> None:
     ours = sketch_of({bytes([n]) * 8 for n in range(20)})
     cells = decode_cells(raw)
     try:
@@ -78,7 +78,7 @@ def test_decoding_random_cells_gives_a_bounded_result_or_an_error(raw: bytes) ->
 
 
 @given(st.integers(0, 511), st.integers(0, 511))
-def test_swapped_cells_never_decode_to_a_wrong_difference(one: int, other: int) -> None:
+def test_a_sketch_with_swapped_cells_never_gives_a_wrong_set_difference(one: int, other: int) -> None:
     cells = decode_cells(sketch_of({b"an id 01"}).encode(0, CELLS))
     cells[one], cells[other] = cells[other], cells[one]
     try:

@@ -44,7 +44,7 @@ def test_network_time_is_the_upper_median_of_all_clocks(own: float, others: tupl
     assert clocks.time.unix_now == pytest.approx(expected)
 
 
-def test_a_node_sends_peers_its_uncorrected_clock() -> None:
+def test_a_node_reports_its_uncorrected_local_time_to_peers() -> None:
     clocks = Clocks(NOW - DAY)
     clocks.hear(NOW, NOW)
     assert clocks.time.own_ms() == int((NOW - DAY) * 1000)
@@ -125,7 +125,7 @@ def test_all_peer_clocks_are_queried_again_after_the_local_clock_jumps() -> None
 
 
 @pytest.mark.parametrize(("own", "expected"), [(NOW, []), (NOW + DAY, [0, 1, 2, 4, 8, 16, 32, 64, 124])])
-def test_a_node_whose_clock_is_outvoted_rechecks_with_exponential_backoff(own: float, expected: list[int]) -> None:
+def test_a_node_with_a_wrong_clock_rechecks_the_time_with_backoff(own: float, expected: list[int]) -> None:
     clocks, minutes = Clocks(own), []
     clocks.hear(NOW, NOW)
     for minute in range(int(3 * LAST_RECHECK / 60)):
@@ -136,7 +136,7 @@ def test_a_node_whose_clock_is_outvoted_rechecks_with_exponential_backoff(own: f
 
 
 @pytest.mark.parametrize(("absent", "used"), [(NOW - DAY, NOW), (NOW + DAY, NOW + DAY)])
-def test_clocks_of_offline_peers_outvote_live_ones_only_if_they_are_ahead(absent: float, used: float) -> None:
+def test_clocks_of_offline_peers_affect_network_time_only_if_they_are_ahead(absent: float, used: float) -> None:
     clocks, (live, *others) = Clocks(NOW), peers(4)
     for peer in others:
         clocks.time.heard(peer, int(absent * 1000))

@@ -61,7 +61,7 @@ def test_the_controller_pauses_during_a_slow_save_while_the_ledger_continues(nod
         node.steering.leave(Leaving.ORDERLY)
 
 
-def test_a_failed_save_has_no_effect_and_is_retried(node: PureNode) -> None:
+def test_a_failed_state_save_publishes_nothing_and_is_retried(node: PureNode) -> None:
     wanted = step(node).durable
     node.steering.save_failed()
     assert node.replica.ready() == Ready()

@@ -53,7 +53,7 @@ async def test_an_unchanged_secret_is_not_encrypted_again(three):
     assert shared("changed", worker) != second
 
 
-async def test_an_empty_secret_is_written_only_to_withdraw_an_earlier_one(three):
+async def test_an_empty_secret_is_published_only_to_delete_an_earlier_secret(three):
     (master, worker, _), (vault, *_) = three
     view = view_of(*three)
     vault.share(CLUSTER, "join-token", "", [worker.id], view)
@@ -81,7 +81,7 @@ async def test_a_malformed_sealed_secret_is_ignored(world, value):
     assert SealedSecrets(peer.driver, token_bytes).open(CLUSTER, "join-token", [peer.id]) is None
 
 
-async def test_a_sealed_secret_with_broken_keys_is_counted(world):
+async def test_a_secret_that_cannot_be_decrypted_is_ignored_and_counted(world):
     peer = await world.peer("one")
     vault = SealedSecrets(peer.driver, token_bytes)
     vault.share(CLUSTER, "join-token", "hush", [], View(me=peer.id))
@@ -92,7 +92,7 @@ async def test_a_sealed_secret_with_broken_keys_is_counted(world):
     assert peer.drops == {"unseal": 4}
 
 
-async def test_the_secret_of_the_first_listed_author_is_used(three):
+async def test_a_secret_from_several_authors_is_read_from_the_first_in_the_list(three):
     (master, worker, other), vaults = three
     view = view_of(*three)
     vaults[0].share(CLUSTER, "join-token", "of the master", [other.id], view)
@@ -104,7 +104,7 @@ async def test_the_secret_of_the_first_listed_author_is_used(three):
 
 
 @pytest.mark.parametrize("seal_key", [bytes(32), b"\x01" + bytes(31), bytes(31), b"", None, 5])
-async def test_a_member_with_an_invalid_encryption_key_is_omitted_from_the_view(world, seal_key):
+async def test_a_member_with_an_invalid_encryption_key_is_omitted_from_the_node_list(world, seal_key):
     evil = await world.peer("evil")
     evil.write("peers", {"network_id": "kairos", "name": "evil", "kind": "node", "seal_key": seal_key})
     view = read_view(evil.driver.entries(), evil.id, frozenset(), "kairos")

@@ -29,7 +29,7 @@ def test_a_complete_vpn_entry_is_parsed() -> None:
     assert (entry.routes, entry.pods.own) == (tuple(ENTRY["routes"]), (ip_network("10.42.1.0/24"),))
 
 
-def test_the_vpn_entry_of_a_node_that_has_left_keeps_its_key() -> None:
+def test_the_vpn_entry_of_a_departed_node_keeps_its_public_key() -> None:
     entry = parse_entry({"key": KEY, "last_port": 40000})
     assert entry is not None
     assert (entry.port, entry.hosts) == (None, ())

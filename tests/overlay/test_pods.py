@@ -61,7 +61,7 @@ def test_no_packets_are_routed_to_a_pod_network_that_two_live_nodes_claim() -> N
     assert assignment.standby == {A: prefixes("10.42.1.0/24"), B: prefixes("10.42.1.0/24")}
 
 
-def test_a_pod_network_claim_that_contradicts_flannel_is_ignored() -> None:
+def test_a_published_pod_network_that_contradicts_flannel_is_ignored() -> None:
     attacker = claim(B, "10.42.1.0/24", "10.42.3.0/24", denied=("10.42.1.0/24", "10.42.3.0/24"))
     assert routed(claim(A, "10.42.1.0/24"), attacker) == {A: prefixes("10.42.1.0/24")}
 
@@ -98,7 +98,7 @@ _ANYTHING = st.recursive(
 
 
 @given(st.one_of(_ANYTHING, st.fixed_dictionaries({"own": _ANYTHING, "ranges": _ANYTHING})))
-def test_an_arbitrary_pods_field_is_parsed_within_limits_or_rejected(value: Any) -> None:
+def test_parsing_arbitrary_pod_networks_respects_the_limits_or_fails(value: Any) -> None:
     found = parse_pod_prefixes(value)
     assert found is None or max(len(found.own), len(found.ranges)) <= MAX_SHARES
 

@@ -135,7 +135,7 @@ def test_a_broken_plugin_fails_with_a_reason_and_the_others_still_load(install: 
     assert set(plugins.offers("discovery")) == {"file"}
 
 
-def test_a_plugin_that_fails_in_one_hook_loses_all_its_providers(install: Any) -> None:
+def test_a_plugin_that_fails_in_one_hook_registers_no_providers_at_all(install: Any) -> None:
     source = GOOD + "\n    @hookimpl\n    def register_network(register):\n        raise OSError('no tunnel')\n"
     plugins = load_plugins(found=install("acme-half", source))
     assert only(plugins).state == "failed"
@@ -150,7 +150,7 @@ def test_a_plugin_can_refuse_to_load_with_its_own_message(install: Any) -> None:
     assert (record.state, record.reason) == ("refused", "the DHT comes with 0.2")
 
 
-def test_a_dangling_entry_point_is_recorded_as_failed(install: Any) -> None:
+def test_an_entry_point_that_cannot_be_imported_is_recorded_as_failed(install: Any) -> None:
     record = only(load_plugins(found=install("acme-file", GOOD, value="acme_file:missing")))
     assert (record.state, record.reason) == (
         "failed",
@@ -267,7 +267,7 @@ def test_a_factory_that_fails_or_returns_the_wrong_type_is_a_plugin_error(instal
         plugins.get("engine", "number").create()
 
 
-def test_a_factory_does_not_get_the_settings_of_another_section(install: Any) -> None:
+def test_a_provider_factory_does_not_get_settings_from_another_config_section(install: Any) -> None:
     class Other(BaseModel):
         path: str = "wrong"
 
@@ -297,7 +297,7 @@ SEVERAL = """
 """
 
 
-def test_a_provider_gets_several_sections_in_the_declared_order(install: Any) -> None:
+def test_a_provider_gets_its_config_sections_in_the_declared_order(install: Any) -> None:
     plugins = load_plugins(found=install("acme-both", SEVERAL))
     sections = plugins.sections()
     assert list(sections) == ["p2p.near", "p2p.far"]
@@ -320,7 +320,7 @@ def test_an_invalid_section_declaration_fails_the_plugin_with_a_reason(
     assert only(load_plugins(found=install("acme-both", source))).reason.startswith(reason)
 
 
-def test_the_second_plugin_that_claims_a_section_fails(install: Any) -> None:
+def test_a_plugin_fails_to_load_if_another_already_uses_its_config_section(install: Any) -> None:
     install("acme-both", SEVERAL)
     second = GOOD.replace("p2p.file_discovery", "p2p.far")
     plugins = load_plugins(found=install("acme-file", second))

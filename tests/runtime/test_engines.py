@@ -60,7 +60,7 @@ async def run():
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def test_the_engine_is_not_started_before_there_is_a_plan(run):
+async def test_kubernetes_is_not_started_before_it_has_a_configuration(run):
     engine = FakeEngine()
     runner, reported, _ = run(engine)
     await asyncio.sleep(0.01)
@@ -68,7 +68,7 @@ async def test_the_engine_is_not_started_before_there_is_a_plan(run):
     assert runner.status.state is EngineState.ABSENT
 
 
-async def test_the_engine_applies_a_plan_only_once(run):
+async def test_an_unchanged_kubernetes_configuration_is_applied_only_once(run):
     engine = FakeEngine(delay=3)
     runner, reported, until = run(engine)
     runner.follow(PLAN)
@@ -79,7 +79,7 @@ async def test_the_engine_applies_a_plan_only_once(run):
     assert [status.state for status in reported] == [EngineState.STARTING, EngineState.READY]
 
 
-async def test_a_new_plan_is_applied_immediately(run, monkeypatch):
+async def test_a_new_kubernetes_configuration_is_applied_immediately(run, monkeypatch):
     monkeypatch.setattr(engines_module, "LOOK_RUNNING", 60.0)
     engine = FakeEngine()
     runner, _, until = run(engine)
@@ -94,7 +94,7 @@ async def test_a_new_plan_is_applied_immediately(run, monkeypatch):
 
 
 @pytest.mark.parametrize("failure", [EngineError("k3s cannot be downloaded"), OSError(28, "No space left on device")])
-async def test_a_failed_apply_is_reported_and_retried(run, failure):
+async def test_a_failure_to_apply_the_kubernetes_configuration_is_reported_and_retried(run, failure):
     engine = FailingEngine(failure, failure)
     runner, reported, until = run(engine)
     runner.follow(PLAN)
@@ -104,7 +104,7 @@ async def test_a_failed_apply_is_reported_and_retried(run, failure):
     assert engine.plans == [PLAN]
 
 
-async def test_a_new_plan_interrupts_the_retry_delay(run, monkeypatch):
+async def test_a_new_kubernetes_configuration_interrupts_the_retry_delay(run, monkeypatch):
     monkeypatch.setattr(engines_module, "APPLY_AGAIN", 60.0)
     engine = FailingEngine(EngineError("not with this plan"))
     runner, _, until = run(engine)
@@ -153,7 +153,7 @@ async def test_an_engine_that_is_no_longer_needed_is_removed_once(run):
     await until(EngineState.READY)
 
 
-async def test_kubernetes_is_set_to_outlive_the_agent_from_its_first_plan_until_removal(run):
+async def test_kubernetes_outlives_the_agent_from_its_first_configuration_until_it_is_removed(run):
     fresh, _, _ = run(FakeEngine())
     before = FakeEngine()
     await before.apply(PLAN)
@@ -210,7 +210,7 @@ class SlowEngine(FakeEngine):
         return await super().status() if self.may_end.is_set() else self.said
 
 
-async def test_progress_is_reported_while_a_plan_is_applied(run):
+async def test_progress_is_reported_while_the_kubernetes_configuration_is_applied(run):
     engine = SlowEngine()
     runner, reported, until = run(engine)
     runner.follow(PLAN)
@@ -229,7 +229,7 @@ async def test_progress_is_reported_while_a_plan_is_applied(run):
     assert len(reported) == 3
 
 
-async def test_stopping_the_agent_cancels_a_running_apply():
+async def test_stopping_the_agent_cancels_applying_the_kubernetes_configuration():
     engine = SlowEngine()
     runner = EngineRunner(engine)
     runner.follow(PLAN)
@@ -241,7 +241,7 @@ async def test_stopping_the_agent_cancels_a_running_apply():
     assert len(asyncio.all_tasks()) == 1
 
 
-async def test_the_last_reported_pod_networks_are_kept(run):
+async def test_the_agent_keeps_the_known_pod_networks_until_the_engine_reports_others(run):
     engine = SlowEngine()
     runner, _, _ = run(engine)
     pods = PodNetworks("kairos0", ("10.42.1.0/24",), ("10.42.0.0/16",))

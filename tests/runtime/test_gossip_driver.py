@@ -153,7 +153,7 @@ async def test_entries_that_expired_while_the_agent_was_stopped_are_deleted_from
         assert peer.reads(*again) == {"n": 2}
 
 
-async def test_entries_expired_by_a_wrong_clock_return_once_network_time_is_known(world):
+async def test_entries_that_expired_through_a_wrong_clock_return_after_time_synchronization(world):
     disk: dict[tuple[str, str], bytes] = {}
     async with world.running("one", MemoryStore(disk)) as peer:
         key = peer.write("clusters", "kept")
@@ -188,7 +188,7 @@ async def test_a_value_reaches_new_nodes_after_its_author_is_gone(world, monkeyp
     assert ("values", "site") in disk
 
 
-async def test_a_value_set_with_a_lagging_clock_wins_once_network_time_is_known(world):
+async def test_a_write_made_with_a_slow_clock_wins_after_time_synchronization(world):
     others = [await world.peer(name) for name in ("two", "three")]
     await world.meet(*others)
     others[0].driver.publish("values", "site", "north")
@@ -289,7 +289,7 @@ async def test_writing_an_unchanged_value_changes_nothing(world):
 
 
 @pytest.mark.parametrize("turns", range(3))
-async def test_a_node_stops_when_cancelled_just_as_a_timer_changes(world, turns):
+async def test_cancelling_a_node_works_even_while_a_timer_is_being_rescheduled(world, turns):
     peer = await world.peer("one")
     await asyncio.sleep(0.001)
     peer.write("values", 1)  # sets the timer; the cancellation follows `turns` loop iterations later
@@ -300,7 +300,7 @@ async def test_a_node_stops_when_cancelled_just_as_a_timer_changes(world, turns)
     assert done
 
 
-async def test_reading_a_topic_does_not_scan_the_whole_ledger(world, monkeypatch):
+async def test_reading_related_entries_does_not_scan_the_whole_ledger(world, monkeypatch):
     """Networks read their topics at each ledger change, so with a scan, setting n values would take n * n steps."""
     one = await world.peer("one")
     one.write("reports", {"role": "master"})
@@ -310,7 +310,7 @@ async def test_reading_a_topic_does_not_scan_the_whole_ledger(world, monkeypatch
         assert read_topic(one.driver, "reports") == {one.id: {"role": "master"}}
 
 
-async def test_bursts_of_changes_are_merged_for_slow_readers_unless_they_are_urgent(world):
+async def test_a_slow_reader_gets_batched_change_notifications_unless_it_is_marked_urgent(world):
     peer = await world.peer("one")
     seen = {True: [], False: []}
 

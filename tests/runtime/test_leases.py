@@ -111,7 +111,7 @@ def by_weight(member, address):
     return addresses.holders(member.leases.claims(), POOL)[address]
 
 
-async def test_a_claim_with_more_renewals_never_displaces_a_confirmed_address_holder(site):
+async def test_a_lease_with_more_renewals_cannot_take_an_address_that_peers_confirmed(site):
     async with site.member("witness") as witness, site.member("holder", witness) as holder:
         await holder.host.lease(POOL, FIRST)
         await site.remembered("witness", holder, FIRST)
@@ -127,7 +127,7 @@ async def test_a_claim_with_more_renewals_never_displaces_a_confirmed_address_ho
         guard.cancel()
 
 
-async def test_a_master_keeps_its_address_against_any_competing_claim(site):
+async def test_a_master_keeps_its_ip_address_against_any_competing_lease(site):
     async with site.member("master") as master, site.member("rival") as rival, site.member("friend", rival) as friend:
         site.masters.add(master.id)
         await master.host.lease(POOL, FIRST)
@@ -200,7 +200,7 @@ async def test_a_returning_machine_regains_its_reserved_address_from_another_nod
             await site.world.until(lambda: by_weight(old, FIRST) == back.id)
 
 
-async def test_a_static_address_that_is_reserved_is_refused_to_bridges_and_guests_only(site):
+async def test_kairos_bridge_and_guests_cannot_take_the_address_of_an_offline_node(site):
     absent = await site.leave_absent(FIRST)
     async with site.member("witness") as witness, site.member("bridge", witness, is_bridge=True) as bridge:
         await site.world.until(lambda: bridge.leases.reserved(POOL))
@@ -247,7 +247,7 @@ async def test_a_full_pool_reuses_reserved_addresses_except_those_of_masters(sit
                     await back.host.lease(POOL)
 
 
-async def test_the_address_of_a_killed_bridge_is_not_reserved(site):
+async def test_the_address_of_a_killed_kairos_bridge_is_not_reserved(site):
     async with site.member("witness") as witness:
         await witness.host.lease(POOL, FIRST)
         async with site.member("bridge", witness, is_bridge=True) as bridge:
@@ -268,7 +268,7 @@ async def test_a_malformed_list_of_address_holders_is_ignored(site, value):
         assert one.leases.reserved(POOL) == {}
 
 
-async def test_a_node_not_chosen_as_lease_witness_reports_only_lasting_address_conflicts(site, monkeypatch):
+async def test_a_node_that_need_not_confirm_leases_reports_only_lasting_address_conflicts(site, monkeypatch):
     monkeypatch.setattr(leases_module, "WITNESSES", 0)
     async with site.member("witness") as witness, site.member("holder", witness) as holder:
         await holder.host.lease(POOL, FIRST)

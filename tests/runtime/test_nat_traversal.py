@@ -30,7 +30,7 @@ class Knowing(Silent):
         return MAPPED
 
 
-def test_the_first_discovery_plugin_that_has_an_address_is_used(caplog):
+def test_nat_traversal_uses_the_first_discovery_plugin_that_returns_an_address(caplog):
     traversal = NatTraversal({"silent": Silent(), "broken": Broken(), "knowing": Knowing(RELAYED)})
     for _ in range(3):
         assert traversal.find(GOSSIP, 7373, PEER) == RELAYED

@@ -27,7 +27,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node_ip, "lan_attachment", lambda towards: OWN[SHARED if list(towards) else NAT])
 
 
-async def test_the_node_ip_adapts_to_peer_addresses_until_kubernetes_runs(world: Any, tmp_path: Path) -> None:
+async def test_the_node_ip_is_chosen_again_as_peers_appear_until_kubernetes_starts(world: Any, tmp_path: Path) -> None:
     one, other = await world.peer("one"), await world.peer("other")
     runs = SimpleNamespace(kubernetes=False)
     found = NodeAddress(one.driver, tmp_path, lambda: runs.kubernetes)

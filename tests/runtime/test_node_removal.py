@@ -85,7 +85,7 @@ async def test_a_failed_removal_is_reported_and_retried_without_blocking_others(
     assert await reported.get() == (FIRST, RemovalStatus(is_done=True))
 
 
-async def test_a_revoked_node_is_removed_repeatedly(
+async def test_the_removal_of_a_revoked_node_is_repeated(
     remover: NodeRemovalDriver,
     reported: asyncio.Queue[tuple[NodeRemoval, RemovalStatus]],
     monkeypatch: pytest.MonkeyPatch,

@@ -32,7 +32,7 @@ async def pair(world):
     return (lambda name="echo": caller.sessions.open_service(node.id, name)), caller, node
 
 
-async def test_a_service_stream_outlasts_the_time_limit_of_a_session(pair, monkeypatch):
+async def test_a_peer_service_stream_is_not_closed_by_the_gossip_session_timeout(pair, monkeypatch):
     monkeypatch.setattr(sessions, "SESSION_TIME", 0.5)
     stream = await pair[0]()
     await asyncio.sleep(0.6)
@@ -53,7 +53,7 @@ async def test_a_peer_without_support_for_services_is_reported_as_too_old(pair, 
     assert node.drops == {"unknown_kind": 1}
 
 
-async def test_a_caller_that_stops_being_a_member_is_disconnected_and_refused(pair, monkeypatch):
+async def test_a_connected_peer_that_loses_its_membership_is_disconnected_and_refused(pair, monkeypatch):
     connect, caller, node = pair
     monkeypatch.setattr(peer_services, "CHECK_INTERVAL", 0.01)
     stream = await connect()

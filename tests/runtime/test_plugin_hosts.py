@@ -92,7 +92,7 @@ async def test_an_address_outside_the_pool_is_refused_immediately(world, tmp_pat
         await host_of(peer, tmp_path).lease(POOL, IPv4Address("10.9.9.9"))
 
 
-async def test_the_lease_guard_returns_when_another_node_wins_the_address(world, tmp_path):
+async def test_the_lease_watcher_returns_when_another_node_wins_the_address(world, tmp_path):
     one, two = await world.peer("one"), await world.peer("two")
     host = host_of(one, tmp_path)
     address = await host.lease(POOL)
@@ -106,7 +106,7 @@ async def test_the_lease_guard_returns_when_another_node_wins_the_address(world,
     assert await host_of(one, tmp_path).lease(POOL) != address
 
 
-async def test_a_network_stays_needed_while_kubernetes_runs_and_the_lease_is_held(world, tmp_path):
+async def test_a_network_plugin_is_needed_while_kubernetes_runs_on_its_leased_address(world, tmp_path):
     one, two = await world.peer("one"), await world.peer("two")
     runs = [False]
     host = NodeNetworkHost(one.driver, KEYRING, tmp_path, NodeCallbacks(goes_on=lambda: runs[0]))
@@ -120,7 +120,7 @@ async def test_a_network_stays_needed_while_kubernetes_runs_and_the_lease_is_hel
     assert not host.is_needed
 
 
-async def test_the_lease_guard_keeps_running_while_no_lease_is_lost(world, tmp_path):
+async def test_the_lease_watcher_keeps_running_while_no_address_lease_is_lost(world, tmp_path):
     peer = await world.peer("one")
     host = host_of(peer, tmp_path)
     await host.lease(POOL)
@@ -132,7 +132,7 @@ async def test_the_lease_guard_keeps_running_while_no_lease_is_lost(world, tmp_p
     guard.cancel()
 
 
-async def test_malformed_lease_claims_are_ignored(world, tmp_path):
+async def test_malformed_address_lease_entries_are_ignored(world, tmp_path):
     peer = await world.peer("one")
     for key, value in (("nowhere", {"renewals": 1}), ("10.1.0.1", 5), ("10.1.0.2", {"renewals": "many"})):
         peer.driver.publish(LEASES, f"{key}/{peer.id}", value)
@@ -163,7 +163,7 @@ async def test_a_network_plugin_gets_a_different_secret_for_each_purpose(world, 
     assert one.drops["spoofed"] == 3
 
 
-async def test_an_isolated_node_also_announces_the_clock_independent_rendezvous_name(world, monkeypatch):
+async def test_an_isolated_node_also_announces_the_clock_independent_discovery_name(world, monkeypatch):
     one, two = await world.peer("one"), await world.peer("two")
     discovery_host = NodeDiscoveryHost(KEYRING, one.driver, 1, lambda _: None)
     assert discovery_host.names().announce == KEYRING.rendezvous(time.time()).announce
@@ -204,7 +204,7 @@ async def test_losing_a_guests_address_does_not_disconnect_the_node_from_the_net
     guard.cancel()
 
 
-async def test_a_network_host_returns_the_pod_networks_of_the_engine(world, tmp_path):
+async def test_a_network_plugin_can_read_the_pod_networks_of_the_engine(world, tmp_path):
     peer = await world.peer("one")
     assert host_of(peer, tmp_path).pods == PodNetworks(), "without an engine there are none"
     known = [None]
@@ -252,7 +252,7 @@ async def test_datagrams_that_a_discovery_plugin_rejects_are_counted(world, tmp_
     assert len([record for record in caplog.records if record.exc_info]) == 1
 
 
-async def test_a_discovery_host_reports_whether_the_node_is_alone_and_derives_secrets(world, tmp_path):
+async def test_a_discovery_plugin_can_derive_secrets_and_see_if_the_node_is_alone(world, tmp_path):
     one, two = await world.peer("one"), await world.peer("two")
     discovery_host = NodeDiscoveryHost(
         KEYRING, one.driver, 1, print, SharedResources(one.transport.host, one.transport.send, print, tmp_path)
@@ -264,7 +264,7 @@ async def test_a_discovery_host_reports_whether_the_node_is_alone_and_derives_se
     assert not discovery_host.is_alone
 
 
-async def test_a_discovery_host_without_shared_resources_accepts_addresses_but_shares_no_socket(world):
+async def test_a_discovery_plugin_can_report_addresses_even_without_a_shared_socket(world):
     one, found = await world.peer("one"), []
     discovery_host = NodeDiscoveryHost(KEYRING, one.driver, 1, found.append)
     discovery_host.knock(one.address)
@@ -273,7 +273,7 @@ async def test_a_discovery_host_without_shared_resources_accepts_addresses_but_s
         discovery_host.lane(print)
 
 
-async def test_network_and_discovery_hosts_return_the_routers_port_mapping(world, tmp_path):
+async def test_network_and_discovery_plugins_can_read_the_routers_port_mapping(world, tmp_path):
     peer = await world.peer("one")
     host, discovery_host = host_of(peer, tmp_path), NodeDiscoveryHost(KEYRING, peer.driver, 7373, lambda _: None)
     assert host.mapped(51820) is discovery_host.mapped is None

@@ -82,7 +82,7 @@ async def test_a_single_node_becomes_master_and_publishes_its_state(node):
     assert disk.saved[-1] == reconciler.actions.local.durable
 
 
-async def test_a_rotated_join_token_is_shared_and_used_in_the_next_plan(node, world, monkeypatch):
+async def test_a_rotated_join_token_is_shared_and_used_in_the_kubernetes_configuration(node, world, monkeypatch):
     peer, reconciler, _, start = node
     monkeypatch.setattr(engines_module, "LOOK_RUNNING", 0.01)
     engine = reconciler.engine._engine
@@ -106,7 +106,7 @@ class WorkersApart(FakeEngine):
         return replace(await super().status(), worker_token=self.workers)
 
 
-async def test_the_worker_token_is_shared_until_the_engine_withdraws_it(node, world, monkeypatch):
+async def test_the_worker_join_token_is_shared_until_the_engine_no_longer_has_one(node, world, monkeypatch):
     peer, reconciler, _, start = node
     monkeypatch.setattr(engines_module, "LOOK_RUNNING", 0.01)
     engine = WorkersApart()
@@ -122,7 +122,7 @@ async def test_the_worker_token_is_shared_until_the_engine_withdraws_it(node, wo
 
 
 @pytest.mark.parametrize("votes", [True, False])
-async def test_only_a_voter_waits_for_the_election(node, votes):
+async def test_only_a_node_that_may_vote_waits_for_the_master_election(node, votes):
     _, reconciler, _, _ = node
     reconciler.steering.spec = replace(reconciler.spec, rules=replace(ALONE, votes=votes))
     assert reconciler.is_waiting == votes
@@ -171,7 +171,7 @@ async def test_a_full_disk_does_not_stop_a_running_cluster(node):
     assert reconciler.save_error is None, "nothing new was to be saved"
 
 
-async def test_a_very_long_error_message_is_truncated_in_the_report(node):
+async def test_a_very_long_error_message_is_truncated_in_the_published_status(node):
     peer, reconciler, _, start = node
     reconciler.attachments.error = "x" * 100_000
     start()

@@ -39,7 +39,7 @@ def test_an_invalid_leave_request_is_refused_with_the_reason(me: PeerId, peer: P
 
 @pytest.mark.parametrize("value", [LEAVE_REQUEST, {"role": "none"}])
 @pytest.mark.parametrize("asker", [MASTER, BRIDGE, OTHER, UNKNOWN])
-async def test_a_machine_leaves_only_on_the_request_of_a_master_or_a_bridge(monkeypatch, asker, value) -> None:
+async def test_only_a_master_or_kairos_bridge_can_make_another_machine_leave(monkeypatch, asker, value) -> None:
     async def changes():
         yield
 

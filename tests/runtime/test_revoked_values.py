@@ -17,7 +17,7 @@ async def pair(world):
 
 
 @pytest.mark.parametrize(("reason", "is_seen"), [(REVOKE, False), ("non-member", True)])
-async def test_only_a_revocation_hides_the_values_of_a_machine(pair, reason, is_seen):
+async def test_the_ledger_values_of_a_machine_are_hidden_only_if_it_is_revoked(pair, reason, is_seen):
     member, stolen = pair
     member.driver.screen.hide(reason, [stolen.id])
     assert bool(member.reads("values", "names/db")) == is_seen

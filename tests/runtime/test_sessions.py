@@ -205,7 +205,7 @@ async def test_no_more_peers_are_asked_for_their_time_when_clocks_agree(world):
     assert asked() == [two.address]
 
 
-async def test_fake_discovery_announcements_use_bounded_memory(world, monkeypatch):
+async def test_forged_discovery_announcements_use_bounded_memory(world, monkeypatch):
     monkeypatch.setattr(dialer, "MAX_WAITING", 4)
     monkeypatch.setattr(dialer, "MAX_REMEMBERED", 8)
     one = await world.peer("one")
@@ -218,7 +218,7 @@ async def test_fake_discovery_announcements_use_bounded_memory(world, monkeypatc
 
 
 @pytest.mark.parametrize("lives", [False, True])
-async def test_a_request_to_a_live_peer_does_not_wait_for_a_hanging_dial(world, lives):
+async def test_a_hanging_connection_attempt_does_not_delay_requests_to_a_live_peer(world, lives):
     one, two = await world.peer("one"), await world.peer("two")
     two.driver.publish("values", "k", 1)
     if lives:
@@ -313,7 +313,7 @@ async def test_a_node_with_a_wrong_clock_re_signs_its_entries_with_network_time(
     assert peers[0].driver.clock.warning is None
 
 
-async def test_a_probed_address_is_dialled_only_after_a_peer_answers(world, monkeypatch):
+async def test_a_node_connects_to_a_discovered_address_only_after_a_probe_is_answered(world, monkeypatch):
     one, two = await world.peer("one"), await world.peer("two")
     for peer in (one, two):
         peer.write("peers", {"addresses": [str(peer.address)]})
@@ -336,7 +336,7 @@ async def test_a_probed_address_is_dialled_only_after_a_peer_answers(world, monk
     assert not one.sessions._punching, "it lives"
 
 
-async def test_fake_addresses_are_probed_in_limited_numbers_and_never_dialled(world, monkeypatch):
+async def test_forged_addresses_get_a_limited_number_of_probes_and_no_connection_attempt(world, monkeypatch):
     monkeypatch.setattr(sessions_module, "KNOCKS", (0.001,) * 3)
     one, sent = await world.peer("one"), []
     one.write("peers", {"addresses": [str(one.address)]})

@@ -27,7 +27,7 @@ def supervisor() -> FakeSupervisor:
     return FakeSupervisor()
 
 
-async def test_the_service_record_lists_the_written_files_and_the_started_service(
+async def test_the_service_state_file_lists_the_written_files_and_the_started_service(
     disk: Disk, supervisor: FakeSupervisor
 ) -> None:
     await converge_service(supervisor, disk, WANTED)
@@ -66,7 +66,7 @@ async def test_a_service_is_restarted_only_if_its_startup_files_changed_or_on_re
     assert supervisor.orders() == [f"start {wanted.name}"]
 
 
-async def test_a_change_that_is_excluded_from_the_comparison_causes_no_restart(
+async def test_changing_an_ignored_part_of_a_service_file_causes_no_restart(
     disk: Disk, supervisor: FakeSupervisor
 ) -> None:
     steady = (replace(UNIT, content="run"),)
@@ -80,7 +80,7 @@ async def test_a_change_that_is_excluded_from_the_comparison_causes_no_restart(
     assert supervisor.orders() == ["restart example"]
 
 
-async def test_starting_to_compare_only_selected_file_content_causes_no_restart(
+async def test_switching_from_full_to_partial_file_comparison_causes_no_service_restart(
     disk: Disk, supervisor: FakeSupervisor
 ) -> None:
     await converge_service(supervisor, disk, WANTED)

@@ -31,7 +31,7 @@ WARY = CommandLine(frozenset(("debug",)), frozenset(("label",)), _split, no_valu
         ([], []),
     ],
 )
-def test_flags_are_parsed_with_inline_separate_or_no_values(
+def test_a_flag_may_have_an_inline_value_a_separate_value_or_none(
     command_line: CommandLine, items: list[str], expected: list[Argument]
 ) -> None:
     assert command_line.parse(items) == tuple(expected)

@@ -54,7 +54,7 @@ def _write(disk: Disk, *lines: str) -> None:
         file.writelines(f"{line}\n" for line in lines)
 
 
-async def test_the_recorded_service_is_controlled_through_the_supervisor(disk: Disk) -> None:
+async def test_the_installed_kubernetes_service_is_controlled_through_its_supervisor(disk: Disk) -> None:
     supervisor = FakeSupervisor()
     service = SupervisedService(supervisor, disk, blot)
     assert service.name == "example"

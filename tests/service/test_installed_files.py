@@ -10,7 +10,7 @@ UNIT = "/etc/systemd/system/example.service"
 HOME = Home("/var/lib/kairos/engine_example", "/etc/example")
 
 
-def test_installed_files_get_their_mode_even_if_it_was_wider_before(tmp_path: Path) -> None:
+def test_installing_a_file_tightens_its_existing_permissions(tmp_path: Path) -> None:
     disk, file = Disk(HOME, tmp_path), File(UNIT, "text", 0o600)
     disk.converge([file])
     written = disk.path(UNIT)
@@ -41,7 +41,7 @@ def test_a_replaced_file_is_restored_on_removal(tmp_path: Path) -> None:
     assert disk.state().files == ()
 
 
-def test_forgetting_a_service_deletes_its_logs_and_record_but_no_unrelated_files(tmp_path: Path) -> None:
+def test_service_cleanup_deletes_its_logs_and_state_file_but_no_unrelated_files(tmp_path: Path) -> None:
     disk = Disk(HOME, tmp_path)
     disk.remember(service="example")
     for name in ("/var/log/example.log", "/var/log/example.log.1", "/var/log/other.log", "/etc/example/theirs"):
@@ -52,7 +52,7 @@ def test_forgetting_a_service_deletes_its_logs_and_record_but_no_unrelated_files
     disk.forget()
 
 
-def test_the_error_for_a_damaged_service_record_says_what_to_do(tmp_path: Path) -> None:
+def test_the_error_for_a_damaged_service_state_file_says_what_to_do(tmp_path: Path) -> None:
     record = Disk(HOME, tmp_path).path(f"{HOME.state}/state.json")
     record.parent.mkdir(parents=True)
     for text in ("{", "[]", '{"files": 1}', '{"files": [], "unknown": 1}'):

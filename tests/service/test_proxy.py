@@ -37,7 +37,7 @@ def test_every_supervisor_writes_the_proxy_into_the_private_environment_file(tmp
     assert not any("proxy.invalid" in file.content for file in supervisor.files(replace(SERVICE, no_proxy=None), "x"))
 
 
-def test_no_proxy_variables_are_added_if_no_proxy_is_configured() -> None:
+def test_the_environment_gets_proxy_variables_only_if_a_proxy_is_configured() -> None:
     assert proxy_variables({"NO_PROXY": "a"}, {"no_proxy": "b"}, ["198.18.0.0/24"]) == {}
 
 
@@ -50,7 +50,7 @@ def test_configured_proxy_variables_override_inherited_ones_in_upper_or_lower_ca
     assert proxy_variables({"HTTPS_PROXY": ""}, inherited, ()) == {}
 
 
-def test_a_new_private_address_does_not_change_the_no_proxy_variable() -> None:
+def test_a_new_private_address_does_not_change_the_proxy_exception_list() -> None:
     inherited = {"HTTP_PROXY": PROXY}
     plain = proxy_variables({}, inherited, ())
     assert proxy_variables({}, inherited, ("10.1.0.0/24", "192.168.1.110", "fd42::/56")) == plain

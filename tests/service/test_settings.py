@@ -43,7 +43,7 @@ def test_invalid_service_settings_are_rejected_without_showing_their_values(give
     assert "hidden" not in str(caught.value)
 
 
-def test_neither_variables_nor_arguments_are_in_a_repr() -> None:
+def test_the_settings_repr_hides_environment_variables_and_arguments() -> None:
     settings = Example.checked({"env": {"C": "hidden"}, "args": ["--token=hidden"]})
     assert "hidden" not in repr(settings)
 

@@ -25,7 +25,7 @@ def test_five_nodes_that_start_together_elect_one_master(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_the_default_token_in_one_lan_never_gives_two_first_masters(seed: int) -> None:
+def test_the_default_quorum_gives_exactly_one_first_master_within_one_lan(seed: int) -> None:
     world = World(seed, loss=0.02)
     for _ in range(4):
         world.add(Rules("kairos", quorum=2, nodes_to_start=2))
@@ -104,7 +104,7 @@ def test_a_single_machine_forms_a_cluster_with_a_quorum_of_one() -> None:
     assert roles(world) == ["master"]
 
 
-def test_the_election_respects_forced_roles_and_gives_operators_no_vote() -> None:
+def test_the_election_respects_forced_roles_and_gives_kairos_bridge_no_vote() -> None:
     world = World(seed=4)
     rules = Rules("kairos", quorum=2, nodes_to_start=3)
     forced = world.add(rules, wish=Role.MASTER)
@@ -259,7 +259,7 @@ def lost_master(seed: int) -> tuple[World, SimulatedNode, list[SimulatedNode]]:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_lost_sole_master_is_replaced_only_when_a_new_generation_is_requested(seed: int) -> None:
+def test_a_lost_single_master_is_replaced_only_by_a_new_cluster_generation(seed: int) -> None:
     world, master, others = lost_master(seed)
     assert len(world.initialised) == 1, "a dead sole master is never replaced automatically"
     others[0].ask_for_generation()
@@ -281,7 +281,7 @@ def test_a_lost_sole_master_is_replaced_only_when_a_new_generation_is_requested(
     assert master.role is Role.WORKER
 
 
-def test_a_request_for_a_new_cluster_generation_outlives_its_requester() -> None:
+def test_a_request_for_a_new_cluster_generation_persists_after_its_sender_is_gone() -> None:
     world, master, others = lost_master(seed=3)
     laptop = world.add(Rules("kairos", quorum=2), kind="operator")
     meet_again(world, laptop)
@@ -337,7 +337,7 @@ def test_when_two_clusters_meet_the_smaller_is_fenced_and_keeps_its_data(seed: i
     assert {node.durable.runs for node in world.nodes} == {winner.cluster_id}
 
 
-def test_an_administrator_can_adopt_the_fenced_cluster_starting_with_the_first_master() -> None:
+def test_an_administrator_can_choose_to_keep_the_fenced_cluster() -> None:
     world, large, small = two_clusters(seed=1)
     fenced = small[0].actions.decision
     for node in sorted(large, key=lambda node: node.durable.intent is None):

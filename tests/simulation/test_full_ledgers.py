@@ -79,7 +79,7 @@ def test_machines_join_a_network_whose_ledger_is_full() -> None:
     assert len(world.initialised) == 1
 
 
-def test_digests_converge_when_nodes_have_declined_different_entries() -> None:
+def test_ledger_digests_converge_when_full_nodes_have_refused_different_entries() -> None:
     world = World(3)
     nodes = [world.add(Rules("kairos", quorum=2)) for _ in range(3)]
     for node in nodes:
@@ -90,7 +90,7 @@ def test_digests_converge_when_nodes_have_declined_different_entries() -> None:
     assert len({node.ledger.digest for node in nodes}) == 1
 
 
-def test_a_node_limits_its_values_so_that_older_releases_accept_its_system_entries(
+def test_a_node_limits_user_values_so_older_releases_still_accept_its_internal_entries(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(quota, "LEFT_PER_AUTHOR", 20)

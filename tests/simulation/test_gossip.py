@@ -74,7 +74,7 @@ def test_all_nodes_detect_a_crashed_node_and_its_return() -> None:
     assert all(len(node.gossip.membership.alive()) == 4 for node in world.nodes)
 
 
-def test_nodes_connect_if_their_clocks_differ_by_less_than_an_epoch() -> None:
+def test_nodes_connect_if_their_clocks_differ_by_less_than_one_key_rotation_interval() -> None:
     world = World(seed=4)
     for skew in (0.0, 3000.0, -3000.0):
         world.add(RULES).skew = skew

@@ -73,7 +73,7 @@ def honest_and_hostile(nodes: int = 6) -> tuple[Swarm, list[SwarmNode], Hostile]
     return swarm, swarm.nodes[1:], Hostile(swarm, swarm.nodes[0])
 
 
-def test_nodes_back_off_from_a_peer_with_false_digests_and_undecodable_sketches() -> None:
+def test_nodes_back_off_from_a_peer_that_sends_invalid_ledger_summaries() -> None:
     swarm, honest, _ = honest_and_hostile()
     swarm.run(60.0, step=1.0)
     swarm.sent.clear()
@@ -86,7 +86,7 @@ def test_nodes_back_off_from_a_peer_with_false_digests_and_undecodable_sketches(
     assert {node.reads("values", "still") for node in honest} == {"works"}
 
 
-def test_an_invalid_ledger_sketch_is_counted_as_a_drop() -> None:
+def test_an_invalid_ledger_summary_is_dropped_and_counted() -> None:
     swarm, honest, hostile = honest_and_hostile()
     own = honest[0].ledger.sketch
     # One id too many, in its first cell alone and then in every one: no set has such cells.

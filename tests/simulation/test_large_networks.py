@@ -74,7 +74,7 @@ def test_six_nodes_detect_a_failure_within_a_fixed_bound(seed: int) -> None:
 
 
 @pytest.mark.parametrize(("nodes", "within"), [(3, 8.0), (60, 8.0), (100, 14.0)])
-def test_a_node_detects_a_failure_after_only_it_saw_an_earlier_suspicion_refuted(nodes: int, within: float) -> None:
+def test_a_node_detects_a_failed_peer_despite_holding_a_newer_incarnation_number(nodes: int, within: float) -> None:
     swarm = settled(nodes, nodes)
     lost, witness = swarm.nodes[1], swarm.nodes[2]
     lost.gossip._detector.incarnation += 1
@@ -107,7 +107,7 @@ def test_a_node_learns_of_missed_failures_from_the_membership_summary(nodes: int
 
 
 @pytest.mark.parametrize(("nodes", "loss", "seconds"), [(2, 0.1, 600), (3, 0.1, 600), (20, 0.1, 300)])
-def test_packet_loss_alone_gets_no_node_declared_dead(nodes: int, loss: float, seconds: float) -> None:
+def test_packet_loss_alone_does_not_cause_a_node_to_be_declared_dead(nodes: int, loss: float, seconds: float) -> None:
     swarm = settled(nodes, nodes, loss=0.0)
     swarm.loss = loss
     assert not swarm.run(seconds, lambda: not swarm.know_each_other(), step=1.0)

@@ -382,5 +382,5 @@ def test_a_scenario_catches_an_injected_election_bug(
 
 
 @pytest.mark.simulation
-def test_excess_voters_are_safe_if_proposers_read_a_large_enough_quorum() -> None:
+def test_an_election_with_more_voters_than_expected_is_safe_with_a_larger_quorum() -> None:
     assert catches(TOO_MANY, range(repeats(25, 100))) is None

@@ -57,7 +57,7 @@ def test_failure_detection_speeds_up_again_after_a_slow_period():
     assert [node.gossip.membership.size for node in nodes] == [4] * 4
 
 
-def test_a_node_does_not_publish_a_report_for_each_machine_that_joins():
+def test_a_node_does_not_republish_its_status_for_each_machine_that_joins():
     world = World(seed=1)
     rules = Rules("kairos", quorum=16, nodes_to_start=30, expected=30)
     first, reports = world.add(rules), set()

@@ -33,7 +33,7 @@ def describe(report: TrialReport) -> str:
 
 
 @pytest.mark.parametrize("name", ORDINARY)
-def test_no_seed_violates_an_invariant_and_all_nodes_converge(name: str, commit_seeds: range) -> None:
+def test_every_simulation_run_keeps_the_invariants_and_converges(name: str, commit_seeds: range) -> None:
     report = run_trial({name: commit_seeds}, jobs=1)  # other batches run in parallel
     assert not report.failures, describe(report)
     assert report.tallies[name].seeds == len(commit_seeds)
@@ -84,7 +84,7 @@ def test_the_election_result_persists_after_all_its_voters_are_gone(seed: int) -
     "name",
     ["restart_storm", "lossy", "wiped_disk", "new_generations", "two_clusters_meet", "forged_entries", "long_absences"],
 )
-def test_a_seed_gives_the_same_fingerprint_in_every_process(name: str) -> None:
+def test_a_random_seed_gives_the_same_simulation_run_in_every_process(name: str) -> None:
     command = [sys.executable, "-m", "kairos_testing.simulator", "--scenario", name, "--seed", "5"]
     outputs = {
         subprocess.run(
@@ -97,6 +97,6 @@ def test_a_seed_gives_the_same_fingerprint_in_every_process(name: str) -> None:
 
 
 @pytest.mark.parametrize("seed", [237181233, 237181270])
-def test_a_new_cluster_generation_replaces_a_first_master_wiped_before_it_started(seed: int) -> None:
+def test_a_new_cluster_generation_recovers_from_a_first_master_wiped_before_startup(seed: int) -> None:
     run = play(SCENARIOS["wiped_disk"], seed)
     assert (run.failure, run.initialisations) == (None, 1)

@@ -173,7 +173,7 @@ async def test_two_equal_partitions_wait_and_form_one_cluster_after_healing(lab:
     assert len({status["cluster_id"] for status in seen}) == 1
 
 
-async def test_a_single_machine_forms_a_cluster_if_the_minimum_is_one(lab: Lab) -> None:
+async def test_a_single_machine_forms_a_cluster_if_only_one_node_is_expected(lab: Lab) -> None:
     [agent], _ = await cluster(lab, 1)
     [status] = await statuses([agent])
     assert status is not None

@@ -329,7 +329,7 @@ async def test_with_an_operator_key_the_dashboard_shows_commands_that_work(lab: 
     await run_the_command()
 
 
-async def test_the_dashboard_of_a_rootless_bridge_shows_working_commands(lab: Lab, operator: Operator) -> None:
+async def test_the_dashboard_of_a_rootless_kairos_bridge_shows_working_commands(lab: Lab, operator: Operator) -> None:
     laptop, page, node, network = operator.laptop, operator.page, await lab.add("node-1"), Network.new(1)
     await launch([node], network)
     await laptop.run("install", "-d", "-m700", "-o65534", "/run/user")
@@ -362,7 +362,7 @@ window.fetch = async (url, options) => url.endsWith("/overview")
 """Replaces the dashboard's event stream with a single overview."""
 
 
-async def test_with_kernel_wireguard_the_dashboard_explains_managing_phones_on_another_node(
+async def test_with_kernel_wireguard_the_dashboard_refers_to_another_node_for_managing_phones(
     operator: Operator,
 ) -> None:
     page = operator.page

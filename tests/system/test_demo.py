@@ -144,7 +144,7 @@ def kept(tmp_path: Path, number: signal.Signals, *arguments: str) -> Iterator[Ke
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.thorough)])
-def test_a_demo_kept_running_gives_shell_access_and_cleans_up_when_interrupted(
+def test_the_demo_can_keep_running_for_shell_access_and_cleans_up_when_interrupted(
     tmp_path: Path, number: signal.Signals
 ) -> None:
     with kept(tmp_path, number, "--engine", "fake", "--nodes", "1") as running:

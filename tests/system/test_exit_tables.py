@@ -11,7 +11,7 @@ pytestmark = pytest.mark.system
 REMOVE = "import asyncio, kairos_net_vpn.host.masquerade as m; asyncio.run(m.remove_orphans())"
 
 
-async def test_only_exit_tables_without_an_interface_are_removed():
+async def test_an_exit_node_nftables_table_is_removed_only_if_its_interface_is_gone():
     async with Lab(1) as lab:
         (machine,) = lab.machines
         await machine.run("nft", "add table ip kairos_exit_gone0; add table ip kairos_exit_lo; add table ip other")

@@ -113,7 +113,7 @@ def agent_log(agent: Agent) -> str:
     return agent.process.log.read_text(errors="replace")
 
 
-async def test_a_machine_with_another_token_is_counted_and_never_listed(lab: Lab) -> None:
+async def test_connections_from_a_machine_with_another_token_are_rejected_and_counted(lab: Lab) -> None:
     agents, _ = await cluster(lab, 2)
     non_member = Agent(await lab.add("stranger"))
     non_member.configure(Network.new(2).cloud_config(peers=[f"{agent.machine.ipv4}:{PORT}" for agent in agents]))
@@ -206,7 +206,7 @@ async def test_a_full_disk_is_reported_and_nothing_is_lost_once_space_is_freed(l
     assert set(ledger_of(agents[2])["values"]) == {f"note-{number}" for number in range(20)}
 
 
-async def test_a_killed_data_plane_is_restarted_and_carries_packets(lab: Lab) -> None:
+async def test_a_killed_vpn_process_is_restarted_and_carries_packets_again(lab: Lab) -> None:
     agents, _ = await cluster(lab, 2)
     seen = await until(agents, is_whole, 10, "a whole cluster")
     find = ("pgrep", "-f", "kairos_net_vpn.dataplane")
@@ -221,7 +221,7 @@ async def test_a_killed_data_plane_is_restarted_and_carries_packets(lab: Lab) ->
     assert characters(await until(agents, is_whole, 10, "all go on")) == characters(seen)
 
 
-async def test_machines_with_clocks_a_day_off_join_using_network_time(lab: Lab) -> None:
+async def test_machines_whose_clocks_are_wrong_by_a_day_join_using_network_time(lab: Lab) -> None:
     agents, network = await cluster(lab, 2)
     seeds = [f"{agent.machine.ipv4}:{PORT}" for agent in agents]
     for name, seconds in (("behind", -DAY), ("ahead", DAY)):

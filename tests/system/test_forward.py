@@ -47,7 +47,7 @@ async def says(process: Process, words: str, times: int = 1) -> None:
     print(f"{words!r} after {time.monotonic() - began:.1f} s")
 
 
-async def test_a_rootless_forward_survives_a_closed_port_and_a_power_cut_of_the_target(lab: Lab) -> None:
+async def test_a_rootless_port_forward_survives_a_closed_port_and_a_target_power_cut(lab: Lab) -> None:
     node, laptop, network = await lab.add("node"), await lab.add("laptop"), Network.new(1)
     agents, token = await launch([node], network, role="none"), {"KAIROS_TOKEN": network.token}
     await until(agents, lambda seen: seen[0]["me"]["address"], 90, "a VPN")
@@ -86,7 +86,7 @@ async def test_a_rootless_forward_survives_a_closed_port_and_a_power_cut_of_the_
     await until(agents, lambda seen: len(seen[0]["machines"]) == 1, 30, "the forward has left")
 
 
-async def test_a_forwarded_connection_survives_secret_rotation_unless_its_client_is_excluded(lab: Lab) -> None:
+async def test_a_forwarded_connection_survives_secret_rotation_if_its_client_stays_a_member(lab: Lab) -> None:
     node, laptop, seed = await lab.add("node"), await lab.add("laptop"), secrets.token_bytes(32)
     network = Network(1, token=format_token(new_token(secrets.choice, quorum=1, operator=Identity(seed).peer_id)))
     environment = {"KAIROS_TOKEN": network.token, "KAIROS_OPERATOR_KEY": "/run/operator.key"}

@@ -61,7 +61,7 @@ async def test_the_health_summary_reports_powered_off_and_unplugged_machines(lab
     await all_say([unplugged], lambda said: said["message"].startswith("this machine is cut off"))
 
 
-async def test_a_data_plane_that_keeps_crashing_is_reported(lab: Lab) -> None:
+async def test_a_vpn_process_that_keeps_crashing_is_reported(lab: Lab) -> None:
     install_engine(lab)
     machine = await lab.add("node-1")
     agents = await launch([machine], Network.new(1))
@@ -74,7 +74,7 @@ async def test_a_data_plane_that_keeps_crashing_is_reported(lab: Lab) -> None:
 
 @pytest.mark.thorough
 @pytest.mark.timeout(240)
-async def test_a_bridge_learns_that_two_machines_have_no_tunnel_to_each_other(lab: Lab) -> None:
+async def test_kairos_bridge_reports_a_missing_tunnel_between_two_other_machines(lab: Lab) -> None:
     install_engine(lab)
     network, nodes, laptop = Network.new(2), [await lab.add("node-1"), await lab.add("node-2")], await lab.add("laptop")
     wall = "table inet wall { chain in { type filter hook input priority 0; udp dport 7400 drop; }; }"

@@ -31,7 +31,7 @@ async def ip(machine: Machine, batch: str) -> None:
         await machine.run("ip", *line.split())
 
 
-async def test_kubernetes_uses_the_reachable_interface_when_every_first_nic_has_the_same_address(
+async def test_kubernetes_uses_the_reachable_interface_if_all_machines_share_a_default_address(
     lab: Lab,
 ) -> None:
     install_engine(lab)
@@ -108,7 +108,7 @@ async def test_all_nodes_report_two_machines_with_the_same_identity(lab: Lab) ->
     assert "-> on the copy: kairos uninstall --purge, then kairos install" in answer.stdout
 
 
-async def test_plan_doctor_and_status_report_conflicting_networks(lab: Lab) -> None:
+async def test_the_plan_doctor_and_status_commands_report_conflicting_networks(lab: Lab) -> None:
     install_engine(lab)
     machine = await lab.add("node-1")
     await ip(machine, "address flush dev eth0 scope global\naddress add 10.42.1.7/24 dev eth0\nroute flush default")

@@ -61,7 +61,7 @@ async def test_new_machines_reach_each_other_immediately_by_ipv4_and_ipv6(lab: L
     assert await answers(one, f"fe80::{two_.link.host:x}%eth0")
 
 
-async def test_multicast_crosses_the_bridge(lab: Lab) -> None:
+async def test_multicast_crosses_the_linux_bridge_between_lab_machines(lab: Lab) -> None:
     one, two_ = await two(lab)
     listener = await one.start(sys.executable, "-c", LISTENER, log="listener")
     await eventually(lambda: "listening" in listener.last_lines())
@@ -70,7 +70,7 @@ async def test_multicast_crosses_the_bridge(lab: Lab) -> None:
     assert f"from {two_.ipv4}" in listener.last_lines()
 
 
-async def test_lab_machines_share_only_the_code(lab: Lab) -> None:
+async def test_lab_machines_share_the_program_code_but_no_other_files(lab: Lab) -> None:
     one, two_ = await two(lab)
     for inside in ("/etc/kairos", "/etc/rancher", "/var/lib/kairos", "/var/lib/rancher", "/var/log", "/run", "/etc"):
         await one.run("touch", f"{inside}/kairos-lab-test")
@@ -92,7 +92,7 @@ async def test_a_machine_sees_only_its_own_processes_devices_and_sockets(lab: La
     assert (await one.run("test", "-d", "/run/systemd/system", check=False)).code == 1
 
 
-async def test_the_callers_environment_does_not_leak_into_a_machine(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_lab_machine_inherits_no_environment_variables(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("EDGEVPNTOKEN", "leaked")
     one = await lab.add("one")
     assert "leaked" not in (await one.run("env")).stdout
@@ -170,7 +170,7 @@ async def test_kill_signals_the_process_and_not_its_children(lab: Lab) -> None:
     assert (await one.run("kill", "-0", child.read_text().strip())).code == 0
 
 
-async def test_orphans_leave_no_zombies(lab: Lab) -> None:
+async def test_orphaned_processes_on_a_lab_machine_leave_no_zombies(lab: Lab) -> None:
     one = await lab.add("one")
     await one.run("sh", "-c", "(sleep 0.05 &) ; true")
     await asyncio.sleep(0.2)

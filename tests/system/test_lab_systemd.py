@@ -40,7 +40,7 @@ async def test_an_installed_agent_returns_after_a_reboot_and_after_a_power_cut()
 
 
 @needs_root
-async def test_systemd_leaves_nothing_on_the_host() -> None:
+async def test_a_lab_machine_with_systemd_leaves_nothing_on_the_host() -> None:
     def traces() -> list[object]:
         return [os.statvfs("/sys/fs/cgroup").f_flag, os.path.lexists("/dev/log"), os.listdir("/etc/systemd/system")]
 
@@ -57,7 +57,7 @@ async def test_systemd_leaves_nothing_on_the_host() -> None:
     assert traces() == before
 
 
-async def test_systemd_is_refused_without_root() -> None:
+async def test_a_lab_machine_with_systemd_requires_root() -> None:
     with pytest.raises(LabError, match="need root"):
         async with Lab(1, systemd=True, rootless=True, tunnel=False):
             pass

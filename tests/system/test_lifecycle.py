@@ -168,7 +168,7 @@ async def test_masters_share_an_external_database(lab: Lab) -> None:
         await until_listed(master, agents)
 
 
-async def test_with_an_elastic_ip_and_no_vpn_workers_join_through_it(lab: Lab) -> None:
+async def test_without_the_vpn_workers_join_through_the_elastic_ip(lab: Lab) -> None:
     extra = yaml.safe_dump({"kubevip": {"eip": EIP}})
     agents = await started(lab, 3, Network.new(3), extra, vpn={"create": False, "use": False})
     master = await until_master_lacks_its_address(agents)

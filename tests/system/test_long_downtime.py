@@ -40,7 +40,7 @@ def all_ready(seen: list[Status]) -> bool:
 
 @pytest.mark.timeout(300)  # three starts of a cluster
 @pytest.mark.thorough
-async def test_values_set_from_a_bridge_persist_after_all_machines_were_off_for_days(lab: Lab) -> None:
+async def test_values_set_through_kairos_bridge_persist_after_days_of_total_downtime(lab: Lab) -> None:
     install_engine(lab)
     await asyncio.gather(*[lab.add(name) for name in ("node-1", "node-2", "node-3", "laptop")])
     *nodes, laptop = lab.machines

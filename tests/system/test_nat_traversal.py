@@ -61,7 +61,7 @@ async def until_paths(agent: Agent, **wanted: str) -> None:
         print(said)
 
 
-async def test_a_machine_finds_the_relay_through_its_published_address_record(lab: Lab) -> None:
+async def test_a_machine_finds_the_relay_through_the_address_that_the_relay_publishes(lab: Lab) -> None:
     install_engine(lab)
     relay, network = await add_relay(lab), Network.new(2)
     shop, ship = [await add_site(lab, name, router=Router.SYMMETRIC) for name in ("shop", "ship")]
@@ -77,7 +77,7 @@ async def test_a_machine_finds_the_relay_through_its_published_address_record(la
 
 
 @pytest.mark.thorough
-async def test_each_nat_type_results_in_the_expected_path_and_reason(lab: Lab) -> None:
+async def test_each_nat_type_gives_the_expected_direct_or_relayed_connection(lab: Lab) -> None:
     install_engine(lab)
     relays = [await add_relay(lab, name) for name in ("east", "west")]
     kinds = {"shop": Router.USUAL, "home": Router.USUAL, "ship": Router.SYMMETRIC, "office": Router.NO_UDP}

@@ -286,7 +286,7 @@ main()
 """An agent that handles its device like commit abccd5d: it never changes persistence, and stops the data plane."""
 
 
-async def test_an_older_release_without_persistent_devices_restarts_after_a_rollback(lab: Lab) -> None:
+async def test_an_older_release_restarts_after_a_rollback_despite_a_leftover_vpn_interface(lab: Lab) -> None:
     [agent] = await cluster(lab, Network.new(1), 1)
     await agent.stop(signal.SIGTERM)
     for _ in range(2):

@@ -57,7 +57,7 @@ async def test_an_ordinary_user_sees_the_network_and_gets_the_kubeconfig(lab: La
     await laptop.run(*KAIROS, "ledger", "set", "values", "site", "north", env=session)
 
 
-async def test_kubectl_reaches_a_cluster_of_several_masters_through_the_bridge(lab: Lab) -> None:
+async def test_kubectl_reaches_a_cluster_of_several_masters_through_kairos_bridge(lab: Lab) -> None:
     install_engine(lab)
     node, laptop, network = await lab.add("node"), await lab.add("laptop"), Network.new(1, 2)
     agents = await launch([node], network)

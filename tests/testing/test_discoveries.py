@@ -107,7 +107,7 @@ def maker(kind: type[Board]) -> Callable[[], Discovery]:
     return lambda: kind(board, looking)
 
 
-async def test_a_correct_discovery_passes_the_check() -> None:
+async def test_a_correct_discovery_plugin_passes_the_conformance_check() -> None:
     await check_discovery(maker(Board), within=1)
 
 
@@ -122,14 +122,14 @@ async def test_a_correct_discovery_passes_the_check() -> None:
         (Quitting, r"run\(\) returned"),
     ],
 )
-async def test_the_check_catches_a_faulty_discovery(kind: type[Board], message: str) -> None:
+async def test_the_conformance_check_catches_a_faulty_discovery_plugin(kind: type[Board], message: str) -> None:
     with pytest.raises(AssertionError, match=message):
         await check_discovery(maker(kind), within=0.2)
     for task in Littering.litter:
         task.cancel()
 
 
-async def test_the_fake_discovery_host_signals_an_epoch_change() -> None:
+async def test_the_fake_discovery_host_notifies_the_plugin_of_a_new_key_epoch() -> None:
     beacon = FakeDiscoveryHost("ours", 7001)
     waiting = asyncio.create_task(beacon.changed())
     await asyncio.sleep(0)

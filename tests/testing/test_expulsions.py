@@ -30,16 +30,16 @@ class FakeKubectl:
         return ClusterNode(name, is_silent=self.asked > 1)
 
 
-async def test_the_check_passes_an_engine_that_removes_the_right_node(make: Make) -> None:
+async def test_conformance_check_accepts_an_engine_that_removes_the_right_node(make: Make) -> None:
     await check_node_removal(make)
 
 
-async def test_the_check_fails_an_engine_that_removes_no_node(make: Make) -> None:
+async def test_conformance_check_rejects_an_engine_that_removes_no_node(make: Make) -> None:
     with pytest.raises(AssertionError, match=r"'third'., not .'first', 'second'"):
         await check_node_removal(lambda name: make(name, "removes no node"))
 
 
-async def test_the_check_passes_an_engine_that_ignores_unknown_node_names(make: Make) -> None:
+async def test_conformance_check_accepts_an_engine_that_ignores_unknown_node_names(make: Make) -> None:
     await check_unknown_node_removal(make("a"))
 
 
@@ -47,22 +47,24 @@ async def test_the_check_passes_an_engine_that_ignores_unknown_node_names(make: 
     ("fault", "what"),
     [("removes no node", "must be refused where no master"), ("removes any node", "the nodes .., not")],
 )
-async def test_the_check_fails_an_engine_that_mishandles_unknown_node_names(make: Make, fault: str, what: str) -> None:
+async def test_conformance_check_rejects_an_engine_that_mishandles_unknown_node_names(
+    make: Make, fault: str, what: str
+) -> None:
     with pytest.raises(AssertionError, match=what):
         await check_unknown_node_removal(make("a", fault))
 
 
-async def test_the_check_passes_an_engine_that_removes_a_dead_node(make: Make) -> None:
+async def test_conformance_check_accepts_an_engine_that_removes_a_dead_node(make: Make) -> None:
     await check_dead_node_removal(make, FakeKubectl)
 
 
-async def test_the_check_fails_an_engine_that_keeps_a_dead_node(make: Make) -> None:
+async def test_conformance_check_rejects_an_engine_that_keeps_a_dead_node(make: Make) -> None:
     with pytest.raises(AssertionError, match="a dead node must be removed"):
         await check_dead_node_removal(lambda name: make(name, "removes no node"), FakeKubectl)
 
 
 @pytest.mark.parametrize("role", [Role.WORKER, Role.HA])
-async def test_the_check_passes_an_engine_that_respects_a_disruption_budget(make: Make, role: Role) -> None:
+async def test_conformance_check_accepts_an_engine_that_respects_a_disruption_budget(make: Make, role: Role) -> None:
     assert (await check_budget(make, role, "--budget")).name == "first"
 
 
@@ -74,6 +76,8 @@ async def test_the_check_passes_an_engine_that_respects_a_disruption_budget(make
         ("deletes all the same", "must not be removed"),
     ],
 )
-async def test_the_check_fails_an_engine_that_mishandles_a_disruption_budget(make: Make, fault: str, what: str) -> None:
+async def test_conformance_check_rejects_an_engine_that_mishandles_a_disruption_budget(
+    make: Make, fault: str, what: str
+) -> None:
     with pytest.raises(AssertionError, match=what):
         await check_budget(lambda name: make(name, fault), Role.WORKER, "--budget")

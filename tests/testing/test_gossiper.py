@@ -68,7 +68,7 @@ async def gossipers(count: int) -> AsyncIterator[list[Gossiper]]:
             await each.process.wait()
 
 
-def test_the_file_store_loads_its_entries_and_saves_nothing(tmp_path: Path) -> None:
+def test_the_benchmark_store_loads_entries_from_a_file_and_never_writes_it(tmp_path: Path) -> None:
     file = tmp_path / "entries"
     file.write_bytes(msgpack.packb([b"one", b"two"]))
     store = FileStore(file)
@@ -77,7 +77,7 @@ def test_the_file_store_loads_its_entries_and_saves_nothing(tmp_path: Path) -> N
 
 
 @pytest.mark.system
-async def test_gossipers_spread_a_write_and_detect_a_killed_peer() -> None:
+async def test_gossip_only_processes_spread_a_write_and_detect_a_killed_peer() -> None:
     async with gossipers(3) as (one, two, three):
         for each in (two, three):
             each.say(join=[one.address])
@@ -92,7 +92,7 @@ async def test_gossipers_spread_a_write_and_detect_a_killed_peer() -> None:
 
 
 @pytest.mark.system
-async def test_the_gossiper_exits_when_its_input_closes() -> None:
+async def test_a_gossip_only_process_exits_when_its_standard_input_closes() -> None:
     async with gossipers(1) as (alone,):
         assert alone.process.stdin is not None
         alone.process.stdin.close()

@@ -97,7 +97,7 @@ def directory(tmp_path: Path) -> Path:
     return place
 
 
-def test_an_atomic_store_passes_the_kill_check(stores: Callable[[str], str], directory: Path) -> None:
+def test_an_atomic_store_passes_the_crash_safety_check(stores: Callable[[str], str], directory: Path) -> None:
     kills = repeats(5, 20)
     assert check_survives_kills(stores("Whole"), directory, kills) > kills
 
@@ -110,14 +110,14 @@ def test_an_atomic_store_passes_the_kill_check(stores: Callable[[str], str], dir
         ("InPlace", (EOFError, pickle.UnpicklingError), "truncated|out of input"),  # a partly written file
     ],
 )
-def test_the_kill_check_catches_a_store_that_loses_or_corrupts_data(
+def test_the_crash_safety_check_catches_a_store_that_loses_or_corrupts_data(
     name: str, error: type[Exception], said: str, stores: Callable[[str], str], directory: Path
 ) -> None:
     with pytest.raises(error, match=said):
         check_survives_kills(stores(name), directory)
 
 
-def test_a_writer_that_crashes_on_its_own_fails_the_kill_check(
+def test_the_crash_safety_check_fails_if_the_writer_exits_before_being_killed(
     stores: Callable[[str], str], directory: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(AssertionError, match=r"exited on its own after batch -1: 'ended 1\\n'; see its stderr"):
@@ -125,7 +125,7 @@ def test_a_writer_that_crashes_on_its_own_fails_the_kill_check(
     assert "the disk is on fire" in capfd.readouterr().err
 
 
-def test_the_error_names_a_lost_entry_and_the_seed(stores: Callable[[str], str], directory: Path) -> None:
+def test_the_error_names_the_lost_entry_and_the_random_seed(stores: Callable[[str], str], directory: Path) -> None:
     with pytest.raises(AssertionError, match=r"seed 7\).* acknowledged entries are lost, such as b'batch \d+"):
         check_survives_kills(stores("Lazy"), directory, seed=7)
 

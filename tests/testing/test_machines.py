@@ -45,7 +45,7 @@ async def test_a_correct_engine_passes_all_machine_checks(make: Make) -> None:
     await check_removal(make("goes too"), {}, meanwhile={}, left=[])
 
 
-async def test_the_check_fails_a_master_that_reports_too_few_nodes(make: Make) -> None:
+async def test_conformance_check_rejects_a_master_that_reports_too_few_nodes(make: Make) -> None:
     with pytest.raises(AssertionError, match=r"the nodes .'first',., not"):
         await check_cluster(lambda name: make(name, "sees itself alone"))
 
@@ -54,7 +54,7 @@ async def test_the_check_fails_a_master_that_reports_too_few_nodes(make: Make) -
     ("fault", "what"),
     [("restarts what runs", "must not restart"), ("another cluster each time", "must not start another cluster")],
 )
-async def test_the_check_fails_an_engine_that_does_not_adopt_a_running_kubernetes(
+async def test_the_conformance_check_requires_an_engine_to_take_over_a_running_kubernetes(
     make: Make, fault: str, what: str
 ) -> None:
     with pytest.raises(AssertionError, match=what):
@@ -70,7 +70,7 @@ async def test_the_check_fails_an_engine_that_does_not_adopt_a_running_kubernete
         ("another cluster each time", "as the same cluster"),
     ],
 )
-async def test_the_check_fails_an_engine_that_mishandles_a_crash(make: Make, fault: str, what: str) -> None:
+async def test_conformance_check_rejects_an_engine_that_mishandles_a_crash(make: Make, fault: str, what: str) -> None:
     with pytest.raises(AssertionError, match=what):
         await check_crash_recovery(make("a", fault))
 
@@ -79,24 +79,26 @@ async def test_the_check_fails_an_engine_that_mishandles_a_crash(make: Make, fau
     ("fault", "what"),
     [("names itself", "must name https://localhost:6443"), ("needs a file", "must need no other file")],
 )
-async def test_the_check_fails_a_kubeconfig_that_other_machines_cannot_use(make: Make, fault: str, what: str) -> None:
+async def test_conformance_check_rejects_a_kubeconfig_that_other_machines_cannot_use(
+    make: Make, fault: str, what: str
+) -> None:
     with pytest.raises(AssertionError, match=what):
         await check_kubeconfig(make("a", fault))
 
 
-async def test_the_check_fails_a_status_that_hides_the_kubernetes_error(make: Make) -> None:
+async def test_conformance_check_rejects_a_status_that_hides_the_kubernetes_error(make: Make) -> None:
     with pytest.raises(AssertionError, match="quote the error of Kubernetes: it has ended"):
         await check_unknown_flag(make("a", "says nothing"), "unknown flag")
 
 
 @pytest.mark.parametrize("fault", ["leaves a file", "takes what is not its own"])
-async def test_the_check_fails_a_removal_that_deletes_the_wrong_files(make: Make, fault: str) -> None:
+async def test_conformance_check_rejects_an_uninstall_that_deletes_the_wrong_files(make: Make, fault: str) -> None:
     before = {OWN: "theirs"} if fault.startswith("takes") else {}
     with pytest.raises(AssertionError, match="must delete exactly the files"):
         await check_removal(make("a", fault), before, meanwhile={}, left=[])
 
 
-async def test_the_check_fails_a_removal_that_changes_foreign_files_or_leaves_a_process(make: Make) -> None:
+async def test_conformance_check_rejects_an_uninstall_that_changes_other_files_or_leaves_processes(make: Make) -> None:
     with pytest.raises(AssertionError, match=f"{OWN} must be unchanged"):
         await check_removal(make("a", "spoils what is not its own"), {OWN: "theirs"}, meanwhile={}, left=[])
     runs_on = make("b")
@@ -167,7 +169,7 @@ def test_the_secrets_check_detects_a_secret_in_process_arguments(with_files: Any
         check_secrets(with_files, Path("/proc/self/cmdline").read_text().partition("\0")[0])
 
 
-def test_a_machine_reads_pids_from_pid_files_and_join_data_from_the_status(make: Make) -> None:
+def test_a_test_machine_provides_its_process_ids_and_its_join_token(make: Make) -> None:
     machine = make("a")
     machine.write({"run/kairos/fake.pid": f"{os.getpid()} (python) S", "run/kairos/other.pid": "1 (init) S"})
     assert EngineMachine.pid(machine) == os.getpid()

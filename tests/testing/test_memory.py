@@ -53,14 +53,14 @@ async def test_cutting_a_simulated_path_drops_datagrams_and_breaks_streams():
         await left.open_stream(right)
 
 
-async def test_the_check_catches_a_transport_that_accepts_non_members(monkeypatch):
+async def test_the_conformance_check_catches_a_transport_that_accepts_non_members(monkeypatch):
     monkeypatch.setattr("kairos_testing.memory._refusal", lambda client, server: None)
     check = next(c for c in TRANSPORT_CHECKS if c.__name__ == "check_a_non_member_is_refused")
     with pytest.raises(AssertionError, match="expected a TransportError"):
         await check(make_on(MemoryNetwork(random.Random(5))))
 
 
-async def test_the_check_catches_a_transport_that_reorders_messages(monkeypatch):
+async def test_the_conformance_check_catches_a_transport_that_reorders_messages(monkeypatch):
     from kairos_testing.memory import MemoryStream
 
     arrive = MemoryStream._arrive

@@ -67,16 +67,16 @@ class Plain(Network):
         yield self.attachment
 
 
-async def test_a_correct_network_passes_the_check() -> None:
+async def test_a_correct_network_plugin_passes_the_conformance_check() -> None:
     await check_network(lambda: Plain(Attachment("lo", "127.0.0.1")))
 
 
-async def test_the_check_catches_a_missing_interface() -> None:
+async def test_the_conformance_check_catches_a_network_plugin_without_an_interface() -> None:
     with pytest.raises(AssertionError, match="no interface 'nope0'"):
         await check_network(lambda: Plain(Attachment("nope0")))
 
 
-async def test_the_check_catches_a_leaked_task() -> None:
+async def test_the_conformance_check_catches_a_network_plugin_that_leaks_a_task() -> None:
     tasks: list[asyncio.Task[None]] = []
 
     def leave(host: NetworkHost) -> None:
@@ -88,7 +88,7 @@ async def test_the_check_catches_a_leaked_task() -> None:
         task.cancel()
 
 
-async def test_the_check_catches_a_published_private_key() -> None:
+async def test_the_conformance_check_catches_a_network_plugin_that_publishes_a_private_key() -> None:
     def tell(host: NetworkHost) -> None:
         host.publish("vpn", {"key": host.identity.exchange_key("vpn").private_bytes_raw()})
 

@@ -77,7 +77,7 @@ def test_importing_an_unknown_kit_module_raises_module_not_found() -> None:
         ("lab.port_control", "--help", "usage:"),
     ],
 )
-def test_python_m_works_with_the_old_module_paths(program: str, word: str, answer: str) -> None:
+def test_the_old_module_paths_can_still_be_run_as_python_modules(program: str, word: str, answer: str) -> None:
     done = python("-m", f"kairos_core.testing.{program}", word)
     assert (done.returncode, done.stderr) == (0, "")
     assert answer in done.stdout

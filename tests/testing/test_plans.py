@@ -33,16 +33,16 @@ def launch_of(name: str, number: int) -> Launch:
     return Launch(name, ("run", str(number)), {"TOKEN": SecretStr("t")}, (File("/vip.yaml", "kind: Pod"),))
 
 
-def test_the_plan_table_shows_the_launch_command_or_error_of_each_case() -> None:
+def test_the_engine_plan_table_shows_the_command_or_error_of_each_case() -> None:
     written = table({"one": ("a", 1), "two": ("b", -1)}, launch_of, described)
     assert written == "one\n    a: run 1\n    TOKEN=t\n    /vip.yaml 600\n\ntwo\n    refused: no number\n"
 
 
-def test_a_launch_description_includes_engine_specific_lines() -> None:
+def test_the_description_of_a_start_command_includes_extra_lines_from_the_engine() -> None:
     assert described(Launch("a"), "x", "y") == "    a: \n    x\n    y"
 
 
-def test_the_plans_for_a_setting_cover_masters_and_workers() -> None:
+def test_sample_engine_plans_are_generated_for_both_masters_and_workers() -> None:
     of_master = dict(plans_of_master("k3s args", JOIN, DATASTORE))
     assert {name: plan.role for name, plan in of_master.items()} == {
         "master/ha vpn k3s args": Role.HA,
@@ -54,7 +54,7 @@ def test_the_plans_for_a_setting_cover_masters_and_workers() -> None:
     assert [plan.role for plan in of_worker.values()] == [Role.WORKER, Role.MASTER]
 
 
-def test_the_launch_check_detects_a_secret_in_the_arguments_or_the_repr() -> None:
+def test_the_start_command_check_detects_a_secret_in_the_arguments_or_repr() -> None:
     check_hidden(Launch("a", ("run",), {"TOKEN": SecretStr("hush")}), ["hush"])
     for shown in (Launch("a", ("--token=hush",)), Launch("a", manifests=(File("hush", ""),))):
         with pytest.raises(AssertionError, match="must show no secret"):

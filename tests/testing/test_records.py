@@ -77,7 +77,7 @@ def left(tmp_path: Path) -> Make:
     return make
 
 
-async def test_the_check_passes_an_engine_that_reads_its_state_from_disk(left: Make) -> None:
+async def test_conformance_check_accepts_an_engine_that_reads_its_state_from_disk(left: Make) -> None:
     await check_no_service(left())
     await check_log(left(), SERVICE, LINES)
     await check_exit_is_reported(left(name="b"), SERVICE, "no hush-hush", "no …", health_port=10248)
@@ -85,12 +85,12 @@ async def test_the_check_passes_an_engine_that_reads_its_state_from_disk(left: M
     await check_stop_is_reported(left(name="d"), SERVICE)
 
 
-async def test_the_check_fails_an_engine_that_reports_a_clean_stop_as_a_failure(left: Make) -> None:
+async def test_conformance_check_rejects_an_engine_that_reports_a_clean_stop_as_failure(left: Make) -> None:
     with pytest.raises(AssertionError, match="a stopped service must not be failed"):
         await check_stop_is_reported(left("is unforgiving"), SERVICE)
 
 
-async def test_the_check_fails_an_engine_that_reports_a_nonexistent_service(left: Make) -> None:
+async def test_conformance_check_rejects_an_engine_that_reports_a_nonexistent_service(left: Make) -> None:
     made_up = left("makes a service up")
     with pytest.raises(AssertionError, match="there must be no service"):
         await check_no_service(made_up)
@@ -99,7 +99,9 @@ async def test_the_check_fails_an_engine_that_reports_a_nonexistent_service(left
 
 
 @pytest.mark.parametrize(("fault", "what"), [("forgets", "must be found"), ("shows secrets", "with secrets redacted")])
-async def test_the_check_fails_a_log_that_is_missing_or_shows_secrets(left: Make, fault: str, what: str) -> None:
+async def test_conformance_check_rejects_a_log_that_is_missing_or_shows_secrets(
+    left: Make, fault: str, what: str
+) -> None:
     with pytest.raises(AssertionError, match=what):
         await check_log(left(fault), SERVICE, LINES)
 
@@ -112,7 +114,9 @@ async def test_the_check_fails_a_log_that_is_missing_or_shows_secrets(left: Make
         ("shows secrets", "the last error, without secrets"),
     ],
 )
-async def test_the_check_fails_an_engine_that_hides_an_exit_or_leaks_secrets(left: Make, fault: str, what: str) -> None:
+async def test_conformance_check_rejects_an_engine_that_hides_an_exit_or_leaks_secrets(
+    left: Make, fault: str, what: str
+) -> None:
     with pytest.raises(AssertionError, match=what):
         await check_exit_is_reported(left(fault), SERVICE, "no hush-hush", "no …")
 
@@ -120,6 +124,8 @@ async def test_the_check_fails_an_engine_that_hides_an_exit_or_leaks_secrets(lef
 @pytest.mark.parametrize(
     ("fault", "what"), [("hopes", "must be a failure, not starting"), ("is terse", "reported: oh")]
 )
-async def test_the_check_fails_an_engine_that_ignores_a_corrupt_state_file(left: Make, fault: str, what: str) -> None:
+async def test_conformance_check_rejects_an_engine_that_ignores_a_corrupt_state_file(
+    left: Make, fault: str, what: str
+) -> None:
     with pytest.raises(AssertionError, match=what):
         await check_damaged_record(left(fault))

@@ -68,7 +68,7 @@ async def test_concurrent_qemu_requests_get_their_own_responses(tmp_path: Path) 
         assert await asyncio.gather(*[channel.ask("echo", n=number) for number in range(20)]) == list(range(20))
 
 
-async def test_synchronising_skips_truncated_and_stale_responses(tmp_path: Path) -> None:
+async def test_connecting_to_the_qemu_guest_agent_skips_truncated_and_stale_responses(tmp_path: Path) -> None:
     def reply(asked: dict[str, Any]) -> bytes:
         stale = b'{"return": {"pid": 1' + b"\n" + line(**{"return": 7})
         return stale + b"\xff" + line(**{"return": asked["arguments"]["id"]})
@@ -117,7 +117,7 @@ def test_a_non_root_user_is_told_to_use_sudo(monkeypatch: pytest.MonkeyPatch) ->
         check_requirements()
 
 
-def test_the_link_script_reads_all_link_fault_kernel_parameters() -> None:
+def test_the_vm_network_script_reads_delay_jitter_and_loss_from_kernel_parameters() -> None:
     script = (Path(requirements.__file__).with_name("root") / "usr/local/sbin/lab-link").read_text()
     words = dict(
         word.removeprefix("lab.").split("=") for word in Cable(delay_ms=20, jitter_ms=5, loss=1).words().split()

@@ -44,13 +44,13 @@ def talk(client: Side, member: Side, data: bytes = UNREADABLE, lost_after: int =
     return sent
 
 
-def test_an_enrollment_bundle_transfer_resumes_after_a_lost_datagram() -> None:
+def test_an_enrollment_transfer_resumes_after_a_lost_datagram() -> None:
     client, member = Side(1), Side(2, BUNDLE)
     assert [talk(client, member, lost_after=22) for _ in range(3)] == [22, 20, 2]
     assert client.fetched == [BUNDLE]
 
 
-def test_the_shortest_gossip_probe_can_trigger_a_secret_rotation_notice() -> None:
+def test_even_the_shortest_gossip_probe_gets_a_notice_that_the_secret_was_rotated() -> None:
     tag = tag_of(PEER, bytes(16))
     assert len(encode_datagram(tag, Ping(0, 0, Membership(tag).census(0)))) + SEAL_OVERHEAD > NOTICE_SIZE
 
@@ -73,7 +73,7 @@ def test_enrollment_answers_are_rate_limited_per_address() -> None:
 
 
 @pytest.mark.parametrize(("size", "drop"), [(10, "malformed"), (enrollment.MAX_BUNDLE + 1, "oversized")])
-def test_forged_data_does_not_block_the_real_enrollment_bundle(size: int, drop: str) -> None:
+def test_forged_data_does_not_block_a_real_enrollment_transfer(size: int, drop: str) -> None:
     client, liar = Side(1), Side(3, BUNDLE)
     liar.protocol._bundle = bytes(size)
     talk(client, liar)
@@ -93,7 +93,7 @@ def test_a_machine_awaiting_approval_is_listed_temporarily_with_a_sanitized_name
     )
 
 
-def test_random_messages_raise_no_error_and_are_not_amplified() -> None:
+def test_random_messages_cause_no_error_and_no_traffic_amplification() -> None:
     random, attacker, member, seal = Random(1), Side(1), Side(2, BUNDLE), DatagramSeal()
     seal.use([enrollment_key(attacker.keyring)])
     for _ in range(1000):
@@ -104,7 +104,7 @@ def test_random_messages_raise_no_error_and_are_not_amplified() -> None:
     assert member.drops["malformed"]
 
 
-def test_rotation_notices_from_one_host_cannot_evict_another_hosts_transfer() -> None:
+def test_one_host_cannot_interrupt_an_enrollment_from_another_by_sending_rotation_notices() -> None:
     client, member, noisy = Side(1), Side(2, BUNDLE), Side(3, BUNDLE[1:])
     question = client.answer(member.answer(UNREADABLE, client), member)
     for port in range(1, 50):

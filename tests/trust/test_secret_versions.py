@@ -75,7 +75,7 @@ def test_a_peer_id_can_be_converted_to_its_public_encryption_key() -> None:
     assert not any(can_seal_to(PeerId(y.to_bytes(32, "little"))) for y in (0, 1, 2**255 - 20))
 
 
-def test_a_secret_rotation_keeps_the_network_id_and_rendezvous_names() -> None:
+def test_a_secret_rotation_keeps_the_network_id_and_discovery_names() -> None:
     a = Machine("a")
     assert a.keyring.accepted(NOON) == FIRST.accepted(NOON)
     a.rotate()
@@ -102,7 +102,7 @@ def test_a_secret_version_takes_effect_only_when_all_its_parts_have_arrived() ->
     assert len(a.rotation.lineage.recipients) == 201
 
 
-def test_two_concurrent_secret_rotations_exclude_both_attackers() -> None:
+def test_two_concurrent_secret_rotations_exclude_every_machine_that_either_one_excludes() -> None:
     a, b, x, y = map(Machine, "abxy")
     crossed = a.rotate(b, x) + b.rotate(a, y)
     assert a.hear(crossed) == b.hear(crossed) not in (x.hear(crossed), y.hear(crossed))
@@ -165,7 +165,7 @@ def test_identities_without_the_current_secret_are_not_listed_as_members() -> No
     assert a.members == {a.peer, off.peer, new.peer}
 
 
-def test_a_bridge_learns_of_an_offline_machine_but_not_of_one_that_left() -> None:
+def test_kairos_bridge_learns_of_an_offline_machine_but_not_of_one_that_left() -> None:
     a, away, left, bridge = map(Machine, ("a", "away", "left", "bridge"))
     a.meet(away, left)
     assert a.known.update() is None
@@ -186,7 +186,7 @@ def test_a_machine_without_a_membership_proof_cannot_receive_a_rotated_secret() 
 
 
 @pytest.mark.parametrize("junk", [1, "ab", {"a": 1}, [1], [[b"short", "x"]], [["x" * 32, "x"]], [[1, 2, 3]]])
-def test_malformed_member_lists_and_enrollment_bundles_are_ignored(junk: Any) -> None:
+def test_malformed_member_lists_and_enrollment_data_are_ignored(junk: Any) -> None:
     a, b = map(Machine, "ab")
     a.read(b, AWAY, {"eras": [], "machines": junk})
     assert a.members == set()

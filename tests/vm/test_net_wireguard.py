@@ -94,7 +94,7 @@ async def check_pings(agents: Sequence[VirtualAgent], seen: Sequence[Status]) ->
         assert " 0% packet loss" in answer.stdout, f"{agents[one].name} - {agents[other].name}: {answer.stdout}"
 
 
-async def test_every_pair_pings_both_ways_through_the_tunnel(agents: list[VirtualAgent]) -> None:
+async def test_every_pair_of_machines_pings_both_ways_through_the_tunnel(agents: list[VirtualAgent]) -> None:
     await check_pings(agents, await form(agents))
     kinds = [(await link(agent.machine))["linkinfo"]["info_kind"] for agent in agents]
     assert kinds == ["wireguard", "wireguard", "tun"]

@@ -258,7 +258,7 @@ async def test_sessions_are_rekeyed_during_traffic_without_loss(nodes: list[Node
 
 
 @pytest.mark.parametrize("number", range(len(NAMES)), ids=NAMES)
-async def test_transfers_survive_a_switch_to_a_relaying_node_and_back(nodes: list[Node], number: int) -> None:
+async def test_transfers_continue_when_traffic_switches_to_a_relay_and_back(nodes: list[Node], number: int) -> None:
     third = nodes[number]
     one, other = (node for node in nodes if node is not third)
     await has_path(one, other, "direct")

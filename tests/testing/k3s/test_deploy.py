@@ -29,7 +29,9 @@ def store(tmp_path: Path) -> Store:
     return Store(tmp_path / "state.json", shared=False)
 
 
-def test_objects_are_deleted_when_removed_from_a_manifest_but_not_with_the_file(store: Store, tmp_path: Path) -> None:
+def test_removing_an_object_from_a_manifest_deletes_it_but_deleting_the_file_does_not(
+    store: Store, tmp_path: Path
+) -> None:
     deployer = Deployer(store, tmp_path / "a")
     deployer.look()
     write(tmp_path / "a", f"{VIP}---\n{ACCOUNT}")
@@ -60,7 +62,7 @@ def test_a_stale_manifest_restores_its_objects_when_its_server_restarts(store: S
     assert store.objects() == [NAMES[VIP]]
 
 
-def test_other_files_are_ignored_and_a_broken_manifest_is_retried(store: Store, tmp_path: Path) -> None:
+def test_the_deployer_ignores_non_manifest_files_and_retries_a_broken_manifest(store: Store, tmp_path: Path) -> None:
     deployer = Deployer(store, tmp_path / "a")
     write(tmp_path / "a", "{")
     (tmp_path / "a/vip.yaml.before-kairos").write_text(VIP)
@@ -73,7 +75,7 @@ def test_other_files_are_ignored_and_a_broken_manifest_is_retried(store: Store, 
     assert store.objects() == [NAMES[VIP]]
 
 
-def test_servers_agree_on_the_latest_deployment(tmp_path: Path) -> None:
+def test_fake_servers_agree_on_the_latest_version_of_a_manifest(tmp_path: Path) -> None:
     one, two = (Store(tmp_path / name, shared=False) for name in ("one", "two"))
     one.initialise("etcd", "token", {})
     two.merge(one.copy())

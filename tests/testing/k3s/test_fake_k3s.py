@@ -431,7 +431,9 @@ def test_a_rotated_token_takes_effect_when_the_server_restarts(server: Node, mak
     agent.wait("not authorized")
 
 
-def test_only_the_server_that_rotated_the_token_can_restart_without_one(server: Node, second: Node) -> None:
+def test_after_token_rotation_only_the_rotating_server_restarts_without_a_token_flag(
+    server: Node, second: Node
+) -> None:
     server.run("token", "rotate", f"--server={server.url}")
     assert len(server.token.rpartition(":")[2]) == 32
     started_again(server)
@@ -562,7 +564,7 @@ def test_clients_that_send_garbage_do_not_block_other_clients(server: Node, data
         assert _get(server, "/ping") == (200, "pong")
 
 
-def test_a_fake_k3s_with_its_own_root_directory_is_confined_to_its_test(tmp_path: Path) -> None:
+def test_a_fake_k3s_with_its_own_root_directory_is_isolated_from_other_tests(tmp_path: Path) -> None:
     script = """
 import sys
 from pathlib import Path

@@ -106,7 +106,7 @@ def test_draining_an_unreachable_node_times_out_unless_waiting_is_skipped(
 
 
 @pytest.mark.parametrize("argv", [("get", "node", "b"), ("delete", "node", "b"), ("delete", "controlnode", "b")])
-def test_a_missing_object_is_an_error_without_ignore_not_found(
+def test_a_missing_object_is_an_error_unless_the_ignore_not_found_flag_is_set(
     argv: tuple[str, ...], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(FakeCluster(), *argv, monkeypatch=monkeypatch) == 1

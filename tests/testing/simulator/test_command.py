@@ -37,7 +37,7 @@ def broken(monkeypatch: pytest.MonkeyPatch) -> str:
     return name
 
 
-def test_passing_seeds_exit_with_0_and_write_a_json_report(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
+def test_a_passing_run_exits_with_0_and_writes_a_json_report(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
     file = tmp_path / "figures.json"
     assert main(["--scenario", "boot_together", "--seeds", "3", "--jobs", "1", "--json", str(file)]) == 0
     report = json.loads(file.read_text())

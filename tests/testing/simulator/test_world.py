@@ -32,7 +32,7 @@ def test_an_event_scheduled_in_the_past_runs_now() -> None:
     assert seen == [5.0]
 
 
-def test_the_fingerprint_is_equal_for_one_seed_and_differs_between_seeds() -> None:
+def test_the_trace_hash_is_equal_for_one_seed_and_differs_between_seeds() -> None:
     def fingerprint(seed: int) -> str:
         world, *_ = pair(seed)
         world.meet_all(within=1.0)
@@ -42,7 +42,7 @@ def test_the_fingerprint_is_equal_for_one_seed_and_differs_between_seeds() -> No
     assert fingerprint(1) == fingerprint(1) != fingerprint(2)
 
 
-def test_a_partition_drops_both_directions_and_a_block_drops_one() -> None:
+def test_a_partition_drops_packets_both_ways_and_a_blocked_link_one_way() -> None:
     world, one, other = pair()
     world.part([one], [other])
     assert not world.network.carries(one.address, other.address)
@@ -95,7 +95,7 @@ def test_a_lost_ledger_value_violates_an_invariant() -> None:
         world.settle(3.0)
 
 
-def test_a_simulated_crash_can_lose_exactly_the_last_save() -> None:
+def test_a_simulated_crash_can_lose_the_last_disk_write_and_no_other() -> None:
     world, one, _ = pair()
     world.meet_all(within=0.1)
     world.settle(30.0)
