@@ -16,7 +16,7 @@ from kairos_core.settings import SecretStr
 
 @dataclass(frozen=True, slots=True)
 class Spec:
-    """This node's configured role and rules."""
+    """The role and the election rules that are configured for this node."""
 
     name: str
     rules: Rules
@@ -50,7 +50,7 @@ class Publication:
 
 @dataclass(frozen=True, slots=True)
 class Actions:
-    """The actions to take, in this order: save `local.durable`, publish, apply the plan, share the secrets, report."""
+    """A node's next actions, in order: save its state, publish entries, configure Kubernetes, share secrets, report."""
 
     local: LocalState
     publish: tuple[Publication, ...] = ()

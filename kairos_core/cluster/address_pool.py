@@ -23,7 +23,7 @@ def capacity(pool: IPv4Network) -> int:
 
 
 def pool_for(nodes: int) -> IPv4Network:
-    """Return a pool with two addresses for each node, which leaves room for bridges, guests and replacements."""
+    """Return a VPN address pool with two addresses per node, leaving room for `kairos bridge`, guests and new nodes."""
     pool = DEFAULT_SUBNET
     while capacity(pool) < 2 * nodes:
         pool = pool.supernet()
@@ -41,7 +41,7 @@ def pod_network_for(nodes: int) -> IPv4Network | None:
 
 
 def how_to_grow(pool: IPv4Network) -> str:
-    """Return the steps to enlarge a pool. The larger pool contains it, so no machine changes its address."""
+    """Return instructions for enlarging the VPN address pool. Machines keep their addresses in the larger pool."""
     return (
         f"set p2p.vpn.subnet to {pool.supernet()} on every node and restart the agents; machines keep their addresses"
     )

@@ -1,4 +1,4 @@
-"""Decides which API servers a client should use, which are lost, and the local load balancer's port. No I/O."""
+"""Ranks the Kubernetes API servers for clients, finds lost ones, and picks the local load balancer's port. No I/O."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def balancer_port(cluster_id: str) -> int:
 
 
 def ranked_servers(view: View, decision: Decision) -> list[ApiServer]:
-    """Return the masters' API servers, ready ones first. Among equals, prefer this node, then the first master.
+    """Return the masters' API servers, ready ones first. In a tie, this node comes first, then the first master.
 
     Those of dead masters come last, because an API server keeps running while its agent is stopped.
     """

@@ -42,7 +42,7 @@ with a lower one, two may join concurrently when images load slowly, so etcd rej
 
 
 def reconcile(view: View, spec: Spec, local: LocalState, moment: Moment) -> Actions:
-    """Return the actions that this node should take, given the cluster's view, its own state and the time."""
+    """Return the actions that this node should take, given the cluster state, the node's own state and the time."""
     local = leaving_if_revoked(local, view)
     if not spec.automatic:
         return _manual(view, spec, local) if not local.durable.leaving else _leave(Actions(local), view, spec, moment)
@@ -124,7 +124,7 @@ def _since(before: float | None, moment: Moment) -> float:
 def _generation(
     view: View, spec: Spec, local: LocalState, decision: Decision | None, moment: Moment
 ) -> tuple[tuple[Publication, ...], float]:
-    """Return the ledger entry that names the cluster generation this node supports, and when to check again.
+    """Return the ledger entry with this node's vote for a cluster generation, and the time of the next check.
 
     Every node republishes a later generation, so that it outlives the entry of its first author.
     """
@@ -142,7 +142,7 @@ def _generation(
 
 
 def _follow(base: Actions, view: View, spec: Spec, decision: Decision, moment: Moment) -> Actions:
-    """Return the actions to join the elected cluster, or to fence this node if a rival cluster wins (`fencing`)."""
+    """Return the actions to join the elected cluster, or to fence this node if a rival cluster takes precedence."""
     durable = base.local.durable
     if durable.runs != decision.cluster_id and is_disputed(view, decision):
         return replace(base, phase="waiting", message=DISPUTED)
@@ -163,7 +163,7 @@ def _follow(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
 
 
 def _fence(base: Actions, view: View, rival: Decision) -> Actions:
-    """Fence this node: Kubernetes keeps running, no new node may join it, and the status explains the fix."""
+    """Fence this node of a losing cluster: Kubernetes keeps running, no node may join, and the status shows the fix."""
     assert base.decision is not None
     ours = base.decision.cluster_id
     publish = [p for p in base.publish if p.bucket not in (buckets.CLUSTERS, buckets.ASSIGNMENTS)]
@@ -232,7 +232,7 @@ def _is_other_disk(decision: Decision, durable: DurableState) -> bool:
 
 
 def _why_held(decision: Decision, role: Role, durable: DurableState) -> str:
-    """Return why this machine needs an administrator's consent to discard its control plane, or "" if it does not."""
+    """Return why an administrator must agree before this machine discards its control plane; "" if not needed."""
     served = durable.served
     if not served or (served == decision.cluster_id and role is not Role.WORKER):
         return ""

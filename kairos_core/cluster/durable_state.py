@@ -44,17 +44,17 @@ class DurableState:
 
     @classmethod
     def after_loss(cls, incarnation: str) -> DurableState:
-        """Return the initial state of a voter that lost its Paxos promises. It must recover them before it votes."""
+        """Return the initial state of a voter that lost its Paxos promises. It may vote only after voter recovery."""
         return cls(incarnation, Ballots(recovery=Recovery()), generation=0)
 
     @property
     def served(self) -> str:
-        """The cluster whose control plane is on this disk, "" when there is none."""
+        """The ID of the cluster whose control plane data is on this node's disk, or "" if there is none."""
         return (self.runs or "") if self.serves else ""
 
 
 def in_generation(durable: DurableState, generation: int) -> DurableState:
-    """Return the node's state for a new cluster generation, without the ballots and intent of earlier generations.
+    """Return the node's state for a new cluster generation, without earlier ballots or intent to create a cluster.
 
     The node never votes or initialises in those again. The cluster on its disk stays until it joins another.
     """
@@ -68,7 +68,7 @@ def in_generation(durable: DurableState, generation: int) -> DurableState:
 
 
 def forgotten(durable: DurableState, published_incarnation: str) -> DurableState:
-    """Start voter recovery if the ledger shows that this node had another disk before. Return the resulting state.
+    """Return the node's state, with voter recovery started if the ledger shows that its disk was replaced.
 
     With a fresh election file the promises of the earlier disk are lost, and the node must recover. Otherwise the state
     does not change.
@@ -84,7 +84,7 @@ def _new_incarnation(draw: Callable[[], float]) -> str:
 
 
 def fenced_off(before: DurableState, after: DurableState, draw: Callable[[], float]) -> DurableState:
-    """Give the state a new disk ID (incarnation) when voter recovery starts, so the node never initialises twice.
+    """Assign a new disk ID (incarnation) when voter recovery starts, so that the node never creates a cluster twice.
 
     A node that still has its intent keeps its incarnation, and continues with the cluster on its disk.
     """

@@ -36,7 +36,7 @@ long because the ledger delivers every promise eventually, and a new round disca
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """The rules of the election: the same on all nodes of a network, except `incarnation` and `votes`."""
+    """The settings for electing the first master. Only `incarnation` and `votes` differ between nodes."""
 
     network_id: str
     incarnation: str = ""
@@ -70,7 +70,7 @@ class Election:
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """The time and the randomness of one step: `now` is monotonic seconds, `draw` gives uniform numbers in [0, 1)."""
+    """The inputs of one election step: the monotonic time (`now`) and a source of random numbers in [0, 1) (`draw`)."""
 
     now: float
     draw: Callable[[], float]
@@ -231,7 +231,7 @@ def _wanted(view: View, rules: Rules, round: Round, moment: Moment) -> Decision:
 
 
 def _own_entries(view: View, rules: Rules, ballots: Ballots) -> tuple[tuple[str, str, Any], ...]:
-    """Return this voter's ledger entries: its promise and vote or, during voter recovery, its barrier ballot.
+    """Return this voter's Paxos ledger entries: its promise and vote, or the ballot that it uses for voter recovery.
 
     The register from before the state loss stays unchanged: it is signed, and still true.
     """

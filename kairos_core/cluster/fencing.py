@@ -1,4 +1,4 @@
-"""Decides which of two clusters in one network wins. The loser is fenced (gets no new nodes) until an admin acts.
+"""Decides which of two clusters in one network wins. No node may join the losing cluster until an admin acts.
 
 Two clusters can form if there are more voters than the quorum covers, and two partitions elect independently. Merging
 them would lose data, so nothing is deleted: the fenced cluster's nodes keep Kubernetes running, let no other node join,
@@ -28,7 +28,7 @@ def is_disputed(view: View, decision: Decision) -> bool:
 
 
 def stronger(view: View, decision: Decision, has_begun: bool) -> Decision | None:
-    """Return the rival cluster that wins against the cluster in `decision`, or None if there is no such rival.
+    """Return the rival cluster that takes precedence over the elected cluster, or None if there is no such rival.
 
     `has_begun`: this node is the initialiser of `decision` and has started it; the ledger may not show that yet.
     """

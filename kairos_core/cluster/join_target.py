@@ -37,7 +37,7 @@ def find_join(view: View, decision: Decision, local: LocalState, role: Role) -> 
 
 
 def find_rejoin(view: View, decision: Decision, local: LocalState) -> str | None:
-    """Return the API server of another master (preferably live) through which the first master rejoins, or None.
+    """Return the API server that the first master uses to rejoin: another master's, preferably a live one, or None.
 
     The choice is kept while that master is up, so that the plan does not change. It is also kept while no other master
     answers, because the others may then remove this node.
@@ -61,7 +61,7 @@ def _url(server: ApiServer) -> str:
 
 
 def remembered(local: LocalState, server: str | None, view: View, decision: Decision) -> LocalState:
-    """Return the local state, updated with the API server used for joining and the others that Kubernetes knows."""
+    """Return the local state, updated with the API server used for joining and the other known API servers."""
     if server is None:
         return replace(local, joined=None, known=frozenset())
     offered = frozenset(_url(s) for s in view.servers if s.cluster_id == decision.cluster_id)

@@ -30,7 +30,7 @@ _HOLDING_BYTES = 4 + 32
 
 
 class Holding(NamedTuple):
-    """An address and a peer that holds it, held it or claims it."""
+    """A VPN address together with a peer that holds, held or claims that address."""
 
     address: IPv4Address
     peer: PeerId
@@ -51,13 +51,13 @@ class Standing(NamedTuple):
 
     @property
     def precedence(self) -> tuple[bool, bool]:
-        """The part of the rank that does not depend on confirmations by other nodes (witnesses)."""
+        """The part of an address claim's rank that does not depend on confirmations from other nodes."""
         return self.is_master, self.is_node
 
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """One node's claim of one address."""
+    """One node's claim to a VPN address."""
 
     address: IPv4Address
     peer: PeerId
@@ -134,7 +134,7 @@ def standings(
     *,
     is_within_cluster: bool = True,
 ) -> dict[Holding, Standing]:
-    """Rank the competing claims to one address. Only nodes that do not claim the address count as witnesses.
+    """Rank the competing claims to one VPN address. Confirmations from the claiming nodes themselves do not count.
 
     Masters outrank other witnesses only within their cluster, because nodes of another cluster do not know them.
     """
@@ -172,12 +172,12 @@ def without_guests(held: Mapping[IPv4Address, PeerId], claims: Iterable[Claim]) 
 
 
 def held_by(peer: PeerId, held: Mapping[IPv4Address, PeerId]) -> IPv4Address | None:
-    """Return the address that a peer holds, the lowest if it holds several."""
+    """Return the VPN address that a peer holds. If the peer holds several, return the lowest."""
     return min((address for address, holder in held.items() if holder == peer), default=None)
 
 
 def free_address(pool: IPv4Network, peer: PeerId, held: Mapping[IPv4Address, PeerId]) -> IPv4Address | None:
-    """Return the first free address, searching from a position derived from the peer ID; None if the pool is full.
+    """Return a free VPN address, or None if the pool is full. The peer ID decides where the search starts.
 
     So a node tends to get its former address, and nodes that start together rarely claim the same one.
     """
@@ -193,7 +193,7 @@ def free_address(pool: IPv4Network, peer: PeerId, held: Mapping[IPv4Address, Pee
 
 
 def renewed(entry: Entry) -> Entry:
-    """Return the entry to sign at renewal. An address claim gets a higher renewal count, which adds to its weight."""
+    """Return the renewed form of a ledger entry. Each renewal makes an address claim stronger against rival claims."""
     if entry.bucket != LEASES or not isinstance(entry.content, dict):
         return entry
     renewals = entry.content.get("renewals")

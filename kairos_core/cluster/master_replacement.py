@@ -58,7 +58,7 @@ def _reported_removed(view: View, decision: Decision, authors: Collection[PeerId
 
 
 def missing(view: View, decision: Decision) -> set[PeerId]:
-    """Return the masters that are unreachable, or that are back but not ready after their removal failed.
+    """Return the unreachable masters, and the masters that came back after a failed removal but are not ready.
 
     The removal may have deleted such a master's etcd member before it failed; then it must be replaced.
     """
@@ -97,13 +97,13 @@ def is_replaced(view: View, decision: Decision, durable: DurableState) -> bool:
 
 
 def last_request(view: View, durable: DurableState) -> Entry:
-    """Return the ledger entry with which a replaced master, once stopped, asks to be removed from the cluster again."""
+    """Return the ledger entry in which a replaced and stopped master repeats its request to leave the cluster."""
     reported: dict[str, Any] = {"node": durable.node_name or "", "stopped": True, "stays": True}
     return buckets.DEPARTURES, f"{durable.runs}/{view.me}", reported
 
 
 def withdrawn(view: View, decision: Decision) -> tuple[Entry, ...]:
-    """Return the deletions that withdraw a replaced master's removal requests, after it has become a worker."""
+    """Return the ledger deletions that withdraw a replaced master's requests to leave, once that node is a worker."""
     asked = (place for place, departure in view.departures.items() if place[1] == view.me and departure.stays)
     entries = [(buckets.DEPARTURES, f"{cluster_id}/{peer}", None) for cluster_id, peer in asked]
     if view.me not in roles.masters(view, decision):

@@ -67,7 +67,7 @@ def request(view: View, durable: DurableState, *, stopped: bool = False) -> tupl
 
 
 def deletion_order(bucket: str) -> int:
-    """Return the order in which a leaving node deletes its ledger entries: `peers` late, its leave request last."""
+    """Return the sort key for deleting a leaving node's ledger entries: `peers` comes late, the leave request last."""
     return {buckets.PEERS: 1, buckets.DEPARTURES: 2}.get(bucket, 0)
 
 
@@ -120,7 +120,7 @@ def _removal_statuses(view: View, decision: Decision) -> list[RemovalStatus]:
 
 
 def _removers(view: View, decision: Decision) -> list[PeerId]:
-    """Return the masters that can remove a node; the first one is responsible."""
+    """Return the masters that can remove a node from the cluster. The first in the list must do the removal."""
     leaving = {peer for cluster_id, peer in view.departures if cluster_id == decision.cluster_id}
     return sorted(
         peer
@@ -152,7 +152,7 @@ def failed_removals(view: View, decision: Decision) -> Iterator[tuple[str, str]]
 
 
 def _revoked(view: View) -> list[tuple[PeerId, str]]:
-    """Return the revoked machines that have a node to remove, each with the node's name."""
+    """Return the revoked machines whose Kubernetes node must be removed, each with its node name."""
     in_use = {node.node.lower() for node in view.nodes.values()}  # an attacker may have claimed another node's name
     return [(peer, name) for peer, name in sorted(view.revoked.items()) if name and name.lower() not in in_use]
 
@@ -168,7 +168,7 @@ def _is_done(view: View, cluster_id: str, peer: PeerId, asked: Departure) -> boo
 
 
 def with_secrets_of(farewell: RemovalStatus, earlier: RemovalStatus | None) -> RemovalStatus:
-    """Add the Secret names of an earlier removal status to a new one, because the pods that used them are gone."""
+    """Copy the names of exposed Secrets from a node's earlier removal status, because the node's pods are now gone."""
     lists = [each.secrets for each in (farewell, earlier) if each and each.secrets is not None]
     if not lists:
         return farewell
@@ -178,7 +178,7 @@ def with_secrets_of(farewell: RemovalStatus, earlier: RemovalStatus | None) -> R
 
 
 def forgotten(view: View, decision: Decision) -> tuple[Entry, ...]:
-    """Return deletions for the node removal statuses that this master published and that are no longer needed.
+    """Return ledger deletions for this master's obsolete reports on node removals.
 
     The status of a removed master stays until its replacement is assigned; that of a revoked node stays permanently.
     """

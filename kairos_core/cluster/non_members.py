@@ -1,4 +1,4 @@
-"""Hides ledger authors that lack the current network secret, so they get no role, tunnel or secret. No I/O."""
+"""Hides peers that lack the current network secret, so that these peers get no role, tunnel or secret. No I/O."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kairos_core.trust.secret_rotation import SecretRotation
 
 
 class NonMembers:
-    """Hides non-members through the `PeerFilter` before their entries are read. Active once a secret version exists."""
+    """Hides the ledger entries of non-members, using `PeerFilter`. Inactive until a network secret version exists."""
 
     def __init__(self, holder: SecretRotation, ledger: Ledger, screen: PeerFilter) -> None:
         self._rotation, self._ledger, self._filter = holder, ledger, screen

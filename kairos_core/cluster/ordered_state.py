@@ -1,4 +1,4 @@
-"""Reads the cluster settings made by signed orders, and drafts the cluster of a new generation. No I/O."""
+"""Reads cluster settings from signed orders, and proposes a replacement cluster (a new generation). No I/O."""
 
 from __future__ import annotations
 

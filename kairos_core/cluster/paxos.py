@@ -54,13 +54,13 @@ class Ballot:
     def decode(cls, raw: bytes) -> Ballot:
         """Decode a ballot from bytes. Raises ValueError."""
         if len(raw) != _BALLOT:
-            raise ValueError(f"a ballot has {_BALLOT} bytes, not {len(raw)}")
+            raise ValueError(f"the Paxos ballot has {len(raw)} bytes, but must have {_BALLOT}")
         return cls(int.from_bytes(raw[:8]), PeerId(raw[8:]))
 
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """The election result: the cluster ID, the node and disk (incarnation) that initialise it, and the HA masters."""
+    """The election result: the cluster ID, the first master and its disk ID (incarnation), and the HA masters."""
 
     cluster_id: str
     init: PeerId
@@ -92,7 +92,7 @@ class Decision:
         ha = tuple(PeerId(raw) for raw in content["ha"][:64])
         masters, counts = content["masters"], [content[name] for name in ("generation", "seen", "round")]
         if not (masters is None or type(masters) is int) or not all(type(count) is int for count in counts):
-            raise ValueError("a decision counts masters, generations, nodes and rounds in whole numbers")
+            raise ValueError("the election result has a non-integer master count, generation, node count or round")
         return cls(cluster_id, PeerId(content["init"]), incarnation, ha, masters, *counts)
 
 
@@ -105,7 +105,7 @@ class VoterRegister:
     value: Decision | None = None
 
     def encode(self) -> list[Any]:
-        """Encode the register as `[rank, value]` for a `mono` bucket. Each promise or vote raises the rank."""
+        """Encode the voter's state as a ledger value `[rank, value]`. Each promise or vote raises the rank."""
         voted = self.ballot.encode() if self.ballot else bytes(_BALLOT)
         return [self.promised.encode() + voted, self.value.encode() if self.value else None]
 
@@ -140,7 +140,7 @@ class Ballots:
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """The ballot that this node is leading. Kept only in memory."""
+    """The Paxos ballot that this node is leading as proposer. It is kept only in memory."""
 
     ballot: Ballot
     started: float  # monotonic seconds
@@ -168,7 +168,7 @@ def vote(state: Ballots, prepares: Iterable[Ballot], proposals: Iterable[tuple[B
 
 
 def next_ballot(me: PeerId, state: Ballots, seen: Iterable[Ballot]) -> Ballot:
-    """Return a ballot above this node's own and those seen up to MAX_ROUND_LEAP ahead. It may exceed LAST_ROUND."""
+    """Return a ballot above all known ones, ignoring any over MAX_ROUND_LEAP rounds ahead. It may exceed LAST_ROUND."""
     last = state.max_round + MAX_ROUND_LEAP
     return Ballot(max([state.max_round, *(ballot.round for ballot in seen if ballot.round <= last)]) + 1, me)
 
@@ -200,7 +200,7 @@ def decided(registers: Mapping[PeerId, VoterRegister], quorum: int) -> Decision 
 
 
 def proven(registers: Mapping[PeerId, VoterRegister], quorum: int) -> list[tuple[Ballot, Decision]]:
-    """Return the decided proposals: those with `quorum` signed votes for one value under one ballot.
+    """Return the Paxos proposals that have won: each has a quorum of signed votes under a single ballot.
 
     An honest ballot has one value; a malicious vote for another value under that ballot is counted separately.
     """
@@ -209,5 +209,5 @@ def proven(registers: Mapping[PeerId, VoterRegister], quorum: int) -> list[tuple
 
 
 def read_quorum(quorum: int, voters: int) -> int:
-    """Return how many of `voters` a proposer must read, so that they overlap with every set of `quorum` voters."""
+    """Return how many voters a Paxos proposer must hear from to reach at least one member of every possible quorum."""
     return max(quorum, voters - quorum + 1)

@@ -34,7 +34,7 @@ class PeerFilter:
         return self.hidden != before
 
     def entries(self, entries: Iterable[Entry]) -> Iterable[Entry]:
-        """Filter out the entries of hidden peers, except shared (`lww`) ones; see also `is_revoked_value`."""
+        """Filter out the ledger entries of hidden peers. Shared (`lww`) entries stay, unless `is_revoked_value`."""
         if not self.hidden:
             return entries
         return (
@@ -49,7 +49,7 @@ class PeerFilter:
         return entry.bucket == VALUES and entry.author in self._by_reason.get(REVOKE, ())
 
     def view(self, view: View) -> View:
-        """Return a view without the hidden peers. They still count as possible voters.
+        """Return the cluster state without the hidden peers. Hidden peers still count as possible voters.
 
         A hidden peer's vote counts if a visible node has cast the same vote, because that node may have relied on it.
         Assignments are kept: the current masters may have been assigned by a peer that is now hidden.

@@ -29,7 +29,7 @@ from kairos_core.model import EngineState, PeerId, Role
 
 
 def authorized_view(view: View, decision: Decision | None) -> View:
-    """Return the view without unauthorized role requests; the same object if there are none."""
+    """Return the cluster state without unauthorized role requests. If there are none, return the same object."""
     if decision is None:
         return view
     masters = roles.masters(view, decision)
@@ -48,7 +48,7 @@ def authorized_view(view: View, decision: Decision | None) -> View:
 
 
 def following_confirmed_cluster(local: LocalState, view: View) -> LocalState:
-    """Return the local state, switched to the cluster that a signed order confirms, unless this node runs another."""
+    """Switch the local state to the cluster that a signed order confirms, unless this node runs a different cluster."""
     durable, confirmed = local.durable, view.confirmed
     decided = durable.ballots.decided
     if confirmed is None or confirmed == decided or confirmed.generation != durable.generation:
@@ -64,7 +64,7 @@ def leaving_if_revoked(local: LocalState, view: View) -> LocalState:
 
 
 def operators(view: View) -> frozenset[PeerId]:
-    """Return the bridges that get the kubeconfig: those with a signed grant, or all if there is no operator key."""
+    """Return the `kairos bridge` peers that get the kubeconfig: those with a grant, or all without an operator key."""
     if view.mandate is not None:
         return view.mandate.operators
     return frozenset(peer for peer, node in view.nodes.items() if node.kind == "operator")
@@ -90,7 +90,7 @@ def is_served(view: View, decision: Decision | None) -> bool:
 
 
 def generation_to_support(view: View, decision: Decision | None, unserved: float | None, outage: float) -> int:
-    """Return the cluster generation that this node supports: the current one or, after a long outage, a requested one.
+    """Return the cluster generation that this node votes for. It votes for a requested one only after an outage.
 
     `unserved` is the seconds without a ready master. Without a decision there is nothing to lose, so the wait is only
     SETTLE, the time that a new node needs to learn of an existing cluster.

@@ -1,4 +1,4 @@
-"""Computes each node's role from the cluster view and the election result. All nodes get the same result. No I/O."""
+"""Computes each node's role from the cluster state and the election result. All nodes get the same result. No I/O."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Assignment:
 
 
 def order(peers: Iterable[PeerId], generation: int) -> list[PeerId]:
-    """Sort peers by a hash that differs from generation to generation, so no machine is always first."""
+    """Sort peers by a hash that changes with each cluster generation, so that no machine is always first."""
     return sorted(peers, key=lambda peer: _rank(peer.public_key, generation))
 
 
@@ -45,7 +45,7 @@ def _rank(public_key: bytes, generation: int) -> bytes:
 
 
 def initialisers(view: View, generation: int) -> list[PeerId]:
-    """Rank the nodes that may become first master: those forced to be masters or, if none, those with no set role.
+    """Rank the nodes that may become first master. Nodes with no set role qualify only if none is set to master.
 
     The site with the most machines comes first, because the other masters are chosen from the same site.
     """
@@ -59,7 +59,7 @@ def initialisers(view: View, generation: int) -> list[PeerId]:
 
 
 def first_ha(view: View, init: PeerId, wanted: int, generation: int) -> tuple[PeerId, ...]:
-    """Choose the additional masters of a new HA cluster: first nodes forced to be masters, then others by hash."""
+    """Choose the additional masters of a new HA cluster. Nodes set to be masters come first, then others by hash."""
     others = [p for p in order(view.candidates(), generation) if p != init]
     return _fill((), view, _nearest(view, others, init), wanted)
 
@@ -116,7 +116,7 @@ def is_without_disk(view: View, decision: Decision, peer: PeerId) -> bool:
 
 
 def joining_before(view: View, decision: Decision, me: PeerId) -> list[PeerId]:
-    """Return the live masters that must start before this one joins: the first master and those listed earlier."""
+    """Return the live masters that must start before a given master: the first master and those earlier in the list."""
     ha = ha_masters(view, decision)
     engines = {peer: report.engine for peer, report in view.reports.items()}
     is_starting = decision.init in view.alive - {me} and engines.get(decision.init) == EngineState.STARTING
@@ -141,7 +141,7 @@ def masters(view: View, decision: Decision) -> set[PeerId]:
 def assignment(
     view: View, decision: Decision, expelled: Collection[PeerId] = (), barred: Collection[PeerId] = ()
 ) -> tuple[PeerId, ...]:
-    """Return the new list of HA masters: the previous list, with vacancies filled preferably by non-workers.
+    """Return the list of HA masters with its vacancies filled. Nodes that are not yet workers are preferred.
 
     A removed (`expelled`) or leaving master is replaced by a node without a role, or else by a worker. If the first
     master is gone, the list grows by one. Nodes in `barred` are never added.

@@ -23,7 +23,7 @@ MAX_OWN = 2048
 
 @dataclass(frozen=True, slots=True)
 class NodeEntry:
-    """A member's description of itself, from the ledger's `peers` bucket."""
+    """The description that a member publishes about itself in the ledger bucket `peers`."""
 
     peer: PeerId
     name: str = ""
@@ -54,7 +54,7 @@ class Report:
 
 
 def shortened(message: str) -> str:
-    """Shorten a status message to MAX_SENTENCE, the most that peers read. Cut after a sentence, or else a word."""
+    """Shorten a status message to the length that peers read (MAX_SENTENCE). Cut after a sentence, or else a word."""
     if len(message) <= MAX_SENTENCE:
         return message
     sentences, stop, _ = message[:MAX_SENTENCE].rpartition(". ")
@@ -124,7 +124,7 @@ class OrderedState:
 
 @dataclass(frozen=True)
 class View:
-    """One cluster, as this node sees it at one moment."""
+    """A snapshot of one cluster's state, as this node sees it."""
 
     me: PeerId
     generation: int = 1  # the latest that is in effect
@@ -170,11 +170,11 @@ class View:
         return self._requested_roles.get(peer)
 
     def candidates(self) -> tuple[PeerId, ...]:
-        """Return the live cluster nodes, without bridges and without nodes that have the role `none`."""
+        """Return the live cluster nodes, excluding `kairos bridge` peers and nodes with the role `none`."""
         return self._candidates
 
     def members(self) -> frozenset[PeerId]:
-        """Return all cluster nodes, dead or alive, without bridges and nodes that have the role `none`."""
+        """Return all cluster nodes, dead or alive, excluding `kairos bridge` peers and nodes with the role `none`."""
         return frozenset(self._members)
 
     def voters(self) -> frozenset[PeerId]:

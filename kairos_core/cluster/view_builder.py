@@ -1,4 +1,4 @@
-"""Builds the view of one cluster from the ledger's entries, ignoring malformed ones.
+"""Builds a snapshot of one cluster's state (a `View`) from the ledger's entries, ignoring malformed ones.
 
 Several clusters may share one network: keys start with the cluster's network ID, and other clusters' entries are
 ignored. Each row of the view comes from the one entry whose key names the row and the author, so the view never depends
@@ -65,7 +65,7 @@ ANYBODY = Electorate()
 def read_view(
     entries: Iterable[Entry], me: PeerId, alive: frozenset[PeerId], network_id: str, generation: int = 1
 ) -> View:
-    """Read the visible entries of a ledger into the view of the cluster `network_id`. Never raises.
+    """Build a snapshot of the cluster `network_id` from a ledger's visible entries. Never raises.
 
     `generation` is the lowest that this node takes part in. Of the election only the latest generation is read.
     """
@@ -76,7 +76,7 @@ def read_view(
 
 
 class ViewBuilder:
-    """Keeps one cluster's view up to date. Pass `note` to `Ledger.follow`."""
+    """Keeps the snapshot of one cluster's state up to date. Register its `note` method with `Ledger.follow`."""
 
     def __init__(self, network_id: str) -> None:
         self._network_id = network_id
@@ -91,7 +91,7 @@ class ViewBuilder:
         self._alive: frozenset[PeerId] | None = None  # the live peers of that view
 
     def note(self, entry: Entry, *, stands: bool) -> None:
-        """Record that a ledger entry was added or removed, so that the next view includes the change."""
+        """Record that a ledger entry was added or removed, so that the next cluster snapshot includes the change."""
         if entry.bucket in self._rows:
             place = (entry.bucket, entry.key)
             self._changed.add(place)
@@ -108,7 +108,7 @@ class ViewBuilder:
         generation: int = 1,
         electorate: Electorate = ANYBODY,
     ) -> View:
-        """Return the cluster view at a given time (None: ignore time). If nothing changed, return the cached view."""
+        """Return the cluster snapshot at a given time (None: ignore time). It is cached until something changes."""
         if unix_now is not None and not self._from <= unix_now < self._until:
             self._from, self._until = -EVER, EVER
             self._changed.update(self._entries)
@@ -143,7 +143,7 @@ class ViewBuilder:
         return stale
 
     def _latest(self, least: int, electorate: Electorate) -> int:
-        """Return the latest cluster generation in effect, given that this node has reached generation `least`."""
+        """Return the current cluster generation. The result is never below `least`, which this node has reached."""
         if mandate := electorate.mandate:
             return max(1, least, mandate.cluster.generation if mandate.cluster else 1)
         asked = {peer: number for peer, number in self._asked.items() if number <= least + GENERATION_REACH}
@@ -169,7 +169,7 @@ class ViewBuilder:
         return row != before
 
     def _is_visible(self, entry: Entry, unix_now: float | None) -> bool:
-        """Return True if an entry is visible, and narrow the time span in which the cached view is valid."""
+        """Return True if a ledger entry is visible now. Also limit how long the cached cluster snapshot is valid."""
         if unix_now is None or entry.is_deleted:
             return not entry.is_deleted
         for turn in (shown_from(entry), shown_until(entry)):

@@ -1,4 +1,4 @@
-"""Recovers a Paxos voter that has kept its identity but lost its promises and votes, or now has an outdated disk.
+"""Recovers a Paxos voter whose saved promises and votes are lost or outdated, but whose identity is unchanged.
 
 A forgotten vote may be part of a decision. So the voter does not vote until `enough` OTHER voters have promised a
 ballot (the barrier) above every ballot that it can have promised or voted for before the loss:
@@ -46,7 +46,7 @@ def is_outranked(state: Ballots, published: VoterRegister | None) -> bool:
 def recover(
     me: PeerId, state: Ballots, registers: Mapping[PeerId, VoterRegister], seen: Iterable[Ballot], enough: int
 ) -> Ballots:
-    """Run one step of voter recovery and return the new state. Publish its barrier ballot as a Paxos prepare.
+    """Run one step of voter recovery and return the new state. Publish the state's ballot as a Paxos prepare.
 
     `registers` are those in the ledger; `enough` is the read quorum.
     """

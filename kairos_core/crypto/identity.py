@@ -40,7 +40,7 @@ class Identity:
         return hkdf(self._seed, salt, "secret " + purpose)
 
     def recipient_key(self) -> X25519PrivateKey:
-        """Return the X25519 private key that decrypts secrets sealed to this peer ID; see `recipient_key_of`."""
+        """Return the X25519 private key that decrypts secrets sent to this node's peer ID; see `recipient_key_of`."""
         return X25519PrivateKey.from_private_bytes(hashlib.sha512(self._seed).digest()[:32])
 
 

@@ -57,7 +57,7 @@ def _key_id(key: NetworkKey) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Rendezvous:
-    """The rendezvous names under which members find each other. Each has 26 lower-case base32 characters."""
+    """The rotating names that members announce to find each other. Each has 26 lower-case base32 characters."""
 
     announce: tuple[str, ...]
     accept: frozenset[str]
@@ -82,7 +82,7 @@ class Keyring:
         return f"Keyring(network={self.network.hex()})"
 
     def secret(self, purpose: str) -> bytes:
-        """Derive a 32-byte secret for a purpose. It survives secret rotation, so revoked machines know it too."""
+        """Derive a 32-byte secret for a purpose. Secret rotation does not change it, so revoked machines know it."""
         return hkdf(self._secret, b"", purpose)
 
     def current_secret(self, purpose: str) -> bytes:
@@ -97,7 +97,7 @@ class Keyring:
             self.switches += 1
 
     def epoch(self, unix_now: float) -> int:
-        """Return the number of the key epoch at this time."""
+        """Return the number of the key rotation period (epoch) that contains the given time."""
         return int(unix_now) // self._crypto.interval
 
     def epoch_ends(self, unix_now: float) -> float:
@@ -129,7 +129,7 @@ class Keyring:
         return NetworkKey(label, self._current, salt)
 
     def rendezvous(self, unix_now: float, *, join: bool = False) -> Rendezvous:
-        """Return the rendezvous names to announce and to accept. `join` adds a time-independent name to announce."""
+        """Return the discovery names to announce and accept. If `join` is set, also announce the permanent name."""
         now = int(unix_now) // self._dht.interval
         names = [self._name(str(max(0, n))) for n in (now, now + 1, now - 1)]
         clock_free = self._name(JOIN)

@@ -29,7 +29,7 @@ SEAL_OVERHEAD = _HEAD.size + NONCE + 16
 
 
 class DatagramSeal:
-    """Encrypts and decrypts datagrams with the keys of the accepted epochs."""
+    """Encrypts and decrypts datagrams with the network keys that are currently accepted."""
 
     def __init__(self) -> None:
         self._ciphers: dict[int, AESGCM] = {}
@@ -38,7 +38,7 @@ class DatagramSeal:
         self._keys: Sequence[NetworkKey] = ()
 
     def use(self, keys: Sequence[NetworkKey]) -> None:
-        """Set the accepted keys; the first is used to encrypt. Cheap if they are unchanged."""
+        """Set the keys accepted for decryption. The first key also encrypts. Fast if the keys are unchanged."""
         if keys is self._keys:
             return
         self._keys = keys

@@ -57,7 +57,7 @@ MAX_INTERVAL = (1 << 63) - 1
 
 @dataclass(frozen=True, slots=True)
 class Otp:
-    """One rotating secret; `interval` is the length of an epoch in seconds."""
+    """One rotating secret of the network token. `interval` is the number of seconds between rotations."""
 
     interval: int
     key: str = field(repr=False)
@@ -90,7 +90,7 @@ class Terms:
 
     @property
     def expected(self) -> int | None:
-        """The number of nodes that the election waits for: `nodes` if it fits the quorum, else 2 x quorum - 1."""
+        """The number of nodes that the election waits for: `nodes` if consistent with the quorum, else 2*quorum-1."""
         if self.quorum is None or (self.nodes is not None and self.nodes // 2 + 1 == self.quorum):
             return self.nodes
         return 2 * self.quorum - 1
@@ -126,7 +126,7 @@ def parse_token(text: str) -> Token:
 
 
 class _Part:
-    """A mapping in the token, with its path. An invalid value raises ConfigError, which does not show the value."""
+    """One YAML mapping of the token, with its path. Invalid values raise ConfigError, which never shows the value."""
 
     def __init__(self, values: dict[str, Any], path: str = "") -> None:
         self._values, self._path = values, path

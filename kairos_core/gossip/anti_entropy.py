@@ -59,7 +59,7 @@ MAX_WANTED = 64
 
 @dataclass
 class Comparison:
-    """A running comparison with a peer's ledger: the sketch cells received so far, and that ledger's `digest`."""
+    """The state of a comparison with a peer's ledger: its digest, and the parts of its summary received so far."""
 
     member: MemberState
     address: Address
@@ -70,7 +70,7 @@ class Comparison:
     blocks: dict[int, list[int]] = field(default_factory=dict)
 
     def missing(self) -> list[tuple[int, int]]:
-        """Return the blocks of sketch cells, as (start, count), that are needed but have not arrived yet."""
+        """Return the parts of the peer's ledger summary (sketch) that are still missing, as (start, count)."""
         small = range(FIRST_CELLS, min(self.size, MAX_CELLS), FIRST_CELLS)
         starts = [0, *small, *range(MAX_CELLS, self.size, MAX_CELLS)]
         return [(at, FIRST_CELLS if at < MAX_CELLS else MAX_CELLS) for at in starts if at not in self.blocks]
@@ -140,13 +140,13 @@ class AntiEntropy:
     # -- messages -----------------------------------------------------------------------------------------------
 
     def receive_compare(self, member: MemberState, asked: Compare, source: Address, now: float) -> None:
-        """Answer a COMPARE request with cells of our ledger's sketch. Raises ProtocolError (greedy, malformed)."""
+        """Answer a COMPARE request with part of our ledger's summary. Raises ProtocolError (greedy, malformed)."""
         cells = self._ledger.sketch.encode(asked.start, asked.count)
         if now < self._filling_until:
             self._send(Cells(self._ledger.digest, asked.start, b""), source)
             return
         if not cells:
-            raise ProtocolError(Drop.MALFORMED, "cells from beyond the sketch")
+            raise ProtocolError(Drop.MALFORMED, "the peer requested cells past the end of the ledger sketch")
         if not self._disseminator.budget.has(member.peer, 0.0, now):
             raise ProtocolError(Drop.GREEDY)
         self._disseminator.budget.spend(member.peer, len(cells), now)
@@ -154,7 +154,7 @@ class AntiEntropy:
         self._send(Cells(self._ledger.digest, asked.start, cells), source)
 
     def receive_cells(self, member: MemberState, message: Cells, now: float) -> None:
-        """Handle the cells that answer our COMPARE. Raises ProtocolError (replayed, malformed, bad_sketch)."""
+        """Handle part of a peer's ledger summary (sketch). Raises ProtocolError (replayed, malformed, bad_sketch)."""
         current = self._current
         if current is None or current.member is not member:
             raise ProtocolError(Drop.REPLAYED, "cells")
@@ -201,7 +201,7 @@ class AntiEntropy:
             self._stream(current, tuple(held), lacking, now)
 
     def _yield_to(self, member: MemberState, now: float) -> None:
-        """Delay our ledger comparison while the peer runs its own. If both have started, the lower peer tag wins."""
+        """Delay our ledger comparison while the peer runs one. If both began, the node with the lower tag goes on."""
         times, due = self._backoff.get(member.peer, (0, 0.0))
         self._backoff[member.peer] = (times, max(due, now + CELLS_TIMEOUT))
         if self._current is not None and self._current.member is member and member.tag < self._ours:
@@ -210,7 +210,7 @@ class AntiEntropy:
     # -- time ---------------------------------------------------------------------------------------------------
 
     def handle_timer(self, now: float) -> None:
-        """Request lost sketch cells again. After MAX_TRIES requests, ask for a sync over a stream instead."""
+        """Request lost parts of a peer's ledger summary again. After MAX_TRIES, sync over a stream instead."""
         current = self._current
         if current is None or now < current.deadline:
             return

@@ -1,4 +1,4 @@
-"""Spreads new ledger entries. A few peers get the entries; a few others get the IDs and request missing entries.
+"""Spreads new ledger entries. A few peers get each entry; a few others get only its ID and fetch it if needed.
 
 Each node forwards a new entry to random peers and to its neighbours in the ring of live peers
 (`Membership.neighbours`). Random peers make it fast. The ring makes it complete: without packet loss every node gets
@@ -85,7 +85,7 @@ class Disseminator:
         self._new.append((entry, holders, now))
 
     def push_new(self) -> None:
-        """Push the queued entries and announce their IDs.
+        """Send the queued ledger entries to some peers, and announce the entry IDs to other peers.
 
         All go to the same peers and share datagrams, so the busier a node is, the less each entry costs it.
         """
@@ -106,7 +106,7 @@ class Disseminator:
                 self._late.extend((due, address, entry.short_id) for entry in small)
 
     def announce(self, entries: list[Entry], sender: PeerId, now: float) -> None:
-        """Announce only the IDs of entries received over a stream: there may be thousands, and most peers have them."""
+        """Announce only the IDs of entries that came over a stream, because most peers already have these entries."""
         for entry in entries:
             self.newcomers.note(entry.short_id, {sender, entry.author}, now)
         if self._announced.has(None, len(entries), now):
@@ -140,7 +140,7 @@ class Disseminator:
         self.give(member, [entry for short_id in ids if (entry := self._ledger.find(short_id))], source, now)
 
     def give(self, member: MemberState, entries: Iterable[Entry], to: Address, now: float) -> None:
-        """Send missing entries to a peer, up to the limit for that peer. Raises ProtocolError (greedy)."""
+        """Send a peer the ledger entries it lacks, within its rate limit. Raises ProtocolError (greedy)."""
         large: list[bytes] = []
         for push in in_datagrams(self._small(entries, large)):
             if not self.budget.has(member.peer, 0.0, now):

@@ -1,4 +1,4 @@
-"""Detects failed members: sends one probe per second, retries through peers, and suspects before it declares dead.
+"""Detects failed members: probes one per second, retries through peers, and marks a member suspect before dead.
 
 Source: Das, Gupta, Motivala 2002, "SWIM", sections 3.1 and 4.2. Each second this node pings one live member, in the
 order of `probe_targets`. A member that does not answer is pinged again, also through HELPERS other members. After one
@@ -108,7 +108,7 @@ class FailureDetector:
             self._probe_all_dead(now, member.witness)
 
     def receive_ping(self, member: MemberState, ping: Ping, source: Address, now: float) -> None:
-        """Answer a ping. It could be a replay, so also ping the sender unless it is known to be alive."""
+        """Answer a ping. Unless the sender is known to be alive, ping it back, because the ping may be a replay."""
         self.receive_updates(ping.updates, now)
         self._compare(member, ping, now)
         piggybacked = self._queue.to_carry(_update_of(member))
@@ -155,7 +155,7 @@ class FailureDetector:
         self._late.record(member, delay / PROBE_INTERVAL, now)
 
     def receive_probe(self, asking: Probe, source: Address, now: float) -> None:
-        """Ping a member on behalf of another member that gets no answer from it."""
+        """Ping a member on behalf of a peer whose own pings to that member went unanswered."""
         member = self._table.by_tag(asking.tag)
         if member is None or member.address is None or len(self._relays) >= MAX_RELAYS:
             return
@@ -227,7 +227,7 @@ class FailureDetector:
             self._schedule(member)
 
     def _compare(self, sender: MemberState, ping: Ping, now: float) -> None:
-        """Probe a member if a ping's checksum of live nodes (census) shows that its sender disagrees about it."""
+        """Probe a member if the checksum in a received ping shows that the sender disagrees on whether it is alive."""
         member = self._table.odd_one(ping.nonce, ping.census)
         if member is not None and member is not sender and not member.alive:
             member.witness = sender
@@ -240,7 +240,7 @@ class FailureDetector:
             self._schedule(member)
 
     def _probe_all_dead(self, now: float, witness: MemberState | None = None) -> None:
-        """Probe all dead members after one comes back, because the same link failure may have affected others."""
+        """Probe all dead members when one of them comes back, because one link failure may have hidden them all."""
         if now < self._tried_dead + DEAD_PROBE_PAUSE:
             return
         self._tried_dead = now
@@ -260,7 +260,7 @@ class FailureDetector:
         return min(agenda, rounds, dead, self._queue.due)
 
     def handle_timer(self, now: float, unix_now: float) -> None:
-        """Send the probes and updates that are due, and declare suspects dead whose timeout has expired."""
+        """Send the probes and updates that are due. Declare a suspected member dead if its timeout has expired."""
         while self._agenda and self._agenda[0][0] <= now:
             due, _, member = heapq.heappop(self._agenda)
             if due == member.due and self._table.members.get(member.peer) is member:
@@ -286,7 +286,7 @@ class FailureDetector:
         return [member for member in map(self._table.living, drawn) if member.peer not in without][:wanted]
 
     def _next_target(self, now: float, unix_now: float) -> MemberState | None:
-        """Return the member to probe in this turn, skipping any that is being probed or has just answered."""
+        """Return the next member to probe. Skip members that are being probed or have just answered."""
         for distance in distances(int(unix_now / PROBE_INTERVAL), self._table.size - 1):
             member = self._table.ahead(distance)
             if member.probe is None and now - member.heard > PROBE_INTERVAL / 2:
@@ -402,5 +402,5 @@ class FailureDetector:
 
 
 def _update_of(member: MemberState) -> MembershipUpdate | None:
-    """If a member is suspect or dead, return the update that says so, for the member to refute. Otherwise None."""
+    """Return the update that declares a member suspect or dead, so that it can object. None if it is neither."""
     return member.update if member.life in (Life.SUSPECT, Life.DEAD) else None

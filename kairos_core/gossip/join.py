@@ -42,14 +42,14 @@ class Introducer:
             self._send(Push((own.raw,)), address)
 
     def receive_who(self, member: MemberState, asked: Who, source: Address, now: float) -> None:
-        """Answer a WHO request with this node's `peers` entry. Raises ProtocolError (replayed, greedy)."""
+        """Answer an identity request with this node's `peers` entry. Raises ProtocolError (replayed, greedy)."""
         self._detector.receive_ack(member, Ack(asked.nonce, asked.incarnation, asked.digest), source, now)
         own = self._ledger.held(PEERS, str(self._me))
         if own is not None:
             self._disseminator.give(member, [own], source, now)
 
     def receive_from_stranger(self, tag: bytes, message: Datagram, source: Address) -> Entry | None:
-        """Answer an unknown node's ping, or return the `peers` entry that it pushed. Raises ProtocolError."""
+        """Answer a ping from an unknown node, or return the `peers` entry that the node sent. Raises ProtocolError."""
         match message:
             case Ping(nonce):
                 self._send(Who(nonce, self._detector.incarnation, self._ledger.digest), source)

@@ -79,7 +79,7 @@ class MemberState:
     witness: MemberState | None = field(default=None, repr=False)  # a peer that reaches it while we do not
 
     def took(self, seconds: float) -> None:
-        """Record a probe's round-trip time. A slow answer has little weight: the peer may just have been busy."""
+        """Record a probe's round-trip time. A slow answer counts less, because the peer may just have been busy."""
         known = self.round_trip
         self.round_trip = seconds if known is None else min(seconds, known * MAX_ROUND_TRIP_GROWTH)
 
@@ -90,7 +90,7 @@ class MemberState:
 
     @property
     def alive(self) -> bool:
-        """True if the peer is alive, or a suspect whose timeout has not expired."""
+        """True if the peer is alive, or is suspected of failure but not yet declared dead."""
         return self.life in (Life.ALIVE, Life.SUSPECT)
 
     @property
@@ -109,7 +109,7 @@ class MemberState:
         self.candidates = list(known)[:MAX_CANDIDATES]
 
     def prefer(self, address: Address, now: float) -> None:
-        """Move an address that just worked to the front. A relayed one moves only if no direct one worked lately."""
+        """Try this working address first from now on, unless it is relayed and a direct address worked recently."""
         if address.is_detour and now < self.direct_at + PROOF:
             self.learn([address])
             return
@@ -121,7 +121,7 @@ class MemberState:
 
 
 class Membership:
-    """The table of peers, without this node. `ours` is this node's tag (short ID), its position in the ring."""
+    """The table of all other peers, ordered in a ring by short ID (tag). `ours` is this node's own tag."""
 
     def __init__(self, ours: bytes) -> None:
         self.members: dict[PeerId, MemberState] = {}
@@ -172,11 +172,11 @@ class Membership:
         return self._by_tag[self._ring[place]]
 
     def ahead(self, distance: int) -> MemberState:
-        """Return the next live peer in the ring, skipping `distance` peers. At least one peer must be alive."""
+        """Return the live peer that follows this node in ID order, skipping `distance` peers. One must be alive."""
         return self.living((bisect_left(self._ring, self._ours) + distance) % len(self._ring))
 
     def neighbours(self) -> tuple[MemberState | None, MemberState | None]:
-        """Return this node's predecessor and successor in the ring of live peers.
+        """Return the two live peers just before and after this node in the ring of peers, which is sorted by ID.
 
         The ring is ordered by tag, so all nodes agree on it, and an entry forwarded to each neighbour reaches all
         nodes.
@@ -187,7 +187,7 @@ class Membership:
         return self.living(at - 1), self.living(at % len(self._ring))
 
     def census(self, nonce: int) -> bytes:
-        """Return a checksum (XOR of tags) of a sample of the live nodes, this one included. The nonce picks the sample.
+        """Return a checksum (XOR of short IDs) of a sample of the live nodes, including this one, picked by the nonce.
 
         The nonce's lowest three bits are the sample's depth; the other bits, with a 1 appended, are a factor. A tag is
         in the sample if tag x factor modulo 2^64 is below 2^(64 - depth). Takes 0.1 us per live node.
@@ -233,7 +233,7 @@ class Membership:
             self.dead.pop(member.peer, None)
 
     def saw(self, member: MemberState, now: float, incarnation: int | None = None) -> bool:
-        """Record that a member is alive. Return True if this refutes a suspicion, so that peers must be informed."""
+        """Mark a member as alive. Return True if this ends a suspicion, in which case peers must be told."""
         was, then = member.life, member.incarnation
         member.heard, member.misses = now, 0
         if incarnation is not None:

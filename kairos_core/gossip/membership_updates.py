@@ -1,4 +1,4 @@
-"""Queues outgoing membership updates: each is pushed to a few peers, then piggybacked on probes and answers.
+"""Queues outgoing membership updates. Each update is sent to a few peers, then attached to probes and their answers.
 
 Source: Das, Gupta, Motivala 2002, "SWIM", section 4.1 (each update is piggybacked a multiple of log n times).
 """

@@ -18,7 +18,7 @@ from kairos_core.model import Address
 
 
 def distances(turn: int, peers: int) -> tuple[int, ...]:
-    """Return the ring distances (0 to `peers` - 1) of the members to probe: this turn's target, then fallbacks."""
+    """Return the members to probe as offsets (0 to `peers` - 1) in the ring of peers: the target, then fallbacks."""
     number, at = divmod(turn, peers)
     order = _round(number, peers)
     return order[at:] + order[:at]
@@ -46,14 +46,14 @@ WITNESS_MISSES = 4
 def ask_for_help(
     member: MemberState, nonce: int, send: Callable[[Datagram, Address], None], drawn: Iterable[MemberState] = ()
 ) -> None:
-    """Ask other peers to probe a member: its usual helper (`witness`) and the random peers in `drawn`, once each."""
+    """Ask other peers to probe a member for us. Its usual helper and each random peer in `drawn` get one request."""
     for helper in dict.fromkeys((member.witness, *drawn)):
         if helper is not None and helper.alive and helper.address is not None:
             send(Probe(nonce, member.tag), helper.address)
 
 
 def review_witness(member: MemberState, table: Membership) -> None:
-    """Pick a helper for indirect probes (`witness`) if a new member misses probes; drop it if the member is dead."""
+    """Choose a peer to probe a new, unresponsive member on our behalf. Forget that helper if the member is dead."""
     if member.life is Life.DEAD and member.misses % WITNESS_MISSES == 0:
         member.witness = None
     elif member.life is Life.UNKNOWN and member.witness is None and member.misses >= MISSES_BEFORE_GUESS:

@@ -14,7 +14,7 @@ from kairos_core.model import Address, PeerId
 
 
 class RelayedProber:
-    """Looks for another path to a member: a relay if the member is silent, or a direct path if it is relayed."""
+    """Probes other paths to a member: a relay if the member does not answer, or a direct path if a relay is in use."""
 
     def __init__(
         self,
@@ -23,7 +23,7 @@ class RelayedProber:
         find: Callable[[PeerId], Address | None],
         ours: Callable[[], Collection[Address]],
     ) -> None:
-        """`find` returns a peer's relayed address, if there is one; `ours` returns the addresses of this node."""
+        """Create the prober. `find` returns a peer's relayed address, if any; `ours` returns this node's addresses."""
         self._random, self._ping, self._find, self._ours = random, ping, find, ours
 
     def begin(self, member: MemberState) -> Address | None:
@@ -40,7 +40,7 @@ class RelayedProber:
             self._ping(member, nonce, relayed)
 
     def _search(self, member: MemberState) -> None:
-        """Ping a relayed member at one of its direct addresses, a different one each time."""
+        """Ping one direct address of a member that is now reached by relay. Each call tries a different address."""
         if member.address is None or not member.address.is_detour:
             return
         ours = self._ours()  # machines behind two routers may have the same address
@@ -51,7 +51,7 @@ class RelayedProber:
             self.test(member, direct)
 
     def test(self, member: MemberState, address: Address) -> None:
-        """Ping a relayed member at an address that may reach it directly."""
+        """Test whether a member that is now reached by relay answers a ping at the given direct address."""
         if member.address is not None and member.address.is_detour and not address.is_detour:
             if member.search is None:  # kept until it is answered: a slow answer counts too
                 member.search = self._random.getrandbits(32)

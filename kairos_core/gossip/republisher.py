@@ -1,4 +1,4 @@
-"""Chooses the persistent entries that this node republishes because their authors are offline and cannot renew them.
+"""Chooses the persistent ledger entries that this node republishes for offline authors, who cannot renew them.
 
 Every member archives all originals on disk. A new or returning node must get them from the ledger, where an entry
 expires after a day. So members publish the originals of offline authors, unchanged, inside entries of their own
@@ -64,7 +64,7 @@ class Republisher:
         return tuple(hash(raw) for raw in originals_in(entry, self._ledger.held))
 
     def plan(self, living: Iterable[bytes], unix_now: float) -> dict[str, Any]:
-        """Return this node's changes to the `carried` bucket (republished entries), by key. None deletes an entry.
+        """Return the changes to this node's republished entries (bucket `carried`), by key. None means delete.
 
         `living` are the tags of the live peers. Takes 5 us per original.
         """
@@ -104,7 +104,7 @@ class Republisher:
         return held is not None and held.id == entry.id and _is_young(entry, unix_now)
 
     def _republishers(self, unix_now: float) -> dict[OriginalHash, list[int]]:
-        """Return the tags of the nodes that republish each entry. This node always counts, as it renews its copies."""
+        """Return the short IDs of the nodes that republish each entry. This node's own copies always count."""
         republishers: dict[OriginalHash, list[int]] = {}
         tags: dict[PeerId, int] = {}
         for entry, hashes in self._batches.values():
@@ -116,7 +116,7 @@ class Republisher:
         return republishers
 
     def _candidate_count(self, entry: Entry, ring: list[int], rounds: int) -> int:
-        """Return how many nodes should try to republish an entry, after `rounds` rounds in which no node did."""
+        """Return how many nodes should try to republish an entry. The number grows with each unsuccessful round."""
         if rounds == 0 and not entry.is_deleted:
             author = self._tag_of(entry.author)
             if ring[bisect_left(ring, author) % len(ring)] == author:
@@ -124,12 +124,12 @@ class Republisher:
         return FIRST_CANDIDATES << 2 * min(rounds, 16)
 
     def _position(self, entry: Entry) -> int:
-        """Return an entry's position in the ring of members. The members after that position may republish it."""
+        """Return an entry's position in the hash ring of members. The next members in the ring may republish it."""
         place = f"{entry.bucket}/{entry.key}".encode()
         return int.from_bytes(hashlib.blake2b(place, digest_size=8, key=self._ledger.network).digest())
 
     def _distance(self, ring: list[int], entry: Entry) -> int:
-        """Return how many live members are ahead of this node in the line to republish an entry."""
+        """Return how many live members have priority over this node for republishing a ledger entry."""
         return (bisect_left(ring, self._tag) - bisect_left(ring, self._position(entry))) % len(ring)
 
     def _first(self, tags: list[int], entry: Entry) -> int:
@@ -155,7 +155,7 @@ def _is_young(entry: Entry, unix_now: float) -> bool:
 
 
 def _repack(mine: Mapping[str, tuple[OriginalHash, ...]], wanted: Mapping[OriginalHash, Entry]) -> dict[str, Any]:
-    """Return the batches to rewrite, by name, so that each entry that this node republishes is in one batch.
+    """Return the batches of republished entries to rewrite, by name, so that each entry is in exactly one batch.
 
     A batch is repacked if half of its originals are no longer wanted, or if it is half empty and more are waiting.
     """

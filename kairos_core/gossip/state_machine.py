@@ -76,7 +76,7 @@ class PeerDead:
 
 @dataclass(frozen=True, slots=True)
 class SyncWanted:
-    """Event: a peer's ledger differs from ours by too much for datagrams, so sync over a stream.
+    """An event that requests a sync over a stream, because a peer's ledger differs too much to sync by datagrams.
 
     `give` and `want` name entries by their short ids; where both are empty, the whole ledgers are compared.
     """
@@ -239,7 +239,7 @@ class Gossip:
             self._disseminator.announce([change.entry for change in merged], sender, now)
 
     def ban(self, peers: Collection[PeerId]) -> None:
-        """Forget revoked peers and refuse their traffic. Keep their entries, so that ledger digests still match."""
+        """Forget revoked peers and refuse their traffic. Their ledger entries stay, so that ledger digests match."""
         self._banned = {tag_of(peer, self.ledger.network): peer for peer in peers}
         for peer in peers:
             self._forget(peer)
@@ -350,7 +350,7 @@ class Gossip:
         return self._events.popleft() if self._events else None
 
     def _use_keys(self, unix_now: float) -> None:
-        """Switch to the keys of the current epoch. Every public method that may send a datagram calls this first."""
+        """Switch to the current encryption keys. Every public method that may send a datagram calls this first."""
         epoch = (self._keyring.epoch(unix_now), self._keyring.switches)
         if epoch != self._epoch:
             self._seal.use(self._keyring.accepted(unix_now))

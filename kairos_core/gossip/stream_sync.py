@@ -1,4 +1,4 @@
-"""Syncs two ledgers over a stream: the caller's messages and the listener's responses.
+"""Syncs two ledgers over a stream: builds the messages of the connecting peer (the caller) and of the listener.
 
 The caller OFFERs the IDs of all its entries. The listener sends the ENTRIES that the caller lacks, and WANTs those that
 it lacks itself. The caller sends those, then DONE. Both ledgers end as the union. A caller that already knows the
@@ -19,12 +19,12 @@ from kairos_core.ledger.quota import MAX_ENTRIES
 
 
 def offer(ledger: Ledger) -> Offer:
-    """Return the first message of the peer that starts a sync: its entry IDs, up to the receiver's limit."""
+    """Return the message that starts a ledger sync. It lists this node's entry IDs, up to the receiver's limit."""
     return Offer(b"".join(islice(ledger.short_ids(), MAX_ENTRIES)))
 
 
 def settle(ledger: Ledger, give: Iterable[bytes], want: Iterable[bytes]) -> Iterator[Message]:
-    """Yield the messages that send the entries with the IDs in `give`, and request those in `want`."""
+    """Yield the sync messages that send entries to a peer (IDs in `give`) and request entries (IDs in `want`)."""
     yield from _entries(ledger, give)
     yield Want(b"".join(want))
 

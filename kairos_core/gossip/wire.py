@@ -301,7 +301,7 @@ def split_ids(joined: bytes) -> Iterator[bytes]:
 
 
 def in_datagrams(entries: Iterable[bytes]) -> Iterator[Push]:
-    """Pack entries into as few PUSH messages as fit, in order."""
+    """Pack ledger entries, in order, into as few datagram-sized PUSH messages as possible."""
     batch: list[bytes] = []
     size = 0
     for raw in entries:

@@ -176,7 +176,7 @@ def _further_masters(it: ClusterFacts) -> Finding | None:
 
 
 def _spares(it: ClusterFacts) -> Finding | None:
-    """Check that there is a spare node to replace a lost master, in networks where only spares may do so."""
+    """Check that a spare node can replace a lost master. This applies only where other nodes may not be promoted."""
     mandate, decision = it.view.mandate, it.actions.decision
     if mandate is None or decision is None or not decision.masters:
         return None
@@ -226,7 +226,7 @@ def _engine(it: ClusterFacts) -> Finding | None:
 
 
 def _forced(it: ClusterFacts) -> Finding | None:
-    """Check whether p2p.role requests a master role that can no longer be granted after the election."""
+    """Check whether p2p.role asks for a master role that this node cannot get because the election is over."""
     wish, decision = it.spec.wish, it.actions.decision
     if decision is None or wish is None or not wish.is_master or it.actions.role is not Role.WORKER:
         return None

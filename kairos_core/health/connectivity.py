@@ -64,7 +64,7 @@ def way_to(member: Mapping[str, Any]) -> str:
 
 
 def examine_reach(it: Situation, reaches: Mapping[PeerId, Connectivity]) -> Iterator[Finding]:
-    """Report the peer with the most missing tunnels. This node's own tunnels are checked by the network plugin."""
+    """Report the peer that lacks the most VPN tunnels. The network plugin checks this node's own tunnels."""
     me = it.view.me
     lacking = {peer: lost for peer, reach in reaches.items() if peer != me and (lost := reach.unreached - {me})}
     if lacking:

@@ -1,4 +1,4 @@
-"""Reports high latency between masters. etcd waits for a majority of them on every write."""
+"""Reports high latency between masters, because etcd waits for a majority of the masters on every write."""
 
 from __future__ import annotations
 

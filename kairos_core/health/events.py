@@ -1,4 +1,4 @@
-"""Records the recent events of a cluster, by comparing each view of the cluster with the previous one. No I/O."""
+"""Records a cluster's recent events by comparing each snapshot of the cluster with the previous one. No I/O."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class History:
         self._before: Situation | None = None
 
     def note(self, now: Situation, unix_now: float) -> None:
-        """Record the cluster's changes since the previous call as events. Unchanged parts of the view are skipped."""
+        """Record the cluster's changes since the previous call as events. Unchanged parts of its state are skipped."""
         before, self._before = self._before, now
         if before is not None:
             changes = (*self._liveness(before, now, unix_now), *_decision(before, now), *_reports(before, now))
@@ -71,7 +71,7 @@ def _decision(before: Situation, now: Situation) -> Iterator[_Change]:
 
 
 def _reports(before: Situation, now: Situation) -> Iterator[_Change]:
-    """Yield changes of role and engine state. A machine's first report is skipped, because it may be months old."""
+    """Yield changes of node role and Kubernetes state. Skip a machine's first report, which may be months old."""
     if before.view.reports is now.view.reports:
         return
     for peer, report in now.view.reports.items():

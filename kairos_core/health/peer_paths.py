@@ -20,7 +20,7 @@ _FORWARD = "enable PCP or NAT-PMP on one of the routers, or forward the UDP port
 
 @dataclass(frozen=True, slots=True)
 class PathFacts:
-    """The facts about the path to a live peer. `ours` and `theirs` hold each side's `Reachability`, or are empty."""
+    """Facts about the network path to a live peer. `ours` and `theirs` describe each side's NAT, or are empty."""
 
     endpoint: Address | None = None  # where the peer answers
     relay: str = ""
@@ -98,7 +98,7 @@ def _side_with(reachability: str, facts: PathFacts) -> str:
 
 
 def examine_paths(paths: Iterable[tuple[str, PeerPath]]) -> Iterator[Finding]:
-    """Yield one finding per group of peers with the same path and reason. `paths` has (peer name, path) pairs."""
+    """Yield one finding for all peers reached in the same way for the same reason. `paths` holds (name, path) pairs."""
     groups: dict[PeerPath, list[str]] = {}
     for name, path in sorted(paths):
         if path.kind:

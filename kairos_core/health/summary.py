@@ -93,12 +93,12 @@ class Situation:
         return " and ".join(filter(None, (", ".join(shown[:-1]), shown[-1])))
 
     def is_silent(self, peer: PeerId) -> bool:
-        """Return True if a machine does not answer although it has had enough time."""
+        """Return True if a machine has had enough time to answer, but does not answer."""
         return peer not in self.view.alive and peer not in self.arriving
 
     @property
     def nodes(self) -> frozenset[PeerId]:
-        """The machines of the network, without bridges, which are temporary."""
+        """The machines of the network, excluding the temporary `kairos bridge` peers."""
         return frozenset(peer for peer, node in self.view.nodes.items() if node.kind == "node")
 
     @property
@@ -167,7 +167,7 @@ def _silence(it: Situation, findings: Sequence[Finding]) -> Finding:
 
 
 def _if_gone(it: Situation) -> str:
-    """Return advice on deleting a single unresponsive worker, or "" if its node name is ambiguous or unsafe."""
+    """Return advice on how to delete the one unresponsive worker, or "" if its node name is ambiguous or unsafe."""
     peer, *others = it.silent
     name = it.view.nodes[peer].node
     is_worker = it.view.reports.get(peer, Report()).role == "worker"

@@ -75,7 +75,7 @@ class DiscoveryHost(DiscoveryResources, ABC):
         """Report a possible peer address. Cheap; duplicates and this node's own addresses are allowed."""
 
     def knock(self, address: Address) -> None:
-        """Report an untrusted peer address, or one behind a NAT that needs hole punching.
+        """Report a possible peer address that is untrusted, or that is behind a NAT and needs hole punching.
 
         The node sends datagrams to it for ten seconds, and opens a stream only if it gets a reply. Otherwise like
         `found`.
@@ -139,7 +139,7 @@ class LedgerStore(ABC):
 
 @dataclass(frozen=True, slots=True)
 class PeerLink:
-    """A peer for a network plugin: its ID, its last known underlay address, and whether it is alive."""
+    """A peer as a network plugin sees it: its ID, its last known address outside the VPN, and whether it is alive."""
 
     peer: PeerId
     address: Address | None
@@ -154,7 +154,7 @@ class NetworkHost(RelayedAddressSource, ExternalAddressSource, ABC):
 
     @property
     def is_needed(self) -> bool:
-        """True if Kubernetes will keep using this network after the agent has stopped.
+        """True if Kubernetes will keep using this network after the Kairos agent has stopped.
 
         The plugin should then leave the network and its interface in place for the next agent, because pods use them.
         """
@@ -173,7 +173,7 @@ class NetworkHost(RelayedAddressSource, ExternalAddressSource, ABC):
         """Derive a 32-byte secret for a purpose from the token. It is the same on all nodes and does not rotate."""
 
     def current_secret(self, purpose: str) -> bytes:
-        """Like `secret`, but revoked machines do not know it. Each secret rotation changes it and wakes `changes`."""
+        """Derive a secret that revoked machines do not know. Each secret rotation changes it and triggers `changes`."""
         return self.secret(purpose)
 
     @abstractmethod
@@ -185,7 +185,7 @@ class NetworkHost(RelayedAddressSource, ExternalAddressSource, ABC):
 
     @abstractmethod
     def published(self, topic: str) -> Mapping[PeerId, Mapping[str, Any]]:
-        """Return what every node (this one too) has published under a topic."""
+        """Return the ledger entry that each node, including this one, has published in a topic (a plugin's bucket)."""
 
     @abstractmethod
     def links(self) -> tuple[PeerLink, ...]:
@@ -204,7 +204,7 @@ class NetworkHost(RelayedAddressSource, ExternalAddressSource, ABC):
 
     @abstractmethod
     def release(self, pool: IPv4Network, guest: str) -> None:
-        """Release the address leased for a guest, if there is one."""
+        """Release the VPN address that was leased for a guest (a plain WireGuard client), if there is one."""
 
     @abstractmethod
     def leases(self, pool: IPv4Network) -> Mapping[IPv4Address, PeerId]:
@@ -212,7 +212,7 @@ class NetworkHost(RelayedAddressSource, ExternalAddressSource, ABC):
 
     @abstractmethod
     def changes(self) -> AsyncIterator[None]:
-        """Yield whenever topics, leases or links may have changed. Several changes may cause a single yield."""
+        """Yield whenever ledger topics, address leases or peers may have changed. Several changes may yield once."""
 
     @abstractmethod
     def dropped(self, drop: str, count: int = 1) -> None:
@@ -306,7 +306,7 @@ class Engine(ABC):
 
     @abstractmethod
     async def apply(self, plan: NodePlan) -> None:
-        """Make the node run this plan: install, configure, start or restart Kubernetes as needed. Idempotent.
+        """Apply this Kubernetes configuration: install, configure, start or restart as needed. Idempotent.
 
         Returns when Kubernetes is starting, without waiting until it is ready. Raises EngineError.
         """
@@ -355,7 +355,7 @@ class Engine(ABC):
         return ()
 
     def preview(self, plan: NodePlan) -> Preview:
-        """Return what `apply` would run and why, without changing anything. Raises EngineError for an invalid plan."""
+        """Return what `apply` would run and why, changing nothing. Raises EngineError for an invalid configuration."""
         raise EngineError(f"{type(self).__name__} does not support a preview. See its log for what it runs.")
 
     async def service(self) -> EngineService | None:

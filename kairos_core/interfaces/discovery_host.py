@@ -65,7 +65,7 @@ class RelayHints:
 
 
 class DiscoveryResources:
-    """The `DiscoveryHost` features needed only for discovery outside the LAN. By default, they provide nothing."""
+    """The `DiscoveryHost` features for discovery outside the LAN. Their default implementations provide nothing."""
 
     @cached_property
     def relay_hints(self) -> RelayHints:
@@ -74,7 +74,7 @@ class DiscoveryResources:
 
     @property
     def is_alone(self) -> bool:
-        """True if this node has no live peer, even if it does not need one."""
+        """True if this node has no live peer, whether or not the node needs peers."""
         return False
 
     @property
@@ -103,10 +103,10 @@ class DiscoveryResources:
         return None
 
     def publish(self, topic: str, value: Mapping[str, Any] | None) -> None:
-        """Write this node's own entry of a topic, like `NetworkHost.publish`. The default does nothing."""
+        """Write this node's ledger entry in a topic, like `NetworkHost.publish`. The default does nothing."""
 
     def published(self, topic: str) -> Mapping[PeerId, Mapping[str, Any]]:
-        """Return what every node (this one too) has published under a topic."""
+        """Return the ledger entry that each node, including this one, has published in a topic (a plugin's bucket)."""
         return {}
 
     def dropped(self, drop: str) -> None:
@@ -126,7 +126,7 @@ class DiscoveryResources:
         """
 
     def lane(self, receive: Receive) -> AbstractContextManager[Send]:
-        """Share the node's UDP socket with the DHT (KRPC, BEP 5), so that DHT nodes see the address that peers can use.
+        """Let the BitTorrent DHT (KRPC, BEP 5) use the node's UDP socket, so that it sees the address peers can use.
 
         The context manager yields the send function. Inside it, `receive` gets each datagram whose first byte is `d`;
         it may raise ProtocolError, which is counted.
@@ -140,8 +140,7 @@ class RelayedAddressSource:
     """Provides relayed addresses. Discovery plugins implement it; network plugins call it through their host."""
 
     def detour(self, service: str, port: int, peer: PeerId) -> Address | None:
-        """Return a relayed address: a local address that forwards to a peer's service. None if no relay reaches the
-        peer.
+        """Return a local address that forwards to a peer's service through a relay; None if no relay reaches it.
 
         UDP sent to it reaches the service of the same name on the peer. Traffic from the peer arrives from that address
         at the local `port`. The service `gossip` is the transport, and its addresses also accept TCP. The address is in

@@ -57,11 +57,11 @@ class JobHost(ABC):
 
     @abstractmethod
     def publish(self, topic: str, value: Mapping[str, Any] | None) -> None:
-        """Write this node's own entry of a topic; None deletes it. Raises NetworkError for a value over 16 KiB."""
+        """Write this node's ledger entry in a topic; None deletes it. Raises NetworkError for a value over 16 KiB."""
 
     @abstractmethod
     def published(self, topic: str) -> Mapping[PeerId, Mapping[str, Any]]:
-        """Return what every member (this one too) has published under a topic."""
+        """Return the ledger entry that each member, including this node, has published in a topic."""
 
     @abstractmethod
     def values(self, prefix: str) -> Mapping[str, Any]:
@@ -91,7 +91,7 @@ class JobHost(ABC):
         return any(each.peer == peer and each.alive for each in self.members())
 
     def dropped(self, name: str) -> None:  # noqa: B027 - optional
-        """Count a refused request under a name, for the status and the metrics."""
+        """Increment the named counter of refused requests, which the status and the metrics show."""
 
 
 class Job(ABC):

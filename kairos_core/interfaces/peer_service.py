@@ -11,7 +11,7 @@ class PeerService(ABC):
 
     @abstractmethod
     async def serve(self, stream: Stream, host: JobHost) -> None:
-        """Exchange messages with one caller. Must not block the event loop; up to 64 calls run concurrently.
+        """Exchange messages with one connecting peer. Must not block the event loop; up to 64 calls run at once.
 
         `stream.peer` is authenticated and a member, but any holder of the token is a member: authorize the request
         here. There is no time limit. The node cancels the call within a second if the caller is revoked, and closes

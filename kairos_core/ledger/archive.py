@@ -1,4 +1,4 @@
-"""The archive: keeps persistent entries, such as values and roles set by users, after their lease expires.
+"""The archive: keeps persistent ledger entries, such as values and roles set by users, after they expire.
 
 The ledger drops an entry when its lease expires. For each persistent key (`is_kept`), the archive keeps the winning
 *original*: the entry as its author signed it. Originals come from the ledger, from this machine's disk, and from
@@ -31,7 +31,7 @@ class Archive:
     """Stores persistent ledger entries by bucket and key, even after they have expired."""
 
     def __init__(self, tell: Callable[[Entry, Entry | None], None]) -> None:
-        """Create an empty archive. It calls `tell(new, previous)` whenever it stores an entry."""
+        """Create an empty archive. The archive calls `tell(new, previous)` whenever it stores an entry."""
         self._on_archived = tell
         self._entries: dict[Place, Entry] = {}
         self._count, self._bytes = 0, 0  # expired originals, without deletions; `trim` recounts them
@@ -50,7 +50,7 @@ class Archive:
         return (entry.bucket, entry.key) in self._entries or is_kept(entry)
 
     def is_news(self, entry: Entry, unix_now: float) -> bool:
-        """Return True if the entry would replace the archived one. An entry dated too far in the future loses."""
+        """Return True if an entry would replace the archived version. Entries dated too far in the future never do."""
         if not self.keeps(entry):
             return False
         current = self._entries.get((entry.bucket, entry.key))
@@ -60,7 +60,7 @@ class Archive:
         return (is_current_hidden and not is_hidden) or standing(entry) > standing(current)
 
     def has_room(self, entry: Entry) -> bool:
-        """Return True if the entry may be archived. A full archive rejects only values with new keys.
+        """Return True if the archive has room for an entry. A full archive rejects only values with new entry keys.
 
         `trim` evicts values to make room for other entries, so deleting or setting a role always works. Old deletions
         are evicted before values, so a client that keeps creating and deleting keys does not fill the archive.

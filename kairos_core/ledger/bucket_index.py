@@ -1,4 +1,4 @@
-"""An index of keys by bucket, so that reading a small bucket stays fast however large the ledger is."""
+"""An index of ledger entry keys by bucket, so that reading a small bucket stays fast in a large ledger."""
 
 from __future__ import annotations
 

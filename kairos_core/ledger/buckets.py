@@ -1,4 +1,4 @@
-"""The fixed policy of each bucket: which nodes may write a key, and which of two entries wins.
+"""The fixed policy of each ledger bucket: which nodes may write an entry, and which of two versions wins.
 
     own    only the node named in the key (its last part, `…/<peer id>`) may write; the later entry wins
     lww    any member may write; the later entry wins
@@ -73,7 +73,7 @@ def policy_of(bucket: str) -> Policy:
 
 
 def is_writer(bucket: str, key: str, author: PeerId) -> bool:
-    """Return True if the author may write this key."""
+    """Return True if the author may write the ledger entry with this bucket and entry key."""
     if policy_of(bucket) in (Policy.LWW, Policy.CLAIM):
         return True
     return key.rpartition("/")[2] == str(author)
@@ -89,7 +89,7 @@ def check_value(entry: Entry) -> None:
 
 
 def rank(entry: Entry) -> tuple[Any, ...]:
-    """Return the sort key that picks the winner of two entries for one key. Different entries never tie."""
+    """Return the sort key that decides which of two versions of a ledger entry wins. Different versions never tie."""
     match policy_of(entry.bucket):
         case Policy.CLAIM:
             # A renewal or a release (a tombstone: it reserves the key until it expires) beats only its own claim.
@@ -132,5 +132,5 @@ def standing(entry: Entry) -> tuple[Any, ...]:
 
 
 def merge(one: Entry, other: Entry) -> Entry:
-    """Return the winner of two entries for the same key."""
+    """Return the winner of two versions of the same ledger entry."""
     return one if rank(one) >= rank(other) else other

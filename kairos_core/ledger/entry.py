@@ -221,7 +221,7 @@ def is_authentic(entry: Entry, network: bytes) -> bool:
 
 
 class Verifier:
-    """Decodes entries and checks their signatures. In simulations many ledgers share one that caches its results."""
+    """Decodes entries and checks their signatures. In simulations, many ledgers share one caching verifier."""
 
     def decode(self, raw: bytes, network: bytes) -> Entry:
         """Return the entry. Raises ProtocolError."""

@@ -28,7 +28,7 @@ class HybridClock:
         return self._last
 
     def observe(self, hlc: int, unix_now: float) -> None:
-        """Advance the clock to a peer's timestamp. Ignore one far in the future, so a wrong clock does not spread."""
+        """Advance the clock to a peer's timestamp. Ignore timestamps far in the future, which a wrong clock causes."""
         if hlc <= stamp(unix_now + MAX_AHEAD):
             self._last = max(self._last, hlc)
 

@@ -60,7 +60,7 @@ _DIGEST_MASK = (1 << 64) - 1
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A visible change: the new entry for a key, and the entry that it replaced."""
+    """A change that ledger readers can see: the new entry, and the entry that it replaced."""
 
     entry: Entry
     previous: Entry | None
@@ -105,11 +105,11 @@ class Ledger:
 
     @property
     def digest(self) -> bytes:
-        """An 8-byte checksum of the ledger. In practice, two ledgers have the same one only if their entries match."""
+        """An 8-byte checksum of the ledger. In practice, equal checksums mean that two ledgers have equal entries."""
         return self._digest.to_bytes(SHORT_ID)
 
     def short_ids(self) -> Iterator[bytes]:
-        """Yield the short id of every entry, declined ones included."""
+        """Yield the short ID of every ledger entry, including entries that were declined for exceeding a quota."""
         return chain(self._by_short_id, self._declined)
 
     def knows(self, short_id: bytes) -> bool:
@@ -179,7 +179,7 @@ class Ledger:
         self.archive.place(entry, unix_now)
 
     def _archive_republished(self, republished: Entry, unix_now: float) -> None:
-        """Archive the entries that a member republishes. Stop at the first forged one, to bound signature checks."""
+        """Archive entries that a member republishes for others. Stop at the first forgery to limit signature checks."""
         for raw in originals_in(republished, self.held):
             try:
                 original = self._verifier.decode(raw, self.network)
@@ -218,7 +218,7 @@ class Ledger:
         return self._place(signed, unix_now)
 
     def _exceeded_local_limit(self, entry: Entry, current: Entry | None, original: Entry | None) -> str:
-        """Return the limit that a local write would exceed, or "". New values must leave spare room in the ledger."""
+        """Return the limit that a write by this node would exceed, or "". New values may not fill the ledger fully."""
         demand, replaced = Demand.of(entry), Demand.of(current) if current else None
         is_again = original is not None and not original.is_deleted and original.value == entry.value
         if not is_again and (use := self.quota.refusal(demand, replaced)):
@@ -226,7 +226,7 @@ class Ledger:
         return self.quota.obstacle(demand, replaced) if self.archive.has_room(entry) else "values of offline machines"
 
     def held(self, bucket: str, key: str) -> Entry | None:
-        """Return the entry stored for a key, even if it is not visible. The archive is not searched."""
+        """Return the entry stored for an entry key, even if readers cannot see it. The archive is not searched."""
         return self._entries.get((bucket, key))
 
     def get(self, bucket: str, key: str, unix_now: float) -> Entry | None:
@@ -239,7 +239,7 @@ class Ledger:
         return (entry for entry in self.standing() if is_visible(entry, unix_now))
 
     def standing(self) -> Iterator[Entry]:
-        """Yield the winning entry of each key, including hidden ones. These are the entries to save."""
+        """Yield the entries to save on disk: the winning version for each entry key, even if it is not visible."""
         yield from (entry for entry in self._entries.values() if not self._is_archived(entry))
         yield from self.archive
 
@@ -262,7 +262,7 @@ class Ledger:
         return gone
 
     def renewals(self, peer: PeerId, unix_now: float) -> list[Entry]:
-        """Return up to MAX_RENEWALS entries that this node must sign again now.
+        """Return up to MAX_RENEWALS entries that this node must sign again now so that they do not expire.
 
         These are its own entries, and those that others set for it (such as its role), whose authors may be offline. An
         entry is due after a quarter of its lease, or if it is in the future because the clock was set back. An archived
@@ -283,7 +283,7 @@ class Ledger:
         return self.held(entry.bucket, entry.key) is not None or not self.quota.obstacle(Demand.of(entry))
 
     def _epoch(self, entry: Entry, hlc: int) -> int:
-        """Return an entry's `epoch` field. It is the write time for `lww` entries and deletions of persistent ones."""
+        """Return an entry's `epoch` field: the write time, for shared values and deletions of persistent entries."""
         is_dated = policy_of(entry.bucket) is Policy.LWW or (entry.is_deleted and self.archive.keeps(entry))
         return int(unix_time(hlc)) if is_dated and not entry.epoch else entry.epoch
 

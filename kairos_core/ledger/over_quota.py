@@ -32,7 +32,7 @@ class Stub:
 
 
 class OverQuota:
-    """The entries declined for exceeding a quota. Calls `toggle(id, sign)` on each addition (1) or removal (-1)."""
+    """Tracks entries declined for exceeding a quota. Calls `toggle(id, sign)` on each addition (1) or removal (-1)."""
 
     def __init__(self, toggle: Callable[[bytes, int], None]) -> None:
         self._toggle = toggle
@@ -49,7 +49,7 @@ class OverQuota:
         return short_id in self._ids
 
     def is_older(self, entry: Entry) -> bool:
-        """Return True if an entry is older than the declined entry for its key."""
+        """Return True if an entry is older than the declined version of the same ledger entry."""
         stub = self._stubs.get((entry.bucket, entry.key))
         return stub is not None and rank(entry) < stub.rank
 
@@ -57,7 +57,7 @@ class OverQuota:
         return len(self) < MAX_DECLINED
 
     def add(self, entry: Entry) -> None:
-        """Remember a declined entry in place of an older one. The caller has checked its signature."""
+        """Remember a declined entry, replacing any older version. Its signature must already be verified."""
         self.remove(entry.bucket, entry.key)
         self._stubs[entry.bucket, entry.key] = Stub(entry.short_id, rank(entry), entry.expires_at, Demand.of(entry))
         self._ids.add(entry.short_id)
@@ -70,7 +70,7 @@ class OverQuota:
             self._toggle(stub.short_id, -1)
 
     def trim(self, quota: Quota, unix_now: float) -> None:
-        """Forget declined entries that have expired or now fit the quota. Those that fit are then requested again."""
+        """Forget declined entries that have expired or now fit the quota. The node then fetches those that fit."""
         over = [place for place, stub in self._stubs.items() if stub.expires_at <= unix_now]
         for place in over:
             self.remove(*place)

@@ -60,7 +60,7 @@ class Share:
 
 
 class Demand(NamedTuple):
-    """The quota that an entry uses, and its author. A tuple, for speed: one is created for every received entry."""
+    """The ledger space that one entry uses, and its author. It is a tuple for speed: each received entry needs one."""
 
     author: PeerId
     is_value: bool
@@ -93,7 +93,7 @@ class Use:
 
     @property
     def is_full(self) -> bool:
-        """True if a value of the maximum size no longer fits."""
+        """True if this limit has no room left for a value of the maximum size."""
         return self.used + (MAX_ENTRY / _MIB if self.unit else 1) > self.limit
 
     def __str__(self) -> str:
@@ -164,7 +164,7 @@ class Quota:
         return taken + demand.size - (current.size if current and is_counted else 0) > AUTHOR_BYTES
 
     def refusal(self, demand: Demand, current: Demand | None = None) -> Use | None:
-        """Return the limit that stops this node from setting a value. Writes that need no more room are exempt."""
+        """Return the limit that stops this node from setting a value. Writes that use no extra space always pass."""
         is_new = current is None or current.is_trace
         if not demand.is_value or demand.is_trace or not (is_new or (current and demand.size > current.size)):
             return None

@@ -59,7 +59,7 @@ def batches(originals: Iterable[Entry]) -> Iterator[list[Entry]]:
 
 
 def originals_in(entry: Entry, held: Held) -> Iterator[bytes]:
-    """Yield the entries republished in a `carried` entry. A split entry needs both halves in `held`. Never raises."""
+    """Yield the original entries inside a republished batch. A split entry needs both halves stored. Never raises."""
     payload = _payload(entry)
     if isinstance(payload, list):
         yield from (original for original in payload if isinstance(original, bytes))

@@ -1,4 +1,4 @@
-"""A sketch (compact summary) of a set of IDs. Comparing two costs in proportion to the difference that they reveal.
+"""A sketch: a compact summary of a set of IDs. The cost of comparing two sets grows only with their difference.
 
 Source: Yang, Gilad, Alizadeh 2024, "Practical Rateless Set Reconciliation" (SIGCOMM; arXiv:2402.02668). A sketch is an
 infinite row of cells, each the sum of the IDs mapped to it; an ID maps to cell i with probability 1 / (1 + i / 2). A
@@ -31,14 +31,14 @@ _MASK = (1 << 64) - 1
 
 
 class Sketch:
-    """The first CELLS cells of a sketch of entry IDs. The hash is keyed with `network`, so only members know it."""
+    """A compact summary of a set of entry IDs, in CELLS cells. Only members know its hash key (`network`)."""
 
     def __init__(self, network: bytes) -> None:
         self._network = network
         self._cells = [0] * CELLS
 
     def toggle(self, short_id: bytes) -> None:
-        """Add an ID to the sketch, or remove it if it is present. Updates about 11 cells in 5 us."""
+        """Add an ID to the summary (sketch), or remove the ID if it is present. Updates about 11 cells in 5 us."""
         word, places = _map(short_id, self._network, CELLS)
         for place in places:
             self._cells[place] ^= word
@@ -84,7 +84,7 @@ def _peel(cells: list[int], network: bytes) -> set[bytes] | None:
 
 @lru_cache(maxsize=1024)  # a renewed entry leaves the cells it was in; nodes of one process share entries
 def _map(short_id: bytes, network: bytes, size: int) -> tuple[int, tuple[int, ...]]:
-    """Return an ID combined with its checksum, and the sorted indexes (below `size`) of the cells that hold it.
+    """Return an ID combined with its checksum, and the sorted indexes (below `size`) of its cells in the sketch.
 
     The steps of the paper's section 5.3, in floating point as IEEE 754 rounds it, the same everywhere.
     """

@@ -1,1 +1,1 @@
-"""One node as a state machine. It takes messages, timers and observations, and returns work as a `Ready`. No I/O."""
+"""One node as a state machine. It takes messages, timers and observations, and returns the work to do. No I/O."""

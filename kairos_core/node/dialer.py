@@ -1,4 +1,4 @@
-"""Decides to which addresses a node opens streams, and with which sync request."""
+"""Decides which peer addresses a node connects to, and which ledger entries it syncs over each connection."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ more."""
 
 @dataclass(frozen=True, slots=True)
 class SyncRequest:
-    """What a session must sync: IDs of entries to send (`give`) and to fetch (`want`); both empty for a full sync."""
+    """The IDs of the ledger entries to send (`give`) and fetch (`want`). If both are empty, sync the whole ledger."""
 
     give: tuple[bytes, ...] = ()
     want: tuple[bytes, ...] = ()
@@ -90,7 +90,7 @@ class Dialer:
         self._begin(address, errand, is_heard=errand != WHOLE or self.lives(address))
 
     def not_before(self, address: Address) -> float:
-        """Return the time until which an address is ignored when discovered, because dialing it has failed."""
+        """Return the time until which the node ignores a discovered address because connecting to it has failed."""
         return self._not_before.get(address, 0.0)
 
     def lives(self, address: Address) -> bool:
@@ -98,7 +98,7 @@ class Dialer:
         return any(member.alive and member.address == address for member in self._gossip.membership.members.values())
 
     def is_wanted(self, dial: Dial) -> bool:
-        """Return True if a queued dial is still needed; the peer may have appeared in the ledger meanwhile."""
+        """Return True if a queued connection is still needed. It may not be if the peer is now in the ledger."""
         if dial.errand is not None:
             return True
         if len(self._gossip.membership.members) > ENOUGH and dial.address != self._within_limit:
@@ -148,7 +148,7 @@ class Dialer:
 
 
 def _merge_requests(one: SyncRequest | None, other: SyncRequest) -> SyncRequest:
-    """Merge two sync requests. A full sync includes any other."""
+    """Merge two ledger sync requests. If either asks for a full sync, the result is a full sync."""
     if one is None or WHOLE in (one, other):
         return other if one is None else WHOLE
     give, want = dict.fromkeys((*one.give, *other.give)), dict.fromkeys((*one.want, *other.want))

@@ -1,4 +1,4 @@
-"""Runs a node's enrollment protocol, tracks known members, and switches to the network secret in signed orders."""
+"""Enrolls a node in the network, tracks known members, and switches to new network secrets from signed orders."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ class TrustState:
 
 
 class Enrollment:
-    """Connects one node's `EnrollmentProtocol` (`door`), `SecretRotation` (`holder`) and `KnownMembers` (`roll`)."""
+    """Coordinates one node's enrollment protocol, its secret rotation and its list of known members."""
 
     def __init__(
         self, replica: Replica, charter: TrustState, name: str, random: Random, take: Callable[[Iterable[bytes]], None]
     ) -> None:
-        """Switch to the network secret in the saved signed orders. `take` receives orders fetched from peers."""
+        """Start with the network secret from the saved signed orders. Orders fetched from peers go to `take`."""
         self.holder = holder = charter.holder
         self.door = EnrollmentProtocol(
             holder.keyring, random, replica.gossip.drops, lambda bundle: take(decode_bundle(bundle))
@@ -69,7 +69,7 @@ class Enrollment:
         return is_taken
 
     def follow_orders(self, introduce: Callable[[], None]) -> None:
-        """Switch to a new network secret if signed orders set one, and tell peers. `introduce` writes to `peers`."""
+        """If signed orders set a new network secret, switch to it, notify peers, and republish through `introduce`."""
         if not self._read_orders():
             return
         replica, now = self._replica, self._replica.now
@@ -135,7 +135,7 @@ class Enrollment:
             self._replica.output.roll = memory
 
     def _next_members_update(self) -> float:
-        """Return a random time for the next member list update, so that usually one node lists an offline machine."""
+        """Return a random time for the next member list update, so that nodes rarely list the same offline machine."""
         return self._replica.now + HOUSEKEEPING * self._random.uniform(0.2, 1.8)
 
     def _send(self) -> None:

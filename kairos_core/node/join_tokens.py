@@ -17,7 +17,7 @@ from kairos_core.settings import SecretStr
 
 @dataclass(frozen=True, slots=True)
 class JoinTokens:
-    """The join tokens that this node can decrypt: the masters' token from each master, and the workers' token."""
+    """The join tokens that this node can decrypt: the master join token from each master, and the worker join token."""
 
     of_masters: Mapping[PeerId, JoinToken] = field(default_factory=dict)
     of_workers: SecretStr | None = None
@@ -49,7 +49,7 @@ class JoinTokens:
 
 
 def _of_worker(vault: SealedSecrets, cluster_id: str, masters: Sequence[PeerId]) -> str | None:
-    """Return the worker token of the first listed master that shares a token; None if it has no separate one."""
+    """Return the worker join token from the first master in the list that shares any token; None if it has none."""
     for author in masters:
         text = vault.open(cluster_id, WORKER_TOKEN, [author])
         if text or vault.open(cluster_id, JOIN_TOKEN, [author]):
@@ -58,7 +58,7 @@ def _of_worker(vault: SealedSecrets, cluster_id: str, masters: Sequence[PeerId])
 
 
 def _of_master(vault: SealedSecrets, cluster_id: str, author: PeerId) -> JoinToken | None:
-    """Return the join token for masters that `author` shares. If it shares two, return the more recently rotated.
+    """Return the master join token that `author` shares. If there are two, return the more recently rotated one.
 
     The server token counts only together with the worker token, because a master starts its server with both.
     """

@@ -1,4 +1,4 @@
-"""Network time: the wall time that a node uses. It comes from its own clock, or from peers if that clock is far off.
+"""Network time: the wall time that a node uses. The node uses its own clock, or its peers' if its own is far off.
 
 Keys and leases need clocks that roughly agree, and machines without a clock battery start with an arbitrary time. In
 each session both peers send their own clock's time (HELLO), and the node uses the upper median of these and its own. So
@@ -57,12 +57,12 @@ class NetworkTime:
         return self._own + self.offset
 
     def own_ms(self) -> int:
-        """Return the uncorrected time of our own clock in milliseconds, as HELLO carries it."""
+        """Return this machine's uncorrected time in milliseconds, for the HELLO message."""
         return max(0, int(self._own * 1000))
 
     @property
     def offset(self) -> float:
-        """Seconds to add to our own clock; 0.0 as long as it is right within TOLERANCE."""
+        """The correction in seconds to add to this machine's clock; 0.0 if the clock's error is within TOLERANCE."""
         zero = self._own - self._monotonic
         if self._low - zero > TOLERANCE:
             return self._low - zero
@@ -101,7 +101,7 @@ class NetworkTime:
         return is_due
 
     def unheard(self, peers: Iterable[PeerId]) -> Iterator[PeerId]:
-        """Yield the peers to ask for the time: those with outdated readings, and more if the clocks disagree.
+        """Yield the peers to ask for their time: peers whose last reading is old, and others if the clocks disagree.
 
         After a disagreement, MORE_CLOCKS are collected, because the few known so far might be the wrong ones.
         """

@@ -34,7 +34,7 @@ class Level(IntEnum):
 
 @dataclass(slots=True, repr=False)
 class Ready:
-    """The work that the node's driver must do, as a result of all inputs since the previous `Ready`."""
+    """The work that the node's I/O driver must do, collected from all inputs since the driver last asked."""
 
     # 1. Persist.
     durable: DurableState | None = None

@@ -56,7 +56,7 @@ def pause_after(took: float) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """The state of a machine's networks and of its Kubernetes, as the driver sees it before a step."""
+    """The state of a machine's networks and of Kubernetes, as observed before the controller runs."""
 
     attachment: Attachment | None = None
     lan: tuple[str, ...] = ()
@@ -96,7 +96,7 @@ class Reconciler:
         replica.ledger.follow(self._views.note)
 
     def look(self) -> View:
-        """Return the current view of the cluster."""
+        """Return a snapshot of the cluster's current state."""
         alive = self._replica.gossip.membership.alive_peers
         generation, decision = self.actions.local.durable.generation, self.actions.decision
         masters = frozenset(roles.masters(self.view, decision)) if decision else frozenset()
@@ -113,20 +113,20 @@ class Reconciler:
         self._replica.output.durable, self._deferred = durable, effects
 
     def saved(self) -> None:
-        """Apply the deferred effects. Call this after `Ready.durable` was saved."""
+        """Carry out the actions that were waiting for the node's state (`Ready.durable`) to be saved."""
         effects, self._deferred = self._deferred, None
         assert effects is not None
         effects()
 
     def save_failed(self) -> None:
-        """Discard the unsaved `Ready.durable` and its effects. The driver retries after SAVE_AGAIN seconds."""
+        """Discard the unsaved state and the actions waiting for it. The driver retries after SAVE_AGAIN seconds."""
         self._deferred = None
 
     # -- inputs ---------------------------------------------------------------------------------------------------
 
     @property
     def may_step(self) -> bool:
-        """Whether `step` may run: not during a save, nor before approval, when it would create a separate cluster."""
+        """Whether the controller may run: not during a save, nor before approval (it would form its own cluster)."""
         durable = self.actions.local.durable
         is_enrolled = self._replica.is_admitted or durable.ballots.decided or durable.leaving.value
         return self._deferred is None and bool(is_enrolled)
@@ -245,7 +245,7 @@ class Reconciler:
             self._log_once(error)
 
     def _log_once(self, error: ValueError) -> None:
-        """Log a rejected ledger write only once, although each controller run repeats it. The status also shows it."""
+        """Log a rejected ledger write only once, although every controller run retries it. The status shows it too."""
         self.refusal = str(error)
         if str(error) not in self._logged_errors:
             self._logged_errors.add(str(error))

@@ -35,7 +35,7 @@ class Replica:
     """The ledger and the gossip of one node. Its driver calls `tick` before each input, and `ready` after it."""
 
     def __init__(self, gossip: Gossip, clock: NetworkTime, *, carries: bool = False) -> None:
-        """Create the replica. With `carries` (for long-running nodes), it republishes offline authors' entries."""
+        """Create the replica. If `carries` is set (on long-running nodes), it republishes offline authors' entries."""
         self.gossip, self.ledger, self.me = gossip, gossip.ledger, gossip.identity.peer_id
         self.clock, self.now, self.unix_now = clock, 0.0, 0.0
         self.screen, self.dialler = PeerFilter(self.me), Dialer(gossip)
@@ -50,7 +50,7 @@ class Replica:
         self._written: set[Place] = set()  # the `lww` keys that were written here since the start
 
     def tick(self, now: float, unix_now: float) -> None:
-        """Set the current time for all parts of the node, before an input. `unix_now` is from `NetworkTime.read`."""
+        """Set the current time in all parts of the node. Call this before each input; see `NetworkTime.read`."""
         self.now, self.unix_now = now, unix_now
         if self.clock.take_jump():
             self._query_clocks()
@@ -129,7 +129,7 @@ class Replica:
             self.publish_or_log(bucket, key, value)
 
     def retire(self) -> None:
-        """Delete this node's own ledger entries, but keep the shared ones it wrote (roles, values, signed orders)."""
+        """Delete this node's own ledger entries. Shared entries that it wrote (roles, values, signed orders) stay."""
         mine: list[Entry] = [
             entry
             for entry in self.entries()
@@ -157,7 +157,7 @@ class Replica:
             self.hail(address)
 
     def greeted(self, peer: PeerId, unix_ms: int, address: Address | None) -> None:
-        """Handle a peer's HELLO: mark the peer alive, and renew our entries if its clock corrects our time."""
+        """Handle a peer's HELLO: mark the peer alive. If its time corrects our clock, renew our ledger entries."""
         before, self.dialler.has_greeted = self.clock.offset, True
         has_time_changed = self.clock.heard(peer, unix_ms, self.gossip.membership.alive_peers)
         self.unix_now = self.clock.unix_now
@@ -227,7 +227,7 @@ class Replica:
             self._query_clocks()
 
     def _republish_offline(self) -> None:
-        """Republish the offline authors' entries assigned to this node, and delete copies that are no longer needed."""
+        """Republish this node's share of the offline authors' entries, and delete copies that are no longer needed."""
         if self.carrier is None:
             return
         live = [member.tag for member in self.gossip.membership.alive()]
@@ -246,7 +246,7 @@ class Replica:
 
 
 def _left_behind(entry: Entry) -> Mapping[str, Any] | None:
-    """Return the part of a leaving node's entry that must stay: the VPN peers that it has removed permanently."""
+    """Return the part of a leaving node's ledger entry that must stay: its list of permanently removed VPN guests."""
     content = entry.content
     gone = content.get("dismissed") if entry.bucket == VPN_PEERS and isinstance(content, dict) else None
     return {"peers": {}, "dismissed": gone} if gone else None

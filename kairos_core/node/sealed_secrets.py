@@ -31,7 +31,7 @@ class SecretLedger(Protocol):
 
 
 class SealedSecrets:
-    """Reads and writes the encrypted secrets in the ledger. Their keys are `<cluster id>/<name>/<author>`."""
+    """Reads and writes the encrypted secrets in the ledger. Their entry keys are `<cluster id>/<name>/<author>`."""
 
     def __init__(self, shelf: SecretLedger, random: Callable[[int], bytes]) -> None:
         """Set up access to the encrypted secrets. `random` must return cryptographically secure random bytes."""
@@ -44,7 +44,7 @@ class SealedSecrets:
 
     @property
     def public_key(self) -> bytes:
-        """The public key, published in `peers`, with which other nodes encrypt secrets for this node."""
+        """The public key that other nodes use to encrypt secrets for this node. It is published in `peers`."""
         return self._public_key
 
     def share(self, cluster_id: str, name: str, plaintext: str, recipients: Iterable[PeerId], view: View) -> None:

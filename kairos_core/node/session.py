@@ -1,4 +1,4 @@
-"""One end of a sync session: two peers exchange HELLOs, then entries, until each has the entries of both ledgers."""
+"""One side of a ledger sync: two peers greet each other (HELLO), then exchange entries until their ledgers match."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ class SyncSession:
         return Hello(port, self._replica.clock.own_ms())
 
     def receive_hello(self, message: Message, locate: Callable[[int], Address | None]) -> None:
-        """Handle the peer's HELLO. `locate` maps the port in it to the peer's address. Raises ProtocolError."""
+        """Handle the peer's HELLO. `locate` turns the port in the message into an address. Raises ProtocolError."""
         if not isinstance(message, Hello):
             raise ProtocolError(Drop.BAD_HELLO)
         self._replica.greeted(self._peer, message.unix_ms, locate(message.port))
 
     def choose(self, errand: SyncRequest | None) -> SyncRequest | None:
-        """Decide what to sync after the HELLOs, given the request that caused the dial. None means no sync."""
+        """Decide which ledger entries to sync, given the request that opened this connection. None means no sync."""
         if errand is None and (len(self._replica.ledger) <= OFFERED_UNASKED or not self._replica.is_introduced):
             return WHOLE
         return errand
@@ -67,7 +67,7 @@ class SyncSession:
                 self._check_not_blocked()
                 yield None
         elif type(message) in self._asked:  # each is answered with up to the whole ledger
-            raise ProtocolError(Drop.MALFORMED, "a second offer or want")
+            raise ProtocolError(Drop.MALFORMED, "the peer repeated its OFFER or WANT message in one session")
         else:
             self._asked.add(type(message))
         response: Message | None = None

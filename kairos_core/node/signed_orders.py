@@ -22,7 +22,7 @@ class SignedOrders:
     """Stores, publishes and applies the signed orders of one node."""
 
     def __init__(self, replica: Replica, book: OrderBook, obey: Callable[[], None]) -> None:
-        """Start with the saved signed orders in `book`. `obey` is called once after each change of the book."""
+        """Start with the saved signed orders in `book`. Each later change to these orders calls `obey` once."""
         self.book, self._replica, self._apply = book, replica, obey
         self._saved = self._applied = book.version
         self._paused_until, self._is_due = -inf, True
@@ -57,7 +57,7 @@ class SignedOrders:
         self._schedule_check()
 
     def saved(self, *, is_on_disk: bool) -> None:
-        """Apply the signed orders in `Ready.orders` after saving them, even if the save failed. It is then retried."""
+        """Apply the signed orders in `Ready.orders` after an attempt to save them. A failed save is retried later."""
         if is_on_disk:
             self._saved = self.book.version
         if self._applied != self.book.version:

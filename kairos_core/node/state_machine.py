@@ -63,7 +63,7 @@ class PureNode:
             self.replica.receive_datagram(data, source)
 
     def _add_signed_orders(self, trust: TrustState, spec: Spec, sources: Sources) -> Sources:
-        """Create `SignedOrders` and `Enrollment`, and return the reconciler's `Sources` with their data added."""
+        """Create `SignedOrders` and `Enrollment`, and add their data to the reconciler's inputs (`Sources`)."""
         from kairos_core.cluster.ordered_state import OrderedStateReader  # noqa: PLC0415 - rarely needed
         from kairos_core.node.enrollment import Enrollment  # noqa: PLC0415
         from kairos_core.node.signed_orders import SignedOrders  # noqa: PLC0415

@@ -28,7 +28,7 @@ MAX_ENTRY_HOSTS, MAX_ENTRY_SEEN = 8, 2
 
 @dataclass(frozen=True, slots=True)
 class VpnEntry:
-    """A node's validated `vpn` ledger entry. An entry without a port still gives the key of an unreachable node."""
+    """A node's validated `vpn` ledger entry. Without a port, the node is unreachable, but its VPN key is known."""
 
     key: bytes
     port: int | None

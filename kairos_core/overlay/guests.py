@@ -39,7 +39,7 @@ NAME = re.compile(r"[a-z0-9](?:[a-z0-9.-]{0,61}[a-z0-9])?")
 
 @dataclass(frozen=True, slots=True)
 class Guest:
-    """A standard WireGuard client. Without an endpoint, it must start the handshake. `routes` are subnets behind it."""
+    """A standard WireGuard client and the subnets behind it (`routes`). Without an endpoint, it must connect first."""
 
     key: bytes
     address: IPv4Address
@@ -92,7 +92,7 @@ def parse_guests(value: Mapping[str, Any]) -> dict[str, Guest]:
 
 
 def dismissed(entries: Mapping[PeerId, Mapping[str, Any]]) -> set[bytes]:
-    """Return the guests that other nodes removed. Each item is the adding node's peer id, then the guest's key."""
+    """Return the guests that other nodes removed, each as the ID of the node that added it plus the guest's key."""
     found: set[bytes] = set()
     for entry in entries.values():
         listed = entry.get("dismissed")
@@ -126,7 +126,7 @@ def admitted_guests(
 
 
 def add_to_view(view: RosterView, admitted: Mapping[bytes, AdmittedGuest]) -> RosterView:
-    """Return the ledger view with a VPN entry, a lease and a link added for each guest. Its key is its peer id."""
+    """Add a VPN entry, a lease and a link for each guest to a ledger snapshot. A guest's public key is its peer ID."""
     entries, leases, links = dict(view.entries), dict(view.leases), list(view.links)
     for key, admission in admitted.items():
         peer_id, peer = PeerId(key), admission.peer
@@ -139,7 +139,7 @@ def add_to_view(view: RosterView, admitted: Mapping[bytes, AdmittedGuest]) -> Ro
 
 
 def guest_psk(secret: bytes, key: bytes) -> bytes:
-    """Derive a guest's own pre-shared key from the network's key, so that a lost phone does not reveal the latter."""
+    """Derive a separate pre-shared key for a guest, so that a lost phone does not reveal the network's key."""
     return HKDF(SHA256(), length=32, salt=None, info=b"kairos vpn peer " + key).derive(secret)
 
 

@@ -25,7 +25,7 @@ _log = logging.getLogger(__name__)
 
 
 class LocalPods:
-    """Tracks this node's pod networks. Until Kubernetes reports them, they are read from the node's ledger entry.
+    """Tracks this node's pod networks. Until Kubernetes reports them, the node's ledger entry provides them.
 
     `loosen` sets loose reverse path filtering for a tunnel interface, and returns the interface where that failed.
     """
@@ -39,7 +39,7 @@ class LocalPods:
 
     @property
     def may_route(self) -> bool:
-        """Whether ROUTE_DELAY has passed since the pod networks changed."""
+        """True if pod traffic may be routed into the VPN: ROUTE_DELAY has passed since the pod networks changed."""
         return time.monotonic() >= self._routes_from
 
     def refresh(self, networks: Iterable[ConnectedNetwork]) -> bool:

@@ -55,7 +55,7 @@ class PodClaim:
 
 @dataclass(frozen=True, slots=True)
 class PodAssignment:
-    """Each peer's pod networks. `routes` are routed to the peer; `standby` are only accepted as source addresses."""
+    """Each peer's pod networks: those routed to it (`routes`), and those only accepted as sources (`standby`)."""
 
     routes: Mapping[PeerId, tuple[Prefix, ...]] = field(default_factory=dict)
     standby: Mapping[PeerId, tuple[Prefix, ...]] = field(default_factory=dict)
@@ -106,7 +106,7 @@ def _valid_claims(claim: PodClaim, ours: PodPrefixes) -> tuple[Prefix, ...]:
 
 
 def _could_be_assigned(prefix: Prefix, ours: PodPrefixes) -> bool:
-    """Return True if Kubernetes could have assigned this network to another node. All nodes get the same size."""
+    """Return True if Kubernetes could have assigned this pod network to another node, given that all have one size."""
     sizes = {own.version: own.prefixlen for own in ours.own}
     is_size = sizes.get(prefix.version) == prefix.prefixlen < prefix.max_prefixlen
     is_given = any(whole != prefix and is_within(prefix, whole) for whole in ours.ranges)

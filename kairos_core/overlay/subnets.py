@@ -45,7 +45,7 @@ class RouteFilter:
 
     @cached_property
     def underlay_addresses(self) -> list[tuple[int, int, str]]:
-        """Peers' underlay addresses as (IP version, number, description), sorted for a binary search."""
+        """The peers' addresses outside the VPN, as (IP version, number, description), sorted for a binary search."""
         return sorted(
             (at.version, int(at), f"{at}, the underlay address of {peer}") for at, peer in self.underlay.items()
         )
@@ -67,7 +67,7 @@ class SubnetAssignment:
 
 
 def assign_subnets(offers: Iterable[SubnetOffer], route_filter: RouteFilter) -> SubnetAssignment:
-    """Assign each accepted prefix to the live peer with the lowest peer id that advertises it.
+    """Assign each accepted subnet route to a live peer that advertises it. The lowest peer ID wins.
 
     If all of them are dead, the lowest keeps the prefix: dropping packets is safer than sending them out by the default
     route. Nodes with the same ledger compute the same assignment.
@@ -111,7 +111,7 @@ def _refusal(prefix: Prefix, offer: SubnetOffer, route_filter: RouteFilter, *, i
 
 
 def _conflict(prefix: Prefix, route_filter: RouteFilter) -> str | None:
-    """Describe the forbidden prefix or peer underlay address that a route overlaps. Return None if there is none."""
+    """Describe the forbidden prefix or the peer's non-VPN address that a route overlaps; None if there is none."""
     never = ((each, "which is never routed") for each in NEVER_ROUTED)
     for barred, why in (*never, *route_filter.barred):
         if barred.version == prefix.version and barred.overlaps(prefix):

@@ -91,14 +91,14 @@ class Topology:
     own_hosts: frozenset[str]
 
     def is_underlay(self, host: str) -> bool:
-        """Return True for a unicast IP address outside the VPN. An endpoint inside it would cause a routing loop."""
+        """Return True for a unicast IP address outside the VPN. A peer endpoint inside the VPN causes routing loops."""
         address = parse_address(host)
         if address is None or address.is_multicast or address.is_unspecified:
             return False
         return not self.inside.find(address.packed)
 
     def can_be_endpoint(self, host: str) -> bool:
-        """Return True if a published address is usable as a peer's endpoint. Local ones, like docker0's, are not."""
+        """Return True if a published address can be a peer's VPN endpoint. Local addresses, like docker0's, cannot."""
         address = parse_address(host)
         if address is None or host in self.own_hosts or not self.is_underlay(host):
             return False
@@ -163,7 +163,7 @@ def _own_prefixes(view: RosterView) -> tuple[Prefix, ...]:
 
 
 def _assign_pods(peers: Sequence[VpnPeer], view: RosterView) -> PodAssignment:
-    """Assign each pod network to the cluster node that claims it, unless Kubernetes routes it to another node."""
+    """Assign each pod network to the node that claims it, unless Kubernetes routes that network to another node."""
     claims = []
     for peer in peers:
         if (claimed := peer.entry.pods.own) and peer.id not in view.other_clusters:

@@ -1,4 +1,4 @@
-"""Derives the VPN's IPv6 addresses: a ULA prefix for each network, and an address in it for each IPv4 lease. No I/O.
+"""Derives the VPN's IPv6 addresses: one ULA prefix per network, and one address per leased IPv4 address. No I/O.
 
     fd | 40 bits of the token | 0000 | 32 zero bits | IPv4 address of the lease       (RFC 4193, section 3.1)
 
@@ -19,5 +19,5 @@ def ula_subnet(secret: bytes) -> IPv6Network:
 
 
 def ula_address(subnet: IPv6Network, lease: IPv4Address) -> IPv6Address:
-    """Return the IPv6 address that belongs to an IPv4 lease."""
+    """Return the IPv6 VPN address that corresponds to a leased IPv4 VPN address."""
     return subnet.network_address + int(lease)

@@ -1,4 +1,4 @@
-"""Handles an administrator's unsigned requests: start a new generation, join another cluster, or leave."""
+"""Handles an administrator's unsigned requests: elect a new cluster, join another cluster, or leave."""
 
 from __future__ import annotations
 

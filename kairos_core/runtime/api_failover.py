@@ -40,7 +40,7 @@ Forward: TypeAlias = Callable[[socket.socket], Coroutine[Any, Any, None]]
 
 
 class LocalPort:
-    """The listening port of a cluster's load balancer. `error` says why kubeconfigs cannot use it, or is "".
+    """The listening port of a cluster's local load balancer. If kubeconfigs cannot use the port, `error` says why.
 
     An agent and a bridge of the same cluster may run on one machine, and then either may serve the port. An abstract
     socket named after the cluster distinguishes that case from an unrelated process that uses the port.
@@ -111,7 +111,7 @@ class Failover:
 
     @property
     def error(self) -> str:
-        """The reason why the load balancer is needed but does not run; "" otherwise."""
+        """The reason why the required load balancer is not running, or "" if there is no problem."""
         return self._port.error if self._port else ""
 
     def local_address(self, view: View, decision: Decision) -> Address | None:
@@ -142,7 +142,7 @@ class Failover:
             self._port = None
 
     async def _serve(self) -> None:
-        """Serve the local API port until the cluster changes or, in a port forward, a better master is available."""
+        """Serve the local API port until the cluster changes. A port forward also ends if a better master appears."""
         view, decision = self._read_view()
         if self._port is not None and (decision is None or decision.cluster_id != self._port.cluster_id):
             self._release()

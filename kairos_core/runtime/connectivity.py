@@ -22,7 +22,7 @@ would report handshakes that are merely slow."""
 
 
 async def publish_reach(driver: GossipDriver, networks: Sequence[Network], look: Callable[[], View]) -> None:
-    """Keep publishing this node's down and relayed tunnels in the ledger bucket `reach`, until cancelled."""
+    """Publish which of this node's VPN tunnels are down or relayed (ledger bucket `reach`), until cancelled."""
     before = Connectivity()
     while True:
         await asyncio.sleep(TUNNEL_CHECK_INTERVAL)
@@ -32,7 +32,7 @@ async def publish_reach(driver: GossipDriver, networks: Sequence[Network], look:
             driver.publish(REACH, str(driver.me), (before & now).encode())
             before = now
         except Exception:  # a plugin bug or a full ledger, which the status shows, must not stop the node
-            logger.debug("the tunnels cannot be reported", exc_info=True)
+            logger.debug("cannot publish the state of this node's VPN tunnels", exc_info=True)
 
 
 def read_reaches(driver: GossipDriver, view: View) -> dict[PeerId, Connectivity]:

@@ -1,4 +1,4 @@
-"""Runs the Kubernetes engine: applies the plan, polls the status, reports changes."""
+"""Runs the Kubernetes engine: applies the desired configuration, polls the status, and reports changes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ APPLY_AGAIN = 10.0
 
 
 class EngineRunner:
-    """Makes a Kubernetes engine plugin apply the desired state (the plan) that it is given."""
+    """Makes a Kubernetes engine plugin apply the desired Kubernetes configuration (the engine plan)."""
 
     def __init__(self, engine: Engine, changed: Callable[[], None] = lambda: None) -> None:
         """Create the runner. It calls `changed` after each change of the engine's status."""
@@ -85,7 +85,7 @@ class EngineRunner:
             self._new_plan.set()
 
     async def run(self) -> None:
-        """Apply plans and poll the engine until cancelled. Kubernetes keeps running after the agent exits."""
+        """Apply Kubernetes configurations and poll the status until cancelled. Kubernetes outlives the agent."""
         with contextlib.suppress(Exception):  # engine errors are reported when a plan is applied
             self._was_installed = await self._engine.service() is not None
         await self._new_plan.wait()
@@ -149,7 +149,7 @@ class EngineRunner:
         return True
 
     async def _applied(self, plan: NodePlan) -> None:
-        """Apply a plan, and meanwhile report the engine's progress, such as a download. Raises the engine's errors."""
+        """Apply a Kubernetes configuration and report its progress, such as a download. Raises the engine's errors."""
         watching = asyncio.create_task(self._watch())
         try:
             await self._engine.apply(plan)
@@ -158,7 +158,7 @@ class EngineRunner:
             await asyncio.gather(watching, return_exceptions=True)
 
     async def _watch(self) -> None:
-        """Copy the engine's status while it is `starting`. Ignore other states, which may describe the old plan."""
+        """Copy the engine's status while it is `starting`. Other states may describe the previous configuration."""
         while True:
             await asyncio.sleep(LOOK_APPLYING)
             with contextlib.suppress(Exception):  # engine errors are reported when the plan is applied
@@ -183,7 +183,7 @@ class EngineRunner:
             return failure
 
     async def _pause(self, seconds: float) -> None:
-        """Sleep for a while, but wake up early if a new plan arrives."""
+        """Sleep for a while, but wake up early if a new Kubernetes configuration arrives."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._new_plan.wait()

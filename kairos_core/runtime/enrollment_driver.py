@@ -80,7 +80,7 @@ class EnrollmentDriver:
 
 
 def load_trust_state(holder: SecretRotation, state: Path) -> TrustState:
-    """Load the known members from the state directory, and return them with `holder` as a `TrustState`."""
+    """Build a node's `TrustState` from its network secrets and the known members saved in the state directory."""
     file = _members_file(holder, state)
     try:
         return TrustState(holder, unpack(file.read_bytes()))

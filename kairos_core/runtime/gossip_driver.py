@@ -59,7 +59,7 @@ class GossipDriver:
         *,
         carries: bool = False,
     ) -> None:
-        """Create the driver. With `carries` (for long-running nodes), it republishes offline authors' entries."""
+        """Create the driver. If `carries` is set (on long-running nodes), it republishes offline authors' entries."""
         self.gossip, self.ledger, self.clock = gossip, gossip.ledger, clock
         self.replica = Replica(gossip, clock, carries=carries)
         self.me, self.screen = self.replica.me, self.replica.screen
@@ -137,7 +137,7 @@ class GossipDriver:
         return self.gossip.is_shunned(peer, time.monotonic())
 
     def flush(self) -> Ready:
-        """Do the node's pending work (`Ready`) and return it. The caller handles its actions and non-ledger saves."""
+        """Do the node's pending ledger work. Return the `Ready`, so the caller can run its actions and other saves."""
         ready = self.replica.ready()
         if ready.entries:
             self._unsaved.update(ready.entries)
@@ -181,7 +181,7 @@ class GossipDriver:
 
     @property
     def batch_time(self) -> float:
-        """The minimum seconds between two runs of work that can wait; 0 in a small network."""
+        """The minimum interval in seconds between runs of non-urgent work; 0 in a small network."""
         return min(MAX_REST, BATCH_TIME_PER_PEER * max(0, len(self.gossip.membership.members) - SMALL_NETWORK))
 
     async def changes(self, *, urgent: bool = False) -> AsyncIterator[None]:

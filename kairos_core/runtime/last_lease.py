@@ -1,4 +1,4 @@
-"""Remembers this node's VPN address on its disk: the lease in the ledger expires when the machine is off for a day."""
+"""Saves this node's VPN address on disk, because the lease in the ledger expires if the machine is off for a day."""
 
 from __future__ import annotations
 

@@ -48,7 +48,7 @@ _EVERYWHERE = IPv4Network("0.0.0.0/0")
 
 
 class Leases:
-    """Tracks which machine holds each VPN address. `run` also publishes this knowledge, to settle conflicts."""
+    """Tracks which machine holds each VPN address. `run` also publishes the holders, to settle address conflicts."""
 
     def __init__(
         self,
@@ -95,7 +95,7 @@ class Leases:
         return held
 
     def node_addresses(self) -> dict[IPv4Address, PeerId]:
-        """Return the addresses that members hold for themselves, not for guests."""
+        """Return the VPN addresses that members use themselves, excluding addresses leased for guests."""
         return leases.without_guests(self.holders(), self.claims())
 
     def reserved(self, pool: IPv4Network) -> dict[IPv4Address, PeerId]:
@@ -108,7 +108,7 @@ class Leases:
         return {each.address: each.peer for each in found if not is_released(each)}
 
     def abandoned(self, pool: IPv4Network) -> list[IPv4Address]:
-        """Return the addresses of bridges that stopped without releasing them."""
+        """Return the VPN addresses of `kairos bridge` peers that stopped without releasing their address."""
         members = self._driver.gossip.membership.members
         return [
             address
@@ -154,7 +154,7 @@ class Leases:
         logger.warning("the static address %s is reserved for the absent node %s, which may reclaim it", wanted, owner)
 
     def last_resort(self, pool: IPv4Network) -> IPv4Address:
-        """Return an address to take over: that of a dead bridge, or else of an offline worker. Raises NetworkError."""
+        """Return a VPN address to take from a dead `kairos bridge`, or else an offline worker. Raises NetworkError."""
         if abandoned := self.abandoned(pool):
             return abandoned[0]
         masters, reserved = self._masters(), self.reserved(pool)
@@ -210,7 +210,7 @@ class Leases:
     def _holder_during_grace(
         self, winner: PeerId, rivals: Sequence[Claim], standings: Mapping[Holding, Standing]
     ) -> PeerId:
-        """Return a disputed address's known holder if peers may still confirm it, otherwise the winning claimant."""
+        """Return who holds a disputed address: its known holder while peers may confirm it, else the best claimant."""
         known = self._earliest(rivals)
         if known is None or winner == self._driver.me:
             return winner
@@ -224,7 +224,7 @@ class Leases:
         return next((each for each in self._remembered if each in holdings), None)
 
     def _defend(self, disputes: Mapping[IPv4Address, Sequence[Claim]]) -> None:
-        """Outbid each rival claim to this node's addresses only once, so that two nodes cannot compete forever."""
+        """Strengthen this node's address claims once per rival claim, so that two nodes cannot compete forever."""
         ours = {address: rivals for address, rivals in disputes.items() if self._driver.me in (c.peer for c in rivals)}
         standings = self._standings(ours)
         self._outweighed &= standings.keys()
@@ -281,14 +281,14 @@ class Leases:
         return leases.free_address(self.pool, self._driver.me, self.holders() | self.reserved(self.pool)) is None
 
     def _release_check(self, claims: Sequence[Claim]) -> Callable[[Holding], bool]:
-        """Return a function that tests if an address's former holder released it, moved, left or was revoked."""
+        """Return a function that tests whether a former holder gave up its address, moved, left or was revoked."""
         gone = {claim.peer for claim in claims if not claim.guest}.union(self._revoked())
         return lambda each: (
             each.peer in gone or self._is_deleted(LEASES, each.key) or self._is_deleted(PEERS, str(each.peer))
         )
 
     def _publish(self, claims: Sequence[Claim], disputes: Mapping[IPv4Address, Sequence[Claim]]) -> None:
-        """Publish the first known holder of each disputed address, and any reservation that too few peers publish."""
+        """Publish each disputed VPN address's earliest known holder, and the reservations that too few peers list."""
         me, claimed = self._driver.me, {claim.holding for claim in claims}
         witnessed = (self._earliest(rivals) for address, rivals in disputes.items() if self._is_witness(address))
         listed = [known for known in witnessed if known and known.peer != me]
@@ -304,7 +304,7 @@ class Leases:
         return is_drawn or me in self._masters() or now - self._disputed_since.get(address, now) >= LASTING_DISPUTE
 
     async def _save(self) -> None:
-        """Save the address holders, except bridges. A failure is only logged: the network works without the file."""
+        """Save who holds each VPN address, except `kairos bridge` peers. A failure is harmless and is only logged."""
         machines = tuple(each for each, is_bridge in self._remembered.items() if not is_bridge)
         if self._file is None or machines == self._saved:
             return

@@ -50,7 +50,7 @@ async def connect_first(servers: Sequence[Address], timeout: float) -> tuple[Add
 
 
 class Balancer:
-    """Forwards TCP connections to a server. For each connection, `servers()` lists them, the preferred one first."""
+    """Forwards each TCP connection to a server. `servers()` returns the possible servers, the preferred one first."""
 
     def __init__(self, servers: Callable[[], Sequence[Address]]) -> None:
         self._servers = servers

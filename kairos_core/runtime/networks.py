@@ -1,4 +1,4 @@
-"""Attaches the node to its networks in order, and attaches it again whenever it loses an address."""
+"""Attaches the node to its networks in order, and reattaches the node whenever it loses an address."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Attachments:
 
 
 class NetworkRunner:
-    """Keeps the networks up until cancelled. On a bridge, `run` raises AddressTakenError instead of retrying."""
+    """Keeps the networks up until cancelled. In `kairos bridge`, `run` raises AddressTakenError instead of retrying."""
 
     def __init__(
         self,

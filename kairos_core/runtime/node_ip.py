@@ -54,8 +54,7 @@ class NodeAddress:
         return chosen
 
     def is_outdated(self) -> bool:
-        """Return True if the live peers have changed since the last choice, and Kubernetes does not use the address
-        yet."""
+        """Return True if the node IP must be chosen again: live peers changed before Kubernetes began to use it."""
         return self._driver.gossip.membership.alive_peers is not self._seen and not self._is_in_use()
 
     def keep(self, attachment: Attachment) -> None:
@@ -75,7 +74,7 @@ class NodeAddress:
             return self._reported()
 
     def _reported(self) -> str:
-        """Return the node IP in this node's last report, or "" if a peer has it too. Older agents saved no file."""
+        """Return the node IP from this node's last report (older agents saved no file); "" if a peer has that IP."""
         report = self._driver.get(REPORTS, str(self._driver.me))
         content = report.content if report is not None and isinstance(report.content, dict) else {}
         host = str(content.get("address", "")) if content.get("engine") in ("starting", "ready") else ""

@@ -25,7 +25,7 @@ REVOKED_CHECK_INTERVAL = 60.0
 
 
 class NodeRemovalDriver:
-    """Drains and removes the nodes passed to `want`, and calls `tell` with the removal status of each."""
+    """Drains and removes the requested Kubernetes nodes, and reports each node's removal status to a callback."""
 
     def __init__(self, engine: Engine, tell: Callable[[NodeRemoval, RemovalStatus], None]) -> None:
         self._engine, self._publish = engine, tell
@@ -36,7 +36,7 @@ class NodeRemovalDriver:
         self._reported: dict[NodeRemoval, RemovalStatus] = {}  # the last report on each revoked node
 
     def want(self, wanted: tuple[NodeRemoval, ...]) -> None:
-        """Set the nodes to remove from now on. The caller omits those whose removal is complete.
+        """Set the list of Kubernetes nodes to remove. The list must omit nodes whose removal is complete.
 
         A new revocation interrupts other work, such as a drain that a disruption budget blocks for minutes.
         """

@@ -28,7 +28,7 @@ class OrderPreview:
         self._network_id = reconciler.spec.rules.network_id
 
     def subject(self, peer: PeerId) -> dict[str, Any]:
-        """Describe a node: its names, the cluster that it has joined, and its removal status (`expulsion`)."""
+        """Describe the node that an order is about: its names, its cluster, and its removal status (`expulsion`)."""
         view, decision = self._reconciler.look(), self._reconciler.actions.decision
         node, masters = view.nodes.get(peer), roles.masters(view, decision) if decision else set()
         statuses = (row for (_, leaver, author), row in view.farewells.items() if leaver == peer and author in masters)
@@ -68,7 +68,7 @@ class OrderPreview:
         return self._described(view, draft)
 
     def _latest_claim(self, peer: PeerId) -> Decision | None:
-        """Return the last cluster that a node has joined. The view omits clusters that predate the operator key."""
+        """Return the last cluster that a node joined, even one that predates the operator key and is not in `View`."""
         claims = []
         for entry in self._driver.entries(DECISIONS):
             if (entry.author, entry.key.partition("/")[0]) == (peer, self._network_id):

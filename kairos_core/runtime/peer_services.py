@@ -1,4 +1,4 @@
-"""Opens and serves streams to the named services of peers. After the HELLOs, the messages are:
+"""Opens and serves streams to the named services of peers. After the greeting (HELLO), these messages follow:
 
     [7, name]      caller: connect this stream to a service
     [7, status]    peer: "ok", or a key of `_REFUSALS`; a version without peer services closes the stream instead
@@ -46,7 +46,7 @@ _REFUSALS = {
 
 
 def is_admitted(driver: GossipDriver, peer: PeerId) -> bool:
-    """Return True if the peer is still a member. An open stream proves only that the peer had a key at connection."""
+    """Return True if the peer is still a member. An open stream proves only that the peer was one when it connected."""
     is_blocked = driver.is_shunned(peer) or peer in driver.screen.hidden
     return not is_blocked and driver.get(PEERS, str(peer)) is not None
 
@@ -59,7 +59,7 @@ def requested_service(message: bytes) -> str | None:
 
 
 async def request_service(stream: Stream, name: str) -> None:
-    """Connect a stream to a service of its peer, after the HELLOs. Raises TransportError or ProtocolError."""
+    """Ask the peer to connect a stream to a named service, after the HELLOs. Raises TransportError, ProtocolError."""
     if name == FORWARD_SERVICE:
         await stream.send(DIAL)
         return
@@ -81,7 +81,7 @@ def _decode(message: bytes) -> str:
 
 
 class PeerServices:
-    """Passes each incoming stream to the requested service, if the caller is a member."""
+    """Passes each incoming stream to the requested service, if the connecting peer is a member."""
 
     def __init__(self, services: Mapping[str, PeerService], host: JobHost) -> None:
         self._services, self._host = services, host

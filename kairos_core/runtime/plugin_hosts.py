@@ -227,7 +227,7 @@ class NodeTransportHost(TransportHost):
             self._drops[error.drop] += 1
         except Exception:  # a plugin bug must not stop the transport, nor let a non-member fill the log
             if not self._drops[Drop.UNHANDLED]:
-                logger.exception("a discovery failed with a datagram")
+                logger.exception("a discovery plugin failed to handle a datagram")
             self._drops[Drop.UNHANDLED] += 1
 
     def stream_accepted(self, stream: Stream) -> None:
@@ -238,7 +238,7 @@ class NodeTransportHost(TransportHost):
 
 
 class NodeNetworkHost(NetworkHost):
-    """The `NetworkHost` of a running node, one for each attachment. `guard` returns when a lease is lost."""
+    """The `NetworkHost` of a running node, one per network attachment. `guard` returns if an address lease is lost."""
 
     def __init__(
         self, driver: GossipDriver, keyring: Keyring, state_directory: Path, around: NodeCallbacks = BARE
@@ -340,7 +340,7 @@ class NodeNetworkHost(NetworkHost):
                 await self._driver.introduced.wait()
 
     def _candidate(self, pool: IPv4Network, wanted: IPv4Address | None, guest: str) -> IPv4Address:
-        """Withdraw the address claims that this node has lost, and return the address to claim. Raises NetworkError."""
+        """Withdraw this node's lost address claims, and return the next VPN address to claim. Raises NetworkError."""
         me, held = self._driver.me, self.leases(pool)
         for address in self._claimed(pool, guest):
             if held.get(address) != me:

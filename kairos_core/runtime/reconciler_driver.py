@@ -1,4 +1,4 @@
-"""Does the I/O for the node's `Reconciler`: supplies observations, saves its state, and passes plans to the engine."""
+"""Does the I/O for the node's `Reconciler`: supplies observations, saves state, and configures Kubernetes."""
 
 from __future__ import annotations
 
@@ -57,12 +57,12 @@ class ReconcilerDriver:
 
     @property
     def actions(self) -> Actions:
-        """The controller's last actions that have taken effect."""
+        """The controller's most recent actions that have taken effect."""
         return self.steering.actions
 
     @property
     def view(self) -> View:
-        """The view of the cluster that the controller used in its last run."""
+        """The snapshot of the cluster that the controller used in its last run."""
         return self.steering.view
 
     @property
@@ -101,12 +101,12 @@ class ReconcilerDriver:
         return self.spec.rules.votes and self.actions.decision is None
 
     def look(self) -> View:
-        """Return the current view of the cluster."""
+        """Return a snapshot of the cluster's current state."""
         self._driver.tick()
         return self.steering.look()
 
     async def recall(self) -> None:
-        """Check old ledger entries for signs that this node lost its disk, before replacing them. Raises StoreError."""
+        """Check this node's old ledger entries for signs of a lost disk before replacing them. Raises StoreError."""
         async with self._lock:
             self._driver.tick()
             self.steering.recall()
@@ -165,7 +165,7 @@ class ReconcilerDriver:
         self._wake_in(actions.wake_at - time.monotonic())
 
     def _command(self, actions: Actions) -> None:
-        """Pass the actions to the engine runner and the node removal driver."""
+        """Pass the controller's actions to the components that run Kubernetes and remove nodes."""
         if self.engine is not None and actions.decision is not None:
             self.engine.use_servers(live_servers(self.view, actions.decision))
         if self.engine is not None and actions.dismiss:

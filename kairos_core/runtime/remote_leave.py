@@ -1,4 +1,4 @@
-"""Lets a master or a bridge ask another machine to leave permanently, and handles the request on that machine.
+"""Lets a master or `kairos bridge` ask another machine to leave permanently, and handles the request on that machine.
 
 The request is the role `none` with a `leave` flag, so a machine with an older release still leaves Kubernetes.
 """
@@ -41,7 +41,7 @@ def check_leave_request(view: View, decision: Decision | None, peer: PeerId) -> 
 
 
 async def obey_leave_requests(driver: GossipDriver, reconciler: ReconcilerDriver) -> None:
-    """Make this machine leave the network when a master or a bridge requests it. Each request is tried once."""
+    """Make this machine leave the network when a master or `kairos bridge` asks it to. Each request is tried once."""
     key, tried = str(driver.me), None
     async for _ in driver.changes():
         entry = driver.get(ROLES, key)
@@ -54,7 +54,7 @@ async def obey_leave_requests(driver: GossipDriver, reconciler: ReconcilerDriver
                 await request_leave(reconciler, at_once=False)
                 return
             except KairosError as error:
-                logger.error("this machine stays: %s", error)
+                logger.error("this machine cannot leave as requested: %s", error)
 
 
 def _may_ask(view: View, decision: Decision | None, asker: PeerId) -> bool:

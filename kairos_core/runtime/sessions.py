@@ -62,7 +62,7 @@ class Sessions:
         transport: Transport,
         serve: Callable[[str, Stream], Awaitable[None]] = lambda _, stream: stream.close(),
     ) -> None:
-        """Set up the sessions. `serve` is called with a peer service's name and stream, and serves the stream."""
+        """Set up the sessions. When a peer requests a service, `serve` gets the service's name and the stream."""
         self._driver, self._transport, self._serve = driver, transport, serve
         self._dialer, self._port = driver.replica.dialler, 0
         self._is_running = False
@@ -88,7 +88,7 @@ class Sessions:
         self._driver.flush()
 
     def knock(self, address: Address) -> None:
-        """Send hole-punching datagrams to an address for a while, and dial it only if a peer answers from there."""
+        """Send NAT hole-punching datagrams to an address for a while. Connect only if a peer answers from there."""
         if address in self._punching or self._dialer.lives(address):
             return
         if len(self._punching) >= MAX_KNOCKED:
@@ -132,7 +132,7 @@ class Sessions:
         self._spawn(self._answer(stream))
 
     def hang_up(self, but: Collection[PeerId]) -> None:
-        """Close the sessions with all peers except `but`, because the network secret has been replaced."""
+        """Close the sessions with peers after the network secret has changed. Peers listed in `but` stay connected."""
         for stream in self._open:
             if stream.peer not in but:
                 self._spawn(stream.close())
@@ -206,7 +206,7 @@ class Sessions:
             self._inbound -= 1
 
     async def _run(self, stream: Stream, work: Coroutine[Any, Any, str | None]) -> None:
-        """Run a sync session, then any peer service that the caller requests. Count protocol errors and timeouts."""
+        """Run a ledger sync, then any service that the connecting peer requests. Count protocol errors and timeouts."""
         drops = self._driver.gossip.drops
         self._open.add(stream)
         try:
@@ -282,7 +282,7 @@ class Sessions:
         return None
 
     def _bounded(self, outgoing: Message, stream: Stream) -> Message:
-        """Request many entries from only one peer at a time. Later digest checks find any that are still missing."""
+        """Limit large entry requests to one peer at a time. Later ledger comparisons find entries still missing."""
         if not isinstance(outgoing, Want) or len(outgoing.ids) <= MUCH * SHORT_ID:
             return outgoing
         if self._joining is not None or self._offering.locked():
@@ -308,7 +308,7 @@ class Sessions:
 
 
 def _address_for_datagrams(stream: Stream, port: int) -> Address | None:
-    """Return the address for a peer's datagrams, given the port it reported; None if the stream does not reveal it."""
+    """Return the UDP address of a peer from its stream and its reported port; None if the address is unknown."""
     if stream.address.is_detour:  # on a relayed address, each port belongs to a different peer or service
         return None
     # Behind a NAT, the port that a peer reports differs from its external port.

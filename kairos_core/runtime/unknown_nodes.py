@@ -1,4 +1,4 @@
-"""Makes a ready master delete Kubernetes nodes that belong to no member, once any machine has been revoked."""
+"""After any machine is revoked, makes a ready master delete the Kubernetes nodes that belong to no network member."""
 
 from __future__ import annotations
 

@@ -23,13 +23,13 @@ Topic = Mapping[PeerId, Mapping[str, Any]]
 
 @dataclass(frozen=True, slots=True)
 class Approvals:
-    """Applies the signed orders for the VPN. `guards_routes` is true for `p2p.vpn.accept_routes: approved`."""
+    """Applies signed approvals of VPN guests and, if `p2p.vpn.accept_routes` is `approved`, of subnet routes."""
 
     book: OrderBook
     guards_routes: bool = False
 
     def filter(self, topic: str, entries: Topic) -> Topic:
-        """Return a topic's entries without the guests and routes that no signed order has approved."""
+        """Return a ledger topic's entries without the VPN guests and routes that still need a signed approval."""
         if topic == VPN_PEERS:
             return {peer: self._with_guests(value) for peer, value in entries.items()}
         if topic == VPN and self.guards_routes:
@@ -42,7 +42,7 @@ class Approvals:
         return order if order is not None and name and order.body.get("name") == name else None
 
     def _with_guests(self, entry: Mapping[str, Any]) -> dict[str, Any]:
-        """Return an entry with only its approved guests. A signed order's `allow` overrides the node's own setting."""
+        """Remove unapproved guests from a ledger entry. A signed order's `allow` field overrides the node's setting."""
         guests = {
             name: {**_with_routes(guest, order), **({"allow": order.body["allow"]} if "allow" in order.body else {})}
             for name, guest in read_guests(entry).items()

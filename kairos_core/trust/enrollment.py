@@ -95,7 +95,7 @@ class _Transfer:
 
     @property
     def request(self) -> tuple[bytes, bytes, int]:
-        """The fields of the next ASK message. The PART message that answers it repeats them."""
+        """The fields of the next request (ASK) for signed orders. The response (PART) repeats these fields."""
         return self.cookie, self.digest, len(self.received) // PART_SIZE
 
 
@@ -110,7 +110,7 @@ class EnrollmentProtocol:
     def __init__(
         self, keyring: Keyring, random: Random, drops: Counter[str], fetched: Callable[[bytes], None] = lambda _: None
     ) -> None:
-        """Set up the protocol. `fetched` gets each bundle of signed orders from a peer, and may raise ProtocolError."""
+        """Set up the protocol. Signed orders from peers are passed to `fetched`, which may raise ProtocolError."""
         self._fetched = fetched
         self._keyring, self._random, self._drops = keyring, random, drops
         self._cookie_key = random.randbytes(16)
@@ -153,7 +153,7 @@ class EnrollmentProtocol:
         self._send(_HEAD.pack(EnrollmentMessageType.NOTICE, self._cookie(address), self._digest, 0), address, now)
 
     def knock(self, me: PeerId, name: str, now: float) -> None:
-        """Send an enrollment request to each member that responded recently; each replies with a NOTICE."""
+        """Send an enrollment request to each member that responded recently. Each replies with its orders' digest."""
         for address in self.doors(now):
             head = _HEAD.pack(EnrollmentMessageType.KNOCK, self._servers[address][0], self._digest, 0)
             self._send(head + me.public_key + name.encode()[:MAX_NAME], address, now)

@@ -40,7 +40,7 @@ class KnownMember:
 
 
 class KnownMembers:
-    """The members that this node remembers, even while offline. `saved` is the `memory` from the agent's last run."""
+    """The members that this node remembers, including offline ones. `saved` restores the list from the last run."""
 
     def __init__(self, holder: SecretRotation, ledger: Ledger, me: PeerId, saved: Any = None) -> None:
         self._rotation, self._ledger, self._me = holder, ledger, me
@@ -52,7 +52,7 @@ class KnownMembers:
         return _encode(self._versions, self._names.items())
 
     def update(self) -> Mapping[str, Any] | None:
-        """Remember the machines in the ledger, and return the list of offline members to publish in `away`."""
+        """Remember the machines found in the ledger. Return the offline members, to publish in the bucket `away`."""
         present = self._present()
         machines = {peer: _name(entry) for peer, entry in present.items() if not _is_bridge(entry)}
         self._names = dict(islice((self._remembered() | machines).items(), MAX_REMEMBERED))

@@ -37,7 +37,7 @@ MAX_COPIES_AT_ONCE = 32
 
 
 class OrderPublisher:
-    """Keeps an `OrderBook` and the ledger in sync."""
+    """Keeps this node's store of signed orders (`OrderBook`) and the ledger in sync."""
 
     def __init__(self, ledger: Ledger, book: OrderBook, me: PeerId) -> None:
         self.book, self._me, self._drops = book, me, ledger.drops
@@ -52,13 +52,13 @@ class OrderPublisher:
         return min(self._due.values(), default=float("inf"))
 
     def give(self, raw: bytes) -> Order | None:
-        """Accept a signed order from the administrator. The next `plan` call publishes it. Raises ProtocolError."""
+        """Accept a signed order from the administrator; `plan()` later publishes it. Raises ProtocolError."""
         order = self.book.take(raw)
         self._due[raw] = float("-inf")
         return order
 
     def plan(self, living: int, now: float, unix_now: float) -> dict[str, bytes | None]:
-        """Return the changes to the `orders` bucket, by key (None deletes). `living` is the number of live peers."""
+        """Return the changes to make to the ledger's `orders` bucket (None deletes). `living` counts live peers."""
         self.book.expire(unix_now)
         valid = dict.fromkeys(order.raw for order in self.book if not self.book.is_inherited(order))
         missing = (raw for raw in valid if not self._publishers(raw, unix_now))
@@ -100,7 +100,7 @@ class OrderPublisher:
                 self._due.pop(raw, None)
 
     def _is_exempt(self, entry: Entry, unix_now: float) -> bool:
-        """Return True if even a full ledger must accept this entry, which happens at most twice per signed order."""
+        """Return True if even a full ledger must accept this entry. At most two entries per signed order qualify."""
         raw = _order_in(entry)
         if raw is None or entry.author == self._me:
             return raw is not None

@@ -1,4 +1,4 @@
-"""Switches a node's keyring to the network secret that signed orders set, and checks which peers have it. No I/O.
+"""Switches a node's keys to the network secret from signed orders, and checks which peers have that secret. No I/O.
 
 The node never saves the secret: it decrypts the saved orders at each start. A node that cannot decrypt all current
 secret versions is *pending approval*. It then uses a key of its own, because an attacker may have the old one.
@@ -31,7 +31,7 @@ class SecretRotation:
     """Tracks the network secrets that a node has. Call `update` at startup and after new signed orders are saved."""
 
     def __init__(self, keyring: Keyring, book: OrderBook, terms: Terms, *identities: Identity) -> None:
-        """`identities` are the keys that decrypt secrets: the node's own key and, on a bridge, the operator key."""
+        """Set up rotation. `identities` decrypt secrets: the node's key and, in `kairos bridge`, the operator key."""
         self.book, self.lineage, self.is_waiting = book, SecretHistory(), False
         self.eras: tuple[str, ...] = ()
         """The IDs of the secret versions that form the current secret; empty until the first rotation or approval."""
@@ -77,7 +77,7 @@ class SecretRotation:
         return isinstance(proof, bytes) and hmac.compare_digest(proof, self.proof(introduction.author, operator))
 
     def counts(self, peer: PeerId, introduction: Entry | None) -> bool:
-        """Return True if a peer is a member: it proves that it has the current secret, or is a recipient of it.
+        """Return True if a peer is a member: it proves that it has the current secret, or the secret was sent to it.
 
         A machine that was partitioned during a rotation may bring entries of identities that an attacker created with
         the old token; those meet neither condition. A member may still trust a former operator key.

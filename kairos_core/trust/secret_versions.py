@@ -77,7 +77,7 @@ class SecretVersion:
 
     @cached_property
     def bridges(self) -> frozenset[PeerId]:
-        """The recipients that were bridges. Bridges are temporary, so the next secret version need not include them."""
+        """The recipients that ran `kairos bridge`. They are temporary, so the next secret version may omit them."""
         return frozenset(
             peer for seal in self.seals if seal.body.get("bridges") for peer in _peers(seal.body.get("to"))
         )
@@ -158,7 +158,7 @@ class SecretVersionSigner:
     def rotate(
         self, machines: Collection[PeerId], bridges: Collection[PeerId] = (), after: Iterable[str] = ()
     ) -> list[Order]:
-        """Create a new secret version for these peers, replacing all known versions. Raises ValueError over a limit.
+        """Create a new network secret for these peers, replacing all versions. Raises ValueError if over a limit.
 
         `after` lists versions that have no orders: those in the token of a fleet that was reinstalled.
         """

@@ -87,13 +87,13 @@ def secret_version_of(order: Order) -> str:
 
 
 def revoked_at(order: Order) -> float:
-    """Return the time of a revocation. Old-format orders have only a serial number, taken from the signer's clock."""
+    """Return the time of a revocation. For an old-format order, use its serial number, which is a timestamp."""
     at = order.body.get("at")
     return at if isinstance(at, int) else order.serial / 1000
 
 
 class OrderBook:
-    """Stores a network's verified signed orders. Its content is the same whatever sequence they arrive in."""
+    """Stores a network's verified signed orders. The result does not depend on the sequence in which they arrive."""
 
     def __init__(self, operator: PeerId, network: bytes, former: Iterable[PeerId] = ()) -> None:
         """Create an empty book. `former` lists the operator keys that this node trusted before `operator`."""
@@ -137,7 +137,7 @@ class OrderBook:
             self._keep(order)
 
     def check(self, raw: bytes) -> Order | None:
-        """Verify and return an order. Skip it (None) if it or a newer one is already stored. Raises ProtocolError."""
+        """Verify and return a signed order; None if it or a newer version is already stored. Raises ProtocolError."""
         order = decode_order(raw)
         held = self.get(order.kind, order.subject)
         if held is not None and held.raw == raw:
