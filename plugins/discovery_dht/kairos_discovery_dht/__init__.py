@@ -27,5 +27,5 @@ __all__ = ["DhtDiscovery", "DhtDrop", "DhtSettings", "register_discovery"]
 
 @hookimpl
 def register_discovery(register: Register[Discovery]) -> None:
-    """Register the discovery `dht`."""
+    """Register the discovery plugin `dht`."""
     register("dht", DhtDiscovery, settings=DhtSettings, section="p2p", feature="global-discovery")

@@ -62,7 +62,7 @@ class AddressList:
     """This node's copy of the DHT item that lists the members' addresses for one time period (epoch)."""
 
     def __init__(self, secret: bytes) -> None:
-        """`secret` is 32 bytes that only members can derive; each epoch has its own."""
+        """Create the address list. `secret` is a 32-byte key that is derived from the token for each time period."""
         self._key = Ed25519PrivateKey.from_private_bytes(hmac.digest(secret, b"sign", "sha256"))
         self._cipher = AESGCM(hmac.digest(secret, b"seal", "sha256"))
         self._public_key = self._key.public_key()
@@ -82,7 +82,7 @@ class AddressList:
         return f"AddressList({self.target.hex()[:8]}, {len(self.records)} records)"
 
     def read(self, item: Mapping[bytes, Value]) -> bool:
-        """Merge an item that a DHT node returned into this list. Return False if no member wrote the item."""
+        """Merge an item from a DHT node into this address list. Return False if it was not written with the token."""
         text, version = self._decrypt(item), item.get(b"seq")
         if text is None or not isinstance(version, int):
             return False
@@ -100,7 +100,7 @@ class AddressList:
         return self._written == (self.records, self.relays)
 
     def add(self, *records: Record) -> None:
-        """Merge entries into the list. If it is full, drop entries of departed members first, then the oldest."""
+        """Merge entries into the address list. A full list drops departed nodes first, then the oldest entries."""
         for record in records:
             known = self.records.get(record.who)
             if known is None or known.since < record.since:
@@ -114,7 +114,7 @@ class AddressList:
         self.records = dict(islice(self.records.items(), MAX_RECORDS - len(self.relays.pieces())))
 
     def name_relays(self, addresses: Iterable[str]) -> None:
-        """Replace the relay addresses, dated with the newest entry's timestamp. Empty `addresses` change nothing."""
+        """Replace the relay addresses, unless `addresses` is empty. They get the time of the list's newest entry."""
         self.relays = max(self.relays, RelayList.fitting(max(self._newest, self.relays.since + 1), addresses))
         self.add()
 
@@ -129,7 +129,7 @@ class AddressList:
         return sum(record.who not in (who, *aliases) for record in current)
 
     def write(self, nonce: bytes, chance: int) -> None:
-        """Encrypt and sign the list's next version into `item`. `nonce` is 12 random bytes, `chance` a random int."""
+        """Encrypt and sign the address list's next version into `item`. `nonce` (12 bytes) and `chance` are random."""
         self.version = min((self.version // STEP + 1) * STEP + chance % STEP, MAX_VERSION)
         slots = [*map(_packed, self.records.values()), *(bytes(WHO) + piece for piece in self.relays.pieces())]
         text = b"".join(slots).ljust(MAX_RECORDS * _RECORD.size, b"\0")
@@ -139,7 +139,7 @@ class AddressList:
         self._written = dict(self.records), self.relays
 
     def _decrypt(self, item: Mapping[bytes, Value]) -> bytes | None:
-        """Verify and decrypt an item; return None if no member wrote it. A forgery costs one signature check."""
+        """Decrypt a DHT item; return None if it was not written with the token. A forgery costs one signature check."""
         value, version, signature = item.get(b"v"), item.get(b"seq"), item.get(b"sig")
         if not (isinstance(value, bytes) and isinstance(version, int) and isinstance(signature, bytes)):
             return None
@@ -153,7 +153,7 @@ class AddressList:
 
 
 def signed_text(version: int, value: Value) -> bytes:
-    """Return the signed bytes of a mutable item without salt. Source: BEP 44, "Signature Verification"."""
+    """Return the bytes to sign for a mutable DHT item without salt. Source: BEP 44, "Signature Verification"."""
     return b"3:seqi%de1:v%b" % (version, encode(value))
 
 

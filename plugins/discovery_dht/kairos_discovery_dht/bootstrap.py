@@ -12,14 +12,14 @@ from kairos_discovery_dht.storage import Storage
 
 
 class BootstrapNode:
-    """A DHT node that only answers queries. It refers to no other nodes: members list those in `p2p.bootstrap`."""
+    """A DHT node that only answers queries. It names no other DHT nodes; clients list those in `p2p.bootstrap`."""
 
     def __init__(self) -> None:
         self._storage = Storage(secrets.token_bytes(ID), secrets.token_bytes(32), closest=lambda _target: ())
         self._answers = DatagramLimiter(ANSWERS_TO_ONE, ANSWERS)
 
     def answer(self, data: bytes, source: Address, now: float) -> bytes:
-        """Return the reply to a datagram. Raises ProtocolError, with a reason of `DhtDrop`."""
+        """Return the reply to a DHT query. Raises ProtocolError (with a `DhtDrop` reason) to drop the datagram."""
         message = decode_message(data)
         if not isinstance(message, Query):
             raise ProtocolError(DhtDrop.UNASKED)

@@ -1,4 +1,4 @@
-"""The DHT nodes that have replied to this node, and their file format. No I/O."""
+"""Tracks the DHT nodes that have replied to this node, and converts them to and from JSON. No I/O."""
 
 from __future__ import annotations
 
@@ -38,16 +38,16 @@ class Contacts:
         self._tables[is_ipv6].set_own_id(me)
 
     def heard(self, node: Contact) -> None:
-        """Record that a node has replied."""
+        """Record that a DHT node has replied to a query."""
         self._tables[node.address.is_ipv6].add(node)
 
     def silent(self, address: Address) -> None:
-        """Remove a node that did not reply."""
+        """Remove a DHT node that did not reply to a query."""
         self._tables[address.is_ipv6].remove(address)
 
     @property
     def latest(self) -> Sequence[Address]:
-        """The addresses of all nodes: IPv4 first, and in each family the most recent reply first."""
+        """The addresses of all known DHT nodes: IPv4 before IPv6, each sorted with the most recent reply first."""
         return [address for table in self._tables for address in table.latest]
 
     def closest(self, target: bytes, count: int = CLOSEST, *, is_ipv6: bool | None = None) -> Sequence[Contact]:
@@ -60,7 +60,7 @@ class Contacts:
         ]
 
     def saved(self, bootstrap: Iterable[str]) -> str:
-        """Return the nodes as JSON, with the bootstrap addresses that identify their DHT."""
+        """Return the known DHT nodes as JSON. The JSON includes the bootstrap addresses, which identify the DHT."""
         nodes = [[node.id.hex(), str(node.address)] for table in self._tables for node in table.contacts]
         return json.dumps({"bootstrap": sorted(bootstrap), "nodes": nodes})
 

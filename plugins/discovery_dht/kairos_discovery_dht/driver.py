@@ -96,7 +96,7 @@ class DhtDriver:
 
     @property
     def reachability(self) -> Reachability | None:
-        """The kind of NAT or firewall in front of this node; None until a DHT query is answered or times out."""
+        """The kind of NAT or firewall in front of this node. It is None until a DHT query is answered or times out."""
         if self._rendezvous.unanswered >= BLOCKED_AFTER:
             return Reachability.BLOCKED
         return (
@@ -109,19 +109,19 @@ class DhtDriver:
 
     @property
     def _needs_bootstrap(self) -> bool:
-        """True if the bootstrap host names must be resolved. For IPv6, often unreachable, one lookup is enough."""
+        """True if the bootstrap host names must be resolved. A lack of IPv6 DHT nodes causes only one DNS lookup."""
         if not self._policy.is_public or self._contacts.count(is_ipv6=False) < FEW:
             return True
         return self._contacts.count(is_ipv6=True) < FEW and len(self._addresses) < len(self._bootstrap)
 
     async def _wait_for_lan_discovery(self) -> None:
-        """Wait until the node has found the peers that it needs, for at most LAN_FIRST seconds."""
+        """Wait up to LAN_FIRST seconds, so that this node can first find its peers on the local network."""
         until = self._now() + LAN_FIRST
         while self._is_searching and (left := until - self._now()) > 0:  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(min(left, 0.1) / self._haste)
 
     async def outside_of(self, udp: socket.socket) -> Address | None:
-        """Return the external address of another socket of this machine, as DHT nodes see it."""
+        """Ask DHT nodes for the external (NAT) address of another local UDP socket, and return that address."""
         nodes = self._rendezvous.mirrors
         is_sole = not self._policy.is_public and len(nodes) == 1  # the administrator trusts that node
         return await query_external_address(udp, nodes, agreeing=1 if is_sole else 2)
@@ -136,7 +136,7 @@ class DhtDriver:
             self._flush()
 
     def _flush(self) -> None:
-        """Send the queued datagrams, and start hole punching to the addresses found."""
+        """Send the queued datagrams, and start NAT hole punching to the peer addresses that were found in the DHT."""
         for datagram, destination in self._rendezvous.datagrams_to_send():
             self._send(datagram, destination)
         for address in self._rendezvous.addresses_found():
@@ -192,7 +192,7 @@ class DhtDriver:
             pause = min(2 * pause, RESOLVE)
 
     async def _resolve(self, text: str) -> None:
-        """Resolve a bootstrap host, and add a node for each of its addresses."""
+        """Resolve the name of a bootstrap host, and use each of its IP addresses as a DHT node."""
         address = Address.parse(text)
         try:
             found = await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=socket.SOCK_DGRAM)

@@ -19,7 +19,7 @@ REPLY_TIMEOUT = 0.4
 
 
 async def query_external_address(udp: socket.socket, nodes: Sequence[Address], agreeing: int = 2) -> Address | None:
-    """Return a bound socket's external address once `agreeing` nodes report the same one; otherwise None.
+    """Ask DHT nodes for a socket's external address. Return None unless enough nodes (`agreeing`) report the same one.
 
     Other datagrams that arrive meanwhile are lost.
     """
@@ -48,6 +48,6 @@ async def query_external_address(udp: socket.socket, nodes: Sequence[Address], a
 
 
 def _name(address: Address, family: int) -> tuple[str, int]:
-    """Return an address as the tuple that a socket of this family accepts."""
+    """Convert an address to the tuple format that sockets of the given address family accept."""
     is_mapped = family == socket.AF_INET6 and not address.is_ipv6
     return f"::ffff:{address.host}" if is_mapped else address.host, address.port

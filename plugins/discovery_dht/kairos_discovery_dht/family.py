@@ -33,6 +33,6 @@ class Family:
         return self.questions.reports.address
 
     def entrance(self, mapped: Address | None) -> Address | None:
-        """Return the address to publish: the router's mapped port, or the address in `outside` behind a second NAT."""
+        """Return the address to publish: the router's port mapping if the DHT sees the same IP, otherwise `outside`."""
         is_last = mapped is not None and self.outside is not None and mapped.host == self.outside.host
         return mapped if is_last else self.outside

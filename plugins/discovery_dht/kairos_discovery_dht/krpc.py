@@ -84,7 +84,7 @@ def encode_query(transaction: bytes, me: bytes, method: bytes, arguments: Mappin
 
 
 def encode_reply(transaction: bytes, me: bytes, source: Address, values: Mapping[bytes, Value]) -> bytes:
-    """Return the datagram that replies to a query from `source`."""
+    """Encode the reply to a KRPC query. `source` is the address that the query came from."""
     return encode({b"ip": pack(source), b"r": {**values, b"id": me}, b"t": transaction, b"y": b"r"})
 
 
@@ -106,7 +106,7 @@ def decode_message(data: bytes) -> Message:
             found = read(transaction, message) if read is not None else None
             if found is not None:
                 return found
-    raise ProtocolError(DhtDrop.MALFORMED, "not a query, reply or error")
+    raise ProtocolError(DhtDrop.MALFORMED, "the message is not a query, reply or error")
 
 
 def _query(transaction: bytes, message: Mapping[bytes, Value]) -> Query | None:
@@ -169,7 +169,7 @@ def pack(address: Address) -> bytes:
 
 
 def unpack(value: Value | None) -> Address | None:
-    """Decode a compact IP address and port. Return None if it is malformed or no DHT node can have it."""
+    """Decode a compact IP address and port. Return None if it is malformed or is not valid for a DHT node."""
     if not isinstance(value, bytes) or len(value) not in (6, 18):
         return None
     ip = IPv4Address(value[:4]) if len(value) == 6 else IPv6Address(value[:16])

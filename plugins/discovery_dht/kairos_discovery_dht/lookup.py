@@ -107,7 +107,7 @@ class Lookup:
         return chosen
 
     def answered(self, node: Contact, found: Iterable[Contact], token: bytes | None, now: float) -> None:
-        """Handle a node's reply. It is ignored if the node was not queried, or has already replied."""
+        """Handle a DHT node's reply. The reply is ignored if the node was not queried or has already replied."""
         candidate = self._known.get(node.address)
         if candidate is None or candidate.asked is None or candidate.has_answered:
             return
@@ -148,7 +148,7 @@ class Lookup:
             self._known.setdefault(contact.address, _Candidate(contact))
 
     def next_timer(self, now: float) -> float:
-        """Return the time when a pending query next becomes late or times out, which may change `next` or `is_done`."""
+        """Return the time when the next pending query becomes late or times out. The lookup may then proceed or end."""
         moments = [self._end]
         for address, each in self._known.items():
             if each.asked is not None and not each.has_answered:
@@ -156,7 +156,7 @@ class Lookup:
         return min((moment for moment in moments if moment > now), default=float("inf"))
 
     def closest(self) -> Sequence[tuple[Contact, bytes | None]]:
-        """Return the closest nodes that have replied, each with its write token."""
+        """Return the responding DHT nodes that are closest to the target ID, each with its write token."""
         found = self._select([each for each in self._by_distance() if each.has_answered])
         return [(each.contact, each.token) for each in found]
 
@@ -188,12 +188,12 @@ class Lookup:
         return sorted(self._known.values(), key=lambda each: int.from_bytes(each.contact.id) ^ self._goal)
 
     def _candidates(self, now: float, patience: Callable[[Address], float]) -> list[_Candidate]:
-        """Return the closest nodes that have replied or not yet timed out. `patience` returns a node's timeout."""
+        """Return the closest DHT nodes that replied or have not timed out. `patience` computes a node's timeout."""
         responsive = [each for each in self._by_distance() if not each.is_silent(now, patience(each.contact.address))]
         return self._select(responsive)
 
     def _select(self, nearest: Iterable[_Candidate]) -> list[_Candidate]:
-        """Return the CLOSEST nearest nodes with valid IDs, followed by any invalid-ID nodes among the nearest CLOSEST.
+        """Select the nearest DHT nodes to query: first those with valid IDs (BEP 42), then those with invalid IDs.
 
         Queries go out in this order, so that nodes with invented IDs cannot use up MAX_ASKED.
         """

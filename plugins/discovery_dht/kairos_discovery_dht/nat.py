@@ -88,7 +88,7 @@ class AddressReports:
         return Finding(CHECK, Severity.OK, sentences[nat])
 
     def nat(self, own_hosts: Container[str]) -> Nat:
-        """Return the kind of NAT. `own_hosts` are this machine's own addresses."""
+        """Return the kind of NAT in front of this node. `own_hosts` are this machine's own IP addresses."""
         return Nat.NONE if self.address is not None and self.address.host in own_hosts else self._kind
 
     @property

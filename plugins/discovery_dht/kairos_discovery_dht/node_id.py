@@ -1,4 +1,4 @@
-"""Node IDs derived from the external address (BEP 42), so that nodes cannot choose their position. No I/O."""
+"""Derives DHT node IDs from the external IP address (BEP 42), so that a node cannot choose its ID freely. No I/O."""
 
 from __future__ import annotations
 

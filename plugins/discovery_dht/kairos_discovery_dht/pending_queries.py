@@ -1,4 +1,4 @@
-"""Tracks the KRPC queries that await a reply, and the external address that replies report. No I/O."""
+"""Tracks the DHT (KRPC) queries that await a reply, and learns this node's external address from replies. No I/O."""
 
 from __future__ import annotations
 

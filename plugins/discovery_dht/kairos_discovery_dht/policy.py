@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """The rules for this node in one DHT: whether it answers queries, and how often it sends its own."""
+    """The rules for this node in one DHT: whether the node answers queries, and how often it sends queries."""
 
     is_public: bool
     """True for the public DHT. This node is then read-only (BEP 43): it stores nothing and answers no queries. The

@@ -1,4 +1,4 @@
-"""The bootstrap hosts of BitTorrent's public DHT, and the environment variable that disables its use."""
+"""Lists the bootstrap hosts of BitTorrent's public DHT, and reads the environment variable that disables that DHT."""
 
 from __future__ import annotations
 

@@ -14,13 +14,13 @@ site share one external address, so a lower per-host limit slows down discovery 
 
 
 class DatagramLimiter:
-    """Limits datagrams per time window to `each` per host and `whole` in total. It tracks at most `whole` hosts."""
+    """Limits the datagrams per time window. `each` is the limit per host; `whole` limits the total and the hosts."""
 
     def __init__(self, each: int, whole: int) -> None:
         self._each, self._whole, self._until = each, whole, float("-inf")
 
     def spend(self, address: Address, now: float) -> bool:
-        """Count a datagram to an address. Return False if it must not be sent."""
+        """Count an outgoing datagram against the rate limit. Return False if the datagram must not be sent."""
         if now >= self._until:
             self._hosts, self._total = RateLimiter(0, self._each), RateLimiter(0, self._whole)
             self._until = now + WINDOW

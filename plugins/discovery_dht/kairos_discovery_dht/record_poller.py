@@ -1,4 +1,4 @@
-"""Periodically looks up one address list, and writes it to the DHT nodes that lack its newest version. No I/O."""
+"""Periodically reads one list of peer addresses from the DHT, and updates DHT nodes that have an old copy. No I/O."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class RecordPoller:
     """Polls one address list in the DHT, and calls `found` with each member's address as soon as it is read."""
 
     def __init__(self, page: AddressList, questions: PendingQueries, found: Callable[[Address, bool], None]) -> None:
-        """The callback `found` gets an address and whether a member signed it; BEP 5 announcements are unsigned."""
+        """Create a poller. The callback `found` gets each address and whether it is signed (BEP 5 ones are not)."""
         self.page, self.due, self.rounds = page, 0.0, 0
         """`due` is when the next lookup begins, `rounds` the number of lookups since our address last changed."""
         self.is_answered = False
@@ -52,12 +52,12 @@ class RecordPoller:
         self.proceed(now)
 
     def add(self, first: Iterable[Contact], entries: Collection[Address]) -> None:
-        """Give the running lookup more DHT nodes to start from, if it has had no reply yet."""
+        """Add DHT nodes as starting points to the running lookup, unless the lookup has already received a reply."""
         if self._lookup is not None and not self._lookup.has_answers:
             self._lookup.add(first, entries)
 
     def proceed(self, now: float) -> bool:
-        """Send the lookup's next queries. Return True if it is done, and `end` should be called."""
+        """Send the lookup's next queries. Return True if the lookup is done; the caller must then call `end`."""
         if self._lookup is None:
             return False
         for address in self._lookup.next(now):
@@ -72,7 +72,7 @@ class RecordPoller:
         return self._lookup.is_done(now)
 
     def end(self, now: float, random: Random) -> None:
-        """Finish the lookup: store the address list on nodes that lack it. If none stores it, announce (BEP 5)."""
+        """Finish the lookup and store the address list in the DHT. If no node stores it, use BEP 5 announcements."""
         assert self._lookup is not None
         lookup, self._lookup = self._lookup, None
         closest, self._silent = lookup.closest(), lookup.silent()
@@ -90,7 +90,7 @@ class RecordPoller:
             self.write(now, random)
 
     def write(self, now: float, random: Random) -> None:
-        """Write the merged address list to the nodes of the last lookup that lack this version."""
+        """Write the merged address list to each DHT node from the last lookup that does not have this version."""
         if self.page.records and not self.page.is_written:
             self.page.write(random.randbytes(NONCE), random.getrandbits(16))
         for contact, token in self._closest if self.page.item else ():
@@ -112,7 +112,7 @@ class RecordPoller:
         return self.due if self._lookup is None else self._lookup.next_timer(now)
 
     def tell(self) -> None:
-        """Call `found` with the address of each listed member that has not left."""
+        """Pass the address of each peer in the address list to the callback `found`. Departed peers are skipped."""
         for record in self.page.records.values():
             if record.address is not None:
                 self._found(record.address, True)

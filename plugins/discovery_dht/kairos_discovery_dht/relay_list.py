@@ -19,7 +19,7 @@ MAX_TEXT = 6 * PIECE - _SINCE
 
 @dataclass(frozen=True, slots=True, order=True)
 class RelayList:
-    """The relays that a member published at `since` (unix seconds). Of two lists, the greater (newer) wins."""
+    """The relay addresses that a node published at time `since` (Unix seconds). A newer list replaces an older one."""
 
     since: int = 0
     addresses: tuple[str, ...] = ()
@@ -36,10 +36,10 @@ class RelayList:
 
     @classmethod
     def decode(cls, data: bytes) -> RelayList:
-        """Decode a relay list from the joined output of `pieces`. Invalid bytes give a shorter or empty list."""
+        """Decode a relay list from the bytes that the method `pieces` produced. Invalid parts are left out."""
         return cls.fitting(int.from_bytes(data[:_SINCE]), data[_SINCE:].rstrip(b"\0").decode("latin-1").split(" "))
 
     def pieces(self) -> list[bytes]:
-        """Encode the relay list as byte chunks for an address list. An empty relay list gives no chunks."""
+        """Split the encoded relay addresses into chunks that fit the DHT address list. No relays give no chunks."""
         data = self.since.to_bytes(_SINCE) + " ".join(self.addresses).encode() if self.addresses else b""
         return [data[at : at + PIECE].ljust(PIECE, b"\0") for at in range(0, len(data), PIECE)]

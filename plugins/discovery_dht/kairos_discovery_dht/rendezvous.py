@@ -106,7 +106,7 @@ class Rendezvous:
 
     @property
     def bootstrap(self) -> Sequence[Address]:
-        """The addresses of the bootstrap nodes, IPv4 first. The method `enter` sets them."""
+        """The addresses of the DHT bootstrap nodes, IPv4 first. They are set by calling the method `enter`."""
         return tuple(address for family in self._families for address in family.bootstrap)
 
     @property
@@ -116,7 +116,7 @@ class Rendezvous:
 
     @property
     def entrance(self) -> Address | None:
-        """The address to publish: the router's mapped port, or the address in `outside` behind a second NAT."""
+        """The address to publish in the DHT: the router's port mapping if the DHT sees the same IP, else `outside`."""
         return self._preferred.entrance(self.mapped)
 
     @property
@@ -126,12 +126,12 @@ class Rendezvous:
 
     @property
     def mirrors(self) -> Sequence[Address]:
-        """The DHT nodes to ask for an external address: those with the IP version of `outside`, latest reply first."""
+        """The DHT nodes to ask for an external address, in the preferred IP version. Recent responders come first."""
         return [address for address in self.contacts.latest if address.is_ipv6 is self._preferred.is_ipv6]
 
     @property
     def unanswered(self) -> int:
-        """The number of consecutive lookups that got no reply, in the address family that works best."""
+        """The number of consecutive DHT lookups without a reply. The lower of the IPv4 and IPv6 counts is returned."""
         used = (family for family in self._families if family.bootstrap or self.contacts.count(is_ipv6=family.is_ipv6))
         return min((family.unanswered for family in used), default=0)
 
@@ -142,11 +142,11 @@ class Rendezvous:
 
     @property
     def found_relays(self) -> tuple[str, ...]:
-        """The most recently published relays in any address list."""
+        """The newest list of relay addresses that this node has found in the DHT."""
         return max((poller.page.relays for poller in self._pollers()), default=RelayList()).addresses
 
     def use(self, names: RendezvousNames, now: float) -> None:
-        """Set the names under which nodes currently meet in the DHT, and discard the address lists of other names."""
+        """Set the current names under which peers meet in the DHT, and discard the address lists of older names."""
         self._announced = names.announce
         order = [*names.announce, *sorted(names.accept - {*names.announce})]
         for family in self._families:
@@ -162,7 +162,7 @@ class Rendezvous:
                 family.readings[name] = poller
 
     def enter(self, bootstrap: Sequence[Address], now: float) -> None:
-        """Set the bootstrap addresses. Start lookups at once in an address family that had no known DHT nodes."""
+        """Set the DHT bootstrap addresses. If no IPv4 or no IPv6 DHT node was known, start those lookups at once."""
         for family in self._families:
             addresses = [address for address in bootstrap if address.is_ipv6 is family.is_ipv6]
             if addresses and not family.bootstrap and not self.contacts.count(is_ipv6=family.is_ipv6):
@@ -242,14 +242,14 @@ class Rendezvous:
 
     @property
     def _preferred(self) -> Family:
-        """The address family that the status shows: IPv4, which more peers have, unless only IPv6 works."""
+        """The IP version that the status shows. It is IPv4, which more peers have, unless only IPv6 works."""
         return min(self._families, key=lambda family: (family.outside is None, family.unanswered >= BLOCKED_AFTER))
 
     def _pollers(self) -> Iterator[RecordPoller]:
         return (poller for family in self._families for poller in family.readings.values())
 
     def _entries(self, family: Family) -> Sequence[Address]:
-        """Return the public bootstrap hosts, which only refer to other nodes and store nothing."""
+        """Return the public DHT's bootstrap hosts. These hosts only point to other DHT nodes, and store no items."""
         return family.bootstrap if self._policy.is_public else ()
 
     def _begin(self, family: Family, poller: RecordPoller, now: float) -> None:
@@ -310,7 +310,7 @@ class Rendezvous:
             return
 
     def _written(self, target: bytes) -> None:
-        """Read an address list that another member has just stored on this node."""
+        """Read a list of peer addresses that a peer has just stored on this DHT node."""
         for poller in self._pollers():
             if poller.page.target == target and poller.page.read(self._storage.item(target, self._now)):
                 poller.tell()

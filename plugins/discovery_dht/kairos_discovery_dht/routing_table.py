@@ -38,7 +38,7 @@ class RoutingTable:
         return [*reversed(self._known)]
 
     def add(self, contact: Contact) -> None:
-        """Add or refresh a node that has replied. It is ignored if another address has its ID."""
+        """Add or refresh a DHT node that has replied. The node is ignored if another address already uses its ID."""
         if contact.address in self._known and self._known[contact.address].id != contact.id:
             self.remove(contact.address)
         node = Node(contact.id, contact.address.host, contact.address.port)
@@ -55,7 +55,7 @@ class RoutingTable:
             self._bucket(node).remove_node(node)
 
     def set_own_id(self, me: bytes) -> None:
-        """Rebuild the buckets around this node's ID. Nodes that were in a bucket have priority over replacements."""
+        """Rebuild the k-buckets for a new local node ID. Nodes from the old buckets take priority over cached ones."""
         nodes = sorted(self._known.values(), key=lambda node: self._bucket(node).is_new_node(node))
         self._table = routing.RoutingTable(None, CLOSEST, Node(me))
         for node in nodes:

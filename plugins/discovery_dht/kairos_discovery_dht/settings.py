@@ -6,7 +6,7 @@ from kairos_core import Settings, setting
 
 
 class DhtSettings(Settings):
-    """The DHT keys of the `p2p` section."""
+    """The DHT settings in the configuration section `p2p`."""
 
     disable_dht: bool = setting(default=False, description="Disable the DHT; find peers in the local network only.")
     bootstrap: tuple[str, ...] = setting(

@@ -60,7 +60,7 @@ class _Stored:
 
 
 class Storage:
-    """Replies to KRPC queries. `closest` returns the known nodes closest to a target."""
+    """Stores DHT items and replies to KRPC queries. The callback `closest` returns the known nodes near a target ID."""
 
     def __init__(self, me: bytes, secret: bytes, closest: Callable[[bytes], Sequence[Contact]]) -> None:
         """`secret` is the key for write tokens: random bytes, generated at each start."""
@@ -118,7 +118,7 @@ class Storage:
         return {**pack_contacts(self._closest(target)), b"token": self._token(source.host, now)}
 
     def _shown(self, target: bytes, known: Value | None, now: float) -> Mapping[bytes, Value]:
-        """Return the item at a target, or only its sequence number if the querying node is up to date (BEP 44)."""
+        """Return a stored DHT item. If the querying node already has it, return only its sequence number (BEP 44)."""
         item = self.item(target, now)
         version = item.get(b"seq")
         if isinstance(known, int) and isinstance(version, int) and version <= known:

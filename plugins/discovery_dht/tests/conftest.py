@@ -60,7 +60,7 @@ class Internet:
         policy: Policy = OWN,
         is_lonely: bool = True,
     ) -> Host:
-        """Start a host. Behind NAT, it receives datagrams only from hosts that it has sent to."""
+        """Start a simulated host. A host behind NAT receives datagrams only from hosts that it has contacted."""
 
         def secret(purpose: str) -> bytes:
             return random.Random(token + purpose).randbytes(32)

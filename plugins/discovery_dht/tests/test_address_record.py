@@ -73,7 +73,7 @@ def test_an_address_list_signed_with_another_key_is_ignored() -> None:
     assert not AddressList(SECRET).read(item | {b"k": key.public_key().public_bytes_raw()})
 
 
-def test_a_replayed_address_list_neither_removes_nor_restores_members() -> None:
+def test_replaying_an_old_address_list_does_not_change_the_listed_members() -> None:
     old = written(record(1), record(2))
     page = AddressList(SECRET)
     page.read(old.item)

@@ -21,7 +21,7 @@ def test_the_bep_3_examples_are_decoded_and_encoded() -> None:
 
 
 @given(VALUES)
-def test_bencoded_values_round_trip(value: Value) -> None:
+def test_decoding_an_encoded_value_returns_the_original_value(value: Value) -> None:
     assert decode(encode(value)) == value
 
 

@@ -45,7 +45,7 @@ def test_saved_nodes_of_another_dht_are_not_loaded() -> None:
     assert len(load_contacts(contacts.saved(("other.example:1",)), HERE)) == 0
 
 
-def test_public_dht_contacts_saved_with_older_default_bootstrap_hosts_still_load() -> None:
+def test_saved_dht_nodes_still_load_after_the_default_bootstrap_hosts_change() -> None:
     former = ["dht.libtorrent.org:25401", "dht.transmissionbt.com:6881", "router.bittorrent.com:6881"]
     text = json.dumps({"bootstrap": former, "nodes": [["01" * 20, "198.51.100.1:6881"]]})
     assert (len(load_contacts(text, ENTRIES)), len(load_contacts(text, HERE))) == (1, 0)

@@ -78,7 +78,7 @@ async def test_responding_dht_nodes_are_saved_across_restarts(tmp_path):
     await ended(*servers)
 
 
-async def test_a_discovery_host_without_a_socket_raises_a_network_error():
+async def test_dht_discovery_raises_a_network_error_if_it_gets_no_socket():
     with pytest.raises(NetworkError):
         await make(SERVER).run(FakeDiscoveryHost("ours", 7001))
 

@@ -48,7 +48,7 @@ async def test_the_external_address_is_returned_only_if_two_nodes_agree(ports, f
         assert udp.getblocking()
 
 
-async def test_one_dht_reply_gives_the_external_address_if_only_one_is_required():
+async def test_one_reply_reveals_the_external_address_if_no_confirmation_is_required():
     with socket.socket(type=socket.SOCK_DGRAM) as udp, node("127.0.0.1", SEEN) as only:
         udp.bind(("127.0.0.1", 0))
         assert await query_external_address(udp, [only], agreeing=1) == SEEN

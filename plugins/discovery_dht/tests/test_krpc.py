@@ -43,7 +43,7 @@ def test_decoding_a_krpc_error_preserves_its_error_code() -> None:
 
 
 @given(st.ip_addresses(), st.integers(0, 65535))
-def test_a_compact_address_round_trips_or_is_rejected(ip: object, port: int) -> None:
+def test_a_compact_address_is_either_decoded_without_loss_or_rejected(ip: object, port: int) -> None:
     address = Address(str(ip), port)
     assert unpack(pack(address)) in (address, None)
 

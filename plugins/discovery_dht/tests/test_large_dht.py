@@ -94,7 +94,7 @@ class LargeDht:
         return self._contact(family, number).id, values
 
     def _bucket(self, family: int, number: int, target: bytes) -> list[int]:
-        """Return the eight nodes that a node knows near a target. Their IDs match the target in one more bit."""
+        """Return the eight DHT nodes that a node knows near a target ID. They share one more ID bit with the target."""
         goal = int.from_bytes(target) >> 160 - BITS[family]
         free = (number ^ goal).bit_length() - 1
         if free <= 3:
@@ -129,7 +129,7 @@ def test_two_sites_find_each_other_over_every_ip_version_they_share(seed, first,
     assert not one.found & {*one.addresses.values()}
 
 
-def test_a_site_uses_the_address_list_again_after_falling_back_to_announcements():
+def test_a_node_returns_from_plain_announcements_to_the_encrypted_address_list():
     dht = LargeDht(0)
     dht.gives_tokens = False
     one = dht.add(1, (4,))

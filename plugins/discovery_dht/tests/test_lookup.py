@@ -117,7 +117,7 @@ def test_previously_unresponsive_nodes_are_queried_with_a_short_timeout() -> Non
     assert [contact for contact, _ in lookup.closest()] == [node(1), node(5), node(6), node(9)]
 
 
-def test_a_lookup_stops_waiting_for_late_nodes_once_the_item_is_found() -> None:
+def test_a_lookup_stops_waiting_for_slow_nodes_once_it_finds_the_dht_item() -> None:
     lookup = after_a_quick_reply()
     lookup.next(0.05)
     lookup.next(0.05 + LATE)
@@ -165,7 +165,7 @@ def test_nodes_with_invented_ids_do_not_displace_nodes_with_valid_ids() -> None:
     assert {contact for contact, _ in lookup.closest()} >= {*sorted(honest.values(), key=distance)[:CLOSEST]}
 
 
-def test_nodes_without_a_write_token_are_not_among_the_closest() -> None:
+def test_a_lookup_result_omits_nodes_that_return_no_write_token() -> None:
     nodes = {node(n).address: node(n) for n in range(1, 17)}
     lookup = Lookup(TARGET, nodes.values(), needs_token=True)
     while not lookup.is_done(0.0):

@@ -43,7 +43,7 @@ def test_a_different_port_in_each_report_means_symmetric_nat():
     assert reports.address.host == OLD.host
 
 
-def test_a_single_report_gives_an_address_but_no_nat_type():
+def test_one_report_reveals_the_external_address_but_not_the_nat_type():
     assert (reported(OLD).nat(()), reported(OLD).steady) == (Nat.UNKNOWN, OLD)
     assert (reported().nat(()), reported().steady) == (Nat.UNKNOWN, None)
 

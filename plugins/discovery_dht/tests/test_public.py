@@ -9,7 +9,7 @@ from kairos_testing.isolation import ISOLATED
 @pytest.mark.parametrize(
     ("value", "is_free"), [("", True), ("on", True), ("off", False), ("of", False), ("0", False), ("no", False)]
 )
-def test_the_public_dht_is_enabled_only_if_its_variable_is_on_or_empty(value, is_free):
+def test_the_public_dht_is_enabled_only_if_its_environment_variable_is_on_or_empty(value, is_free):
     assert is_allowed({VARIABLE: value}) is is_free
 
 

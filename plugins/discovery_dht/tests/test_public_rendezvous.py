@@ -60,7 +60,7 @@ def test_nodes_find_each_other_despite_packet_loss_and_dead_public_dht_nodes(pub
     assert net.run(20, lambda: know(one, two)) < 4
 
 
-def test_a_node_queries_each_host_too_rarely_to_be_blocked(public):
+def test_a_node_stays_below_the_query_rate_that_public_dht_hosts_block(public):
     net, entries = public(1)
     host = net.add(1, "token", entries, policy=PUBLIC)
     for _ in range(12):
@@ -100,7 +100,7 @@ def test_a_new_node_and_a_long_running_fleet_find_each_other(public):
     assert net.run(200, lambda: any(new.address in host.found for host in old)) < 90
 
 
-def test_a_node_answers_no_queries_in_the_public_dht(public):
+def test_a_node_does_not_reply_to_queries_in_the_public_dht(public):
     net, entries = public(1)
     host = net.add(1, "token", entries, policy=PUBLIC)
     net.run(5)
@@ -151,7 +151,7 @@ def test_two_separate_sets_of_nodes_meet_within_two_minutes_once_connected(publi
     assert net.run(300, have_met) < 120
 
 
-def test_discovery_keeps_working_across_an_epoch_change_in_the_public_dht(public):
+def test_public_dht_discovery_keeps_working_when_the_lookup_key_rotates(public):
     net, entries = public(1)
     old = [net.add(n, "token", entries, nat=True, policy=PUBLIC) for n in (1, 2)]
     net.run(60)
@@ -169,7 +169,7 @@ def public_storages(net):
     return [host.rendezvous._storage for address, host in net.hosts.items() if int(address.host.split(".")[2]) > 100]
 
 
-def test_fake_announcements_are_ignored_while_the_address_list_is_stored(public):
+def test_forged_announcements_are_ignored_if_the_dht_stores_the_signed_address_list(public):
     net, entries = public(1)
     one, two = (net.add(n, "token", entries, nat=True, policy=PUBLIC) for n in (1, 2))
     net.run(10)
@@ -182,7 +182,7 @@ def test_fake_announcements_are_ignored_while_the_address_list_is_stored(public)
     assert {*late.found} == {one.address, two.address}
 
 
-def test_fake_announcements_are_rate_limited_when_no_public_node_stores_items(public):
+def test_forged_announcements_are_rate_limited_if_the_public_dht_cannot_store_items(public):
     net, entries = public(1)
     for storage in public_storages(net):
 

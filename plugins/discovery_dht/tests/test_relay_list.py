@@ -36,7 +36,7 @@ def test_adding_relays_to_a_full_address_list_keeps_its_size():
     assert len(page.item[b"v"]) == len(written(1, ()).item[b"v"])
 
 
-def test_relays_are_written_again_if_another_writer_omits_them():
+def test_a_node_republishes_relay_addresses_that_another_node_overwrote():
     page = written(2, RELAYS)
     assert page.read(written(2, (), chance=1).item)
     assert (page.relays.addresses, page.is_written) == (RELAYS, False)

@@ -92,7 +92,7 @@ def test_nodes_find_each_other_despite_clock_skew(internet, hours):
     assert net.run(60, lambda: know(one, two)) < 12
 
 
-def test_discovery_keeps_working_across_epoch_changes(internet):
+def test_private_dht_discovery_keeps_working_when_the_lookup_key_rotates(internet):
     net = internet(1)
     bootstrap = dht(net)
     old = [net.add(n, "token", bootstrap, nat=True) for n in (1, 2)]
@@ -160,7 +160,7 @@ def test_replies_to_a_query_flood_are_rate_limited(internet):
     assert net.run(20, lambda: know(*others)) < 3
 
 
-def test_fake_announcements_are_rate_limited(internet):
+def test_a_node_rate_limits_the_addresses_from_forged_dht_announcements(internet):
     """Hundreds of non-members announce themselves in a DHT that stores no mutable items."""
     net = internet(1)
     bootstrap = dht(net)
@@ -186,7 +186,7 @@ def test_fake_announcements_are_rate_limited(internet):
     assert len(late.found) <= module.UNSIGNED_TOTAL * 6
 
 
-def test_the_mapped_port_is_published_unless_there_is_a_second_nat(internet):
+def test_a_node_publishes_its_router_port_mapping_unless_behind_double_nat(internet):
     net = internet(1)
     server = net.add(1, "another", [])
     one, two, three = (net.add(number, "ours", [server.address]) for number in (2, 3, 4))

@@ -27,7 +27,7 @@ def test_many_new_nodes_with_similar_ids_do_not_displace_older_nodes():
     assert table.latest[0] == node(299, 0).address
 
 
-def test_the_newest_replacement_node_takes_the_place_of_an_unresponsive_node():
+def test_an_unresponsive_dht_node_is_replaced_by_the_newest_cached_node():
     nodes = [node(n, FAR + n) for n in range(12)]
     table = table_of(nodes)
     assert table.contacts == nodes[:8]
@@ -47,7 +47,7 @@ def test_a_node_whose_id_is_on_a_bucket_boundary_can_be_removed():
     assert edge not in table.contacts
 
 
-def test_changing_the_local_node_id_splits_the_buckets_near_it():
+def test_changing_the_local_node_id_splits_the_buckets_near_the_new_id():
     table = table_of(node(n, FAR + 1 + (n << 153)) for n in range(24))
     assert len(table.contacts) == 8
     table.set_own_id((FAR + 1).to_bytes(20))

@@ -72,7 +72,7 @@ def test_storing_an_outdated_or_conflicting_item_version_is_refused() -> None:
     ("field", "value", "code"),
     [("sig", bytes(64), 206), ("v", b"x", 206), ("v", bytes(1000), 205), ("k", b"short", 206), ("token", b"x", 203)],
 )
-def test_an_invalid_or_oversized_put_is_refused(field: str, value: Value, code: int) -> None:
+def test_a_request_to_store_an_invalid_or_oversized_item_is_refused(field: str, value: Value, code: int) -> None:
     store, made = storage(), page()
     assert put(store, made, **{field: value}) == Failure(b"t", code)
     assert store.item(made.target, 0.0) == {}
@@ -88,7 +88,7 @@ def test_a_write_token_is_valid_for_one_host_for_a_limited_time() -> None:
     assert isinstance(ask(store, b"put", item, TOKEN_TIME + 1), Reply)
 
 
-def test_an_announced_peer_is_returned_with_its_implied_or_explicit_port() -> None:
+def test_an_announced_peer_is_stored_with_its_source_port_or_stated_port() -> None:
     store, place = storage(), b"p" * 20
     found = ask(store, b"get_peers", {b"info_hash": place})
     assert isinstance(found, Reply)

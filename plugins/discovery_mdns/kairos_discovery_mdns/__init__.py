@@ -8,5 +8,5 @@ __all__ = ["MdnsDiscovery", "MdnsSettings", "register_discovery"]
 
 @hookimpl
 def register_discovery(register: Register[Discovery]) -> None:
-    """Register the `mdns` discovery."""
+    """Register the discovery plugin `mdns`."""
     register("mdns", MdnsDiscovery, settings=MdnsSettings, section="p2p.mdns")

@@ -153,7 +153,7 @@ class MdnsDiscovery(Discovery):
                     await responder.ask()
 
     async def _announce_while_waiting(self, beacon: DiscoveryHost, responder: Responder) -> None:
-        """While this node waits for peers, repeat its mDNS announcement and report the cached peers to it again."""
+        """While this node waits for peers, repeat the mDNS announcement and report the cached peer addresses again."""
         while True:
             await asyncio.sleep(min(STEADY, WAITING * max(1.0, len(beacon.peers) / PEERS_PER_WAIT)))
             if beacon.is_waiting:

@@ -23,7 +23,7 @@ def instance_name(rendezvous: str, suffix: str) -> str:
 
 
 def rendezvous_of(name: str) -> str | None:
-    """Return the rendezvous name (under which one network's nodes meet) in a DNS-SD instance name, or None."""
+    """Extract the rendezvous name, which identifies a Kairos network, from a DNS-SD instance name; None if absent."""
     lowered = name.lower()  # DNS names are case-insensitive
     if not lowered.endswith("." + SERVICE_TYPE):
         return None

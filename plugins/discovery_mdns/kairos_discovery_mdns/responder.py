@@ -42,7 +42,7 @@ class Responder:
     """Announces our service instances on the LAN, and reports those of peers."""
 
     def __init__(self, port: int, suffix: str, host: str) -> None:
-        """The responder announces `port` on the random host name `host`. Its instance names end in `suffix`."""
+        """Create an mDNS responder for `port`. `host` is a random host name; `suffix` ends each instance name."""
         self._port, self._suffix, self._host = port, suffix, host
         self._ours: dict[str, AsyncServiceInfo] = {}
         self._lan = Lan()
@@ -53,7 +53,7 @@ class Responder:
         self._found: Callable[[Address], None] = lambda address: None
 
     def report(self, accept: Callable[[], frozenset[str]], found: Callable[[Address], None]) -> None:
-        """Call `found` with the addresses of each peer whose announced name is among those that `accept` returns."""
+        """Set two callbacks: `accept` returns the accepted mDNS names, and `found` gets matching peers' addresses."""
         self._accept, self._found = accept, found
 
     async def start(self, lan: Lan) -> None:
@@ -83,7 +83,7 @@ class Responder:
         return lan
 
     async def announce(self, rendezvous: Iterable[str]) -> None:
-        """Add these rendezvous names to the mDNS announcements. This takes half a second, as packets are repeated."""
+        """Start announcing these network identifiers by mDNS. This takes half a second, as packets are repeated."""
         names = {instance_name(name, self._suffix) for name in rendezvous} - set(self._ours)
         infos = [self._info(name) for name in names]
         self._ours |= {info.name: info for info in infos}
@@ -92,7 +92,7 @@ class Responder:
         await asyncio.gather(*started)
 
     async def withdraw(self, rendezvous: Iterable[str]) -> None:
-        """Send goodbye packets for these names (RFC 6762, section 10.1)."""
+        """Stop announcing these names by sending mDNS goodbye packets (RFC 6762, section 10.1)."""
         names = {instance_name(name, self._suffix) for name in rendezvous}
         infos = [self._ours.pop(name) for name in names & set(self._ours)]
         await asyncio.gather(*[await self._engine.async_unregister_service(info) for info in infos])
@@ -115,7 +115,7 @@ class Responder:
             self._engine.async_send(self._engine.generate_service_broadcast(info, None))
 
     async def ask(self) -> None:
-        """Report the cached service instances, and query for more. Cached ones need not respond (RFC 6762, 7.1)."""
+        """Report the cached mDNS services, and query for others. Cached services need not respond (RFC 6762, 7.1)."""
         if self._browser is not None:
             await self._browser.async_cancel()
         # Ask for multicast responses: with two nodes on one machine, a unicast response reaches only one of them.

@@ -22,7 +22,7 @@ def test_a_lan_interface_is_announced_with_all_its_addresses() -> None:
     )
 
 
-def test_virtual_down_and_unaddressed_interfaces_are_not_used_for_mdns() -> None:
+def test_mdns_skips_interfaces_that_are_virtual_down_or_without_an_address() -> None:
     links = [
         link("lo", "127.0.0.1/8", flags=UP | LOOPBACK),
         link("docker0", "172.17.0.1/16"),

@@ -101,7 +101,7 @@ def test_mdns_passes_the_discovery_conformance_check(lan) -> None:
     lan[0].start(check).result(100)
 
 
-def test_a_replaced_instance_name_is_withdrawn_after_the_overlap_period(lan) -> None:
+def test_an_old_mdns_name_is_withdrawn_after_a_transition_period(lan) -> None:
     async def rotate() -> None:
         beacon = FakeDiscoveryHost("ours", 7001)
         task = asyncio.create_task(MdnsDiscovery(overlap=0.5).run(beacon))
@@ -197,7 +197,7 @@ def test_malformed_packets_do_not_stop_discovery(lan) -> None:
     assert Address("10.77.0.2", 7002) in listening.result(20)
 
 
-def test_forged_instances_cause_a_bounded_number_of_queries(lan) -> None:
+def test_forged_mdns_services_cause_only_a_limited_number_of_queries(lan) -> None:
     async def flood() -> int:
         beacon = FakeDiscoveryHost("ours", 7001)
         responder = Responder(7001, suffix="me", host="host")

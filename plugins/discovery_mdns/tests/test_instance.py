@@ -13,7 +13,7 @@ link_local = st.builds("fe80::{:x}%{}".format, st.integers(1, 0xFFFF), st.intege
 hosts = st.lists(st.one_of(ips, scoped, link_local, st.text(max_size=40)), max_size=40)
 
 
-def test_the_rendezvous_name_can_be_parsed_from_an_instance_name() -> None:
+def test_the_network_identifier_can_be_parsed_from_an_mdns_instance_name() -> None:
     assert rendezvous_of(instance_name(RENDEZVOUS, "x7y2")) == RENDEZVOUS
 
 

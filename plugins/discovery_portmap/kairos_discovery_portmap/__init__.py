@@ -17,5 +17,5 @@ __all__ = ["PortmapDiscovery", "PortmapDrop", "register_discovery"]
 
 @hookimpl
 def register_discovery(register: Register[Discovery]) -> None:
-    """Register the `portmap` discovery."""
+    """Register the discovery plugin `portmap`."""
     register("portmap", PortmapDiscovery, feature="port-mapping")

@@ -80,7 +80,7 @@ class Client:
         self._unsent: list[bytes] = []
 
     def want(self, port: InternalPort, now: float) -> bool:
-        """Request a mapping for a port. Return True if the port is new; then call `handle_timer`."""
+        """Request a router mapping for a port. Return True if the port is new; `handle_timer` must then be called."""
         mapping = self._mappings.get(port)
         if mapping is not None:
             mapping.wanted = max(mapping.wanted, now)
@@ -180,7 +180,7 @@ class Client:
 
     @property
     def _asked(self) -> Sequence[_Mapping]:
-        """The mappings to request now. Until the router has responded once, this is only the first mapping."""
+        """The port mappings to request now. Until the router has responded once, only the first one is requested."""
         mappings = list(self._mappings.values())
         return mappings if self.is_answered else mappings[:1]
 

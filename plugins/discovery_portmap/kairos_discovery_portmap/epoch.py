@@ -1,4 +1,4 @@
-"""Detects that the router has lost its mappings, by comparing its epoch time with our clock. No I/O."""
+"""Detects that the router has restarted and lost its port mappings, by comparing its uptime with our clock. No I/O."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ class EpochClock:
         self._last: tuple[int, float] | None = None
 
     def is_reset(self, epoch: int, now: float) -> bool:
-        """Record the epoch time of a response. Return True if the router has restarted since the previous one."""
+        """Record the router uptime from a response. Return True if the router has restarted since its last response."""
         last, self._last = self._last, (epoch, now)
         if last is None:
             return False

@@ -35,7 +35,7 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """The router's response. `port` is None if it concerns no mapping; `host` is None without an external address."""
+    """The router's response. `port` is None if it names no mapping; `host` is None if it has no external address."""
 
     epoch: int
     """Seconds since the router started or last lost its mappings."""

@@ -47,7 +47,7 @@ def decode_response(data: bytes) -> Response:
     if refusal == UNSUPPORTED_VERSION:  # the version field then holds the newest version that the router supports
         return Response(epoch, refusal, lifetime)
     if (version, opcode) != (VERSION, _RESPONSE | _MAP) or len(data) < _RESPONSE_HEADER.size + _MAPPING.size:
-        raise ProtocolError(PortmapDrop.MALFORMED, "no response to MAP")
+        raise ProtocolError(PortmapDrop.MALFORMED, "the datagram is not a PCP MAP response")
     nonce, protocol, internal, external, address = _MAPPING.unpack_from(data, _RESPONSE_HEADER.size)
     if protocol not in set(Protocol):
         raise ProtocolError(PortmapDrop.MALFORMED, "protocol")

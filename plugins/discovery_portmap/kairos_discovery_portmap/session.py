@@ -57,7 +57,7 @@ class Session(asyncio.DatagramProtocol):
             self._transport.close()
 
     def want(self, port: InternalPort) -> None:
-        """Request a mapping for a port. It is renewed as long as this method is called regularly."""
+        """Request a router mapping for a port. The mapping is renewed as long as this method is called regularly."""
         if self.client.want(port, time.monotonic()):
             self._event.set()
 

@@ -100,7 +100,7 @@ def test_the_client_restores_all_mappings_after_a_router_restart():
     assert max(renewed) - min(renewed) < 6
 
 
-def test_udp_and_tcp_get_the_same_alternative_port_if_one_is_taken():
+def test_udp_and_tcp_get_the_same_external_port_if_the_preferred_one_is_taken():
     router = PortControl(OUTSIDE, 0.0)
     one, other = Home(router), Home(router, "192.168.1.3")
     one.run(1)
@@ -161,7 +161,7 @@ def test_a_mapping_that_is_no_longer_wanted_is_not_renewed():
     assert home.externals == {7373}
 
 
-def test_releasing_the_client_deletes_all_its_port_mappings():
+def test_the_client_deletes_all_its_port_mappings_when_it_stops():
     home = Home(PortControl(OUTSIDE, 0.0))
     home.run(1)
     home.client.release()

@@ -14,7 +14,7 @@ from kairos_discovery_portmap.epoch import EpochClock
         ((5, 0.0), (0, 0.5), True),
     ],
 )
-def test_a_jump_in_the_routers_epoch_time_is_detected_as_a_restart(first, then, is_reset):
+def test_a_jump_in_the_routers_uptime_is_detected_as_a_restart(first, then, is_reset):
     clock = EpochClock()
     assert not clock.is_reset(*first)
     assert clock.is_reset(*then) is is_reset

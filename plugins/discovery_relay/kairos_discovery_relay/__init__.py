@@ -18,5 +18,5 @@ __all__ = ["RelayDiscovery", "RelayDrop", "RelaySettings", "register_discovery"]
 
 @hookimpl
 def register_discovery(register: Register[Discovery]) -> None:
-    """Register the discovery `relay`."""
+    """Register the discovery plugin `relay`."""
     register("relay", RelayDiscovery, settings=RelaySettings, section="p2p", feature="relaying")

@@ -40,7 +40,7 @@ def _parse_or_off(ctx: click.Context, param: click.Parameter, text: str) -> Addr
 
 
 def _check_tls_options(ctx: click.Context, param: click.Parameter, value: str | None) -> str | None:
-    """Require the TLS certificate and key together. This runs during parsing, so `kairos install --relay` does too."""
+    """Check that --tls-cert and --tls-key are given together. The check also applies to `kairos install --relay`."""
     if bool(value) is not bool(ctx.params.get("tls_cert")):
         raise click.UsageError("--tls-cert and --tls-key must be used together.")
     return value

@@ -21,7 +21,7 @@ CHECK_INTERVAL = 15.0
 
 
 class RelayDiscovery(Discovery):
-    """Finds peers that use the same relays, and provides local addresses that are forwarded to them."""
+    """Finds peers that are connected to the same relays, and provides a loopback address for reaching each peer."""
 
     def __init__(self, settings: RelaySettings | None = None) -> None:
         self._relays = (settings or RelaySettings()).relays
@@ -29,7 +29,7 @@ class RelayDiscovery(Discovery):
         self._wake = asyncio.Event()
 
     async def run(self, beacon: DiscoveryHost) -> None:
-        """Stay connected to the relays in `p2p.relays` until cancelled. If it is empty, use other nodes' relays.
+        """Stay connected to the relays in `p2p.relays` until cancelled. If none is set, use those that peers publish.
 
         Raises NetworkError if the discovery host provides no secret or no peer ID.
         """
@@ -42,7 +42,7 @@ class RelayDiscovery(Discovery):
                 await self._pause()
 
     async def _pause(self) -> None:
-        """Wait until the next check is due, another discovery finds relays, or the client stops."""
+        """Wait until the next check is due, another discovery plugin finds relays, or the relay client stops."""
         with suppress(TimeoutError):
             async with asyncio.timeout(CHECK_INTERVAL):
                 await self._wake.wait()

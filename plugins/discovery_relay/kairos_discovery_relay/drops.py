@@ -1,4 +1,4 @@
-"""The drop counters of the relay server and client."""
+"""The reasons for which the relay server and client drop frames or connections."""
 
 from enum import StrEnum
 

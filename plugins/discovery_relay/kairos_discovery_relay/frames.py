@@ -89,14 +89,14 @@ class Frame:
 
 
 def encode_hello(hello: Hello, nonce: bytes, key: Ed25519PrivateKey) -> bytes:
-    """Encode a hello message. It signs the relay's challenge nonce with the private key of the client's network."""
+    """Encode a client's hello message. The message signs the relay's challenge with the network's private key."""
     fields = (MAGIC, hello.purpose, hello.room, hello.member, hello.receiver, hello.call)
     unsigned = _HELLO.pack(*fields, bytes(64))[:-64]
     return unsigned + key.sign(_LABEL + nonce + unsigned)
 
 
 def decode_hello(data: bytes, nonce: bytes) -> Hello:
-    """Decode a hello of HELLO_SIZE bytes. Raises ProtocolError (relay_malformed, relay_stranger)."""
+    """Decode a client's hello message (HELLO_SIZE bytes). Raises ProtocolError (relay_malformed, relay_stranger)."""
     magic, purpose, room, member, receiver, call, signature = _HELLO.unpack(data)
     if magic != MAGIC or purpose not in set(Purpose):
         raise ProtocolError(RelayDrop.MALFORMED, "hello")

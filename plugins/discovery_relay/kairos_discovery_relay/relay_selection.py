@@ -1,4 +1,4 @@
-"""Selects the relays to use: those in `p2p.relays` or, if unset, those that other nodes publish (ledger or DHT)."""
+"""Selects the relays to use. If `p2p.relays` is unset, it uses relays that other nodes publish in the ledger or DHT."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ from kairos_core import Settings, setting
 
 
 class RelaySettings(Settings):
-    """The relay keys of the `p2p` section."""
+    """The relay settings in the configuration section `p2p`."""
 
     relays: tuple[str, ...] = setting(
         default=(), description="Relays (HOST:PORT) for nodes that cannot connect directly (extension)."

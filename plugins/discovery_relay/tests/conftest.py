@@ -35,7 +35,7 @@ def room_of(key: Ed25519PrivateKey) -> bytes:
 
 
 def number(name: str) -> bytes:
-    """Return a readable member ID."""
+    """Return a relay client ID that is easy to read in test output."""
     return name.encode().ljust(8, b".")
 
 
@@ -56,7 +56,7 @@ class Peer:
         return self._waiting.pop(0)
 
     def send(self, to: str, data: bytes, lane: int = 0) -> None:
-        """Send a datagram to a member."""
+        """Send a datagram through the relay to another client."""
         self.writer.write(encode_frame(Frame(Kind.DATAGRAMS, number(to), data, lane, len(data))))
 
     async def is_ended(self) -> bool:
@@ -106,7 +106,7 @@ class Site:
         return peer
 
     async def meet(self, *names: str) -> list[Peer]:
-        """Connect members one by one, and wait until each is notified of the others."""
+        """Connect clients to the relay one by one, and wait until each client has been told about the others."""
         peers = []
         for name in names:
             peers.append(await self.enter(name))

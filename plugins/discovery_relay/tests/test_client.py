@@ -121,7 +121,7 @@ async def test_datagrams_from_other_local_processes_are_not_relayed(running):
         assert (await two.receive())[0] == b"from the node"
 
 
-async def test_a_relayed_stream_arrives_from_the_senders_relayed_address(running):
+async def test_a_relayed_stream_has_the_senders_loopback_address_as_its_source(running):
     async with running() as site, member(site.port) as one, member(site.port) as two:
         await met(one, two)
         reader, writer = await asyncio.open_connection(*one.to(two))
@@ -206,7 +206,7 @@ async def test_the_client_is_idle_when_no_relay_is_known():
         assert (finding.verdict, "not in use" in finding.message) == (Severity.OK, True)
 
 
-async def test_a_discovery_host_without_a_peer_id_raises_a_network_error():
+async def test_the_relay_client_raises_a_network_error_without_a_peer_id():
     class Old(FakeDiscoveryHost):
         me = None
 
@@ -254,7 +254,7 @@ async def test_invalid_frames_from_a_relay_are_dropped_and_counted(said, drop, m
 
 @asynccontextmanager
 async def withholding(port: int, kind: Kind) -> AsyncIterator[int]:
-    """Run a proxy to a relay that drops the client's frames of one kind; yield its port."""
+    """Run a proxy in front of a relay, and yield its port. The proxy drops the client's frames of one type."""
 
     async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while data := await reader.read(MAX_DATA):

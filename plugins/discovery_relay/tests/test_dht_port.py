@@ -1,4 +1,4 @@
-"""The relay's UDP port, with the DHT node that is installed."""
+"""Tests of the DHT node that answers on the relay's UDP port."""
 
 import asyncio
 import socket

@@ -49,7 +49,7 @@ def test_an_encoded_hello_message_decodes_to_the_same_values(
 
 
 @given(st.integers(0, HELLO_SIZE - 1), st.integers(1, 255))
-def test_a_hello_with_any_changed_byte_is_refused(place: int, change: int) -> None:
+def test_a_hello_message_with_any_changed_byte_is_refused(place: int, change: int) -> None:
     data = bytearray(encode_hello(Hello(Purpose.MEMBER, ROOM, ME), NONCE, KEY))
     data[place] ^= change
     with pytest.raises(ProtocolError) as raised:
@@ -57,14 +57,14 @@ def test_a_hello_with_any_changed_byte_is_refused(place: int, change: int) -> No
     assert raised.value.drop in (RelayDrop.MALFORMED, RelayDrop.STRANGER)
 
 
-def test_a_hello_cannot_be_replayed_on_another_connection() -> None:
+def test_a_hello_message_cannot_be_replayed_on_another_connection() -> None:
     data = encode_hello(Hello(Purpose.MEMBER, ROOM, ME), NONCE, KEY)
     with pytest.raises(ProtocolError, match=RelayDrop.STRANGER):
         decode_hello(data, b"another challenge".ljust(32))
 
 
 @given(st.binary(min_size=HELLO_SIZE, max_size=HELLO_SIZE))
-def test_random_bytes_are_rejected_as_a_hello(data: bytes) -> None:
+def test_random_bytes_are_rejected_as_a_hello_message(data: bytes) -> None:
     with pytest.raises(ProtocolError):
         decode_hello(data, NONCE)
 

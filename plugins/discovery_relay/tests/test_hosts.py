@@ -1,4 +1,4 @@
-"""The mapping of members to loopback addresses."""
+"""Tests of how the relay client assigns loopback addresses to peers."""
 
 import pytest
 from kairos_discovery_relay.client.hosts import MAX_MEMBERS, LoopbackAddresses
@@ -6,7 +6,7 @@ from kairos_discovery_relay.client.hosts import MAX_MEMBERS, LoopbackAddresses
 from kairos_core import Address, ProtocolError
 
 
-def test_each_member_has_a_stable_unique_loopback_address():
+def test_each_relayed_peer_has_a_stable_unique_loopback_address():
     hosts = LoopbackAddresses()
     members = [bytes(8), b"\xff" * 8, (65534).to_bytes(8), (2 * 65534).to_bytes(8)]  # three of them collide
     found = [hosts.host_of(member) for member in members]
@@ -17,7 +17,7 @@ def test_each_member_has_a_stable_unique_loopback_address():
     assert hosts.member_at("127.0.0.1") is None
 
 
-def test_the_number_of_members_with_a_loopback_address_is_limited():
+def test_only_a_limited_number_of_relayed_peers_get_a_loopback_address():
     hosts = LoopbackAddresses()
     for number in range(MAX_MEMBERS):
         hosts.host_of(number.to_bytes(8))

@@ -1,4 +1,4 @@
-"""The relay's limits on rooms, streams and hosts, without sockets."""
+"""Tests of the relay's limits on networks, streams and hosts. They use no sockets."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kairos_discovery_relay.server.room_table import RoomTable
 from kairos_core import ProtocolError
 
 
-def test_a_relay_room_is_deleted_when_its_last_client_leaves() -> None:
+def test_the_relay_forgets_a_network_when_its_last_client_leaves() -> None:
     rooms: RoomTable[str] = RoomTable(Limits())
     links, replaced = rooms.enter(b"room", b"a", "link a")
     rooms.enter(b"room", b"b", "link b")
@@ -23,7 +23,7 @@ def test_a_relay_room_is_deleted_when_its_last_client_leaves() -> None:
     assert (rooms.members, len(rooms), rooms.find(b"room", b"a")) == (0, 0, None)
 
 
-def test_a_client_can_reconnect_to_a_full_relay_room() -> None:
+def test_a_client_can_reconnect_when_its_network_is_at_the_client_limit() -> None:
     rooms: RoomTable[str] = RoomTable(Limits(members=1))
     rooms.enter(b"room", b"a", "old")
     assert rooms.enter(b"room", b"a", "new")[1] == "old"
@@ -33,7 +33,7 @@ def test_a_client_can_reconnect_to_a_full_relay_room() -> None:
         rooms.enter(b"room", b"b", "other")
 
 
-def test_clients_can_join_existing_rooms_when_no_more_rooms_are_allowed() -> None:
+def test_a_relay_at_its_network_limit_still_accepts_clients_of_known_networks() -> None:
     rooms: RoomTable[str] = RoomTable(Limits(rooms=1))
     rooms.enter(b"room", b"a", "a")
     with pytest.raises(ProtocolError, match=RelayDrop.NO_ROOM):

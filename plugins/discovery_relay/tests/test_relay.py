@@ -52,7 +52,7 @@ async def test_the_relay_isolates_clients_of_different_networks(running: Any) ->
         assert (len(site.relay.rooms), site.relay.rooms.members) == (2, 2)
 
 
-async def test_a_reconnect_replaces_the_old_connection_without_notifying_other_members(running: Any) -> None:
+async def test_the_relay_does_not_notify_other_clients_of_a_reconnect(running: Any) -> None:
     async with running() as site:
         old, b = await site.meet("a", "b")
         new = await site.enter("a")
@@ -120,7 +120,7 @@ async def test_a_stream_that_is_not_accepted_times_out(running: Any) -> None:
         assert len(site.relay.calls) == 0
 
 
-async def test_a_slow_reader_loses_datagrams_without_blocking_other_members(running: Any) -> None:
+async def test_a_slow_client_loses_datagrams_without_blocking_other_clients(running: Any) -> None:
     async with running(waiting=1 << 18) as site:
         a, slow, quick = await site.meet("a", "slow", "quick")
         slow.writer.transport.pause_reading()
@@ -146,7 +146,7 @@ async def test_the_relay_limits_the_total_buffer_memory_of_all_clients(running: 
             await asyncio.sleep(0)
 
 
-async def test_the_relay_evicts_from_the_largest_network_when_memory_is_full(running: Any) -> None:
+async def test_a_relay_with_full_memory_disconnects_a_client_of_the_largest_network(running: Any) -> None:
     async with running(memory=100_000) as site:
         a, slow = await site.meet("a", "slow")
         other = await site.enter("other", Ed25519PrivateKey.generate())
@@ -209,7 +209,7 @@ async def test_the_relay_disconnects_a_client_that_sends_an_invalid_frame(runnin
         assert site.relay.drops == {RelayDrop.MALFORMED: 1}
 
 
-async def test_an_idle_member_is_pinged_and_then_disconnected(running: Any) -> None:
+async def test_the_relay_pings_an_idle_client_and_then_disconnects_it(running: Any) -> None:
     async with running(idle=60.0) as site:
         other, silent = await site.meet("other", "silent")
         session = site.relay.rooms.links()[1]

@@ -1,4 +1,4 @@
-"""Nodes publish their relays, and use those of other nodes only if they have none configured."""
+"""Tests that nodes publish their configured relays, and that nodes without configured relays use the published ones."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -13,7 +13,7 @@ ONE, OTHER = "203.0.113.7:443", "relay.example:443"
 
 
 class Publishing(FakeDiscoveryHost):
-    """A fake discovery host with a shared ledger."""
+    """A fake of the node interface that discovery plugins use, with a ledger that the test nodes share."""
 
     def __init__(self, ledger: dict[PeerId, Any], port: int) -> None:
         super().__init__("ours", port)

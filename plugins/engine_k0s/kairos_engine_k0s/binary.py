@@ -54,7 +54,7 @@ def install_program(source: Path, root: Path) -> str:
 
 
 def _binary(directory: Path) -> Path:
-    """Return the file `k0s` in a directory or, if missing, the last `k0s-v*-ARCH` file for this machine by name."""
+    """Return the file `k0s` in a directory. If it is missing, return the `k0s-v*-ARCH` file whose name sorts last."""
     architecture = _ARCHITECTURES.get(platform.machine(), platform.machine())
     releases = sorted(directory.glob(f"k0s-v*-{architecture}"))
     return releases[-1] if releases and not (directory / "k0s").exists() else directory / "k0s"

@@ -1,4 +1,4 @@
-"""The engine `k0s`: runs k0s according to the node's plan, and reports its status."""
+"""The engine `k0s`: runs k0s with the role and settings that Kairos chose for this node, and reports its status."""
 
 from __future__ import annotations
 
@@ -215,7 +215,7 @@ class K0sEngine(Engine):
         return replace(launch, no_proxy=(*node_networks(plan.attachment), *launch.no_proxy))
 
     def _checked_launches(self, plan: NodePlan) -> tuple[Launch, Launch]:
-        """Return two checked k0s start configurations: without and with the rejoin token. Raises EngineError."""
+        """Return two validated k0s start configurations; the second adds the rejoin token. Raises EngineError."""
         lasting = self._launch_of(plan)
         check_cluster(self._disk, lasting)
         may_add = lasting.is_first and not self._controller.in_force.replace_args
@@ -243,7 +243,7 @@ class K0sEngine(Engine):
         self._disk.forget()
 
     async def _status_for_agent(self, plan: NodePlan, launch: Launch) -> EngineStatus:
-        """Add the fields that only the Kairos agent needs to the status: pod networks and a master's credentials."""
+        """Add the pod networks and a master's credentials to the k0s status. Only the Kairos agent needs them."""
         health = await self._health.health(launch, plan.attachment.endpoint)
         pods = pod_networks(launch, plan.attachment, health.pod_networks)
         status = replace(health.status, pods=pods, port=launch.spec.api_port)

@@ -1,4 +1,4 @@
-"""Checks the health of k0s on this machine. k0s is ready if its Kubernetes node is; otherwise a reason is reported."""
+"""Checks the health of k0s on this machine. k0s counts as ready when its Kubernetes node is Ready."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class HealthChecker:
         return replace(health, status=replace(health.status, nodes=server.nodes), is_serving=True)
 
     async def _node_health(self, launch: Launch, message: str) -> Health:
-        """Return the health of this machine's Kubernetes node, with `message` if it is ready or has no kubelet."""
+        """Return the health of this machine's Kubernetes node. `message` is used if it is ready or runs no kubelet."""
         ready = EngineStatus(EngineState.READY, message)
         if not launch.runs_pods:
             return Health(status=ready)
@@ -89,7 +89,7 @@ class HealthChecker:
         return in_use if in_use.exists() else self._disk.path(f"{launch.data_directory}/{KUBELET_CONFIG}")
 
     async def _not_ready(self, launch: Launch, message: str, state: EngineState = EngineState.STARTING) -> Health:
-        """Return a not-ready status with `message` and any error from k0s' log. A permanent error gives FAILED."""
+        """Return a not-ready status that includes any error from the k0s log. A permanent error makes it FAILED."""
         secrets = [secret.get_secret_value() for secret in launch.environment.values()]
         secrets += [launch.token.content] if launch.token else []
         status = JOURNAL.explained(EngineStatus(state, message), await self._supervisor.log(launch.service), secrets)

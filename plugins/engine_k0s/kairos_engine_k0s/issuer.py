@@ -1,4 +1,4 @@
-"""Creates this master's join tokens once, labels them with its node name, and replaces them when they become invalid.
+"""Creates this master's k0s join tokens, labels them with the master's node name, and replaces invalid ones.
 
 Each token is a Secret in the cluster. The label lets another master delete them when this one is removed.
 """
@@ -26,14 +26,14 @@ _LABEL_VALUE = re.compile(r"[a-z0-9]([-.a-z0-9]{0,61}[a-z0-9])?")
 
 
 class Issuer:
-    """Issues this master's join tokens. They are rarely replaced, since each new one is sent to every node."""
+    """Issues this master's join tokens. It rarely replaces them, because each new token must be sent to every node."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self._labeled: dict[str, str] = {}
 
     async def tokens(self, program: str, launch: Launch, plan: NodePlan) -> dict[str, str]:
-        """Return valid join tokens by role (none with `--single`). Needs a ready API server. Raises EngineError."""
+        """Return a valid join token per role, or none for `k0s --single`. The API must be ready. Raises EngineError."""
         tokens = await asyncio.to_thread(saved_tokens, self._disk, launch)
         if not launch.is_joinable:
             if not self._disk.path(TOKENS).exists():
@@ -82,7 +82,7 @@ async def invalidate_tokens_of(program: str, data: str, node_name: str) -> None:
 
 
 def _label_of(node_name: str) -> str:
-    """Return a node's label as `KEY=VALUE`. An invalid label value is hashed, so that it cannot alter a selector."""
+    """Return the `KEY=VALUE` label for a node's join tokens. A name that is not a valid label value is hashed."""
     name = node_name.lower()
     return f"{LABEL}={name if _LABEL_VALUE.fullmatch(name) else hashlib.sha256(name.encode()).hexdigest()[:32]}"
 

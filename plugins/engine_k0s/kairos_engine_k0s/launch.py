@@ -1,4 +1,4 @@
-"""Turns a node's plan into k0s' arguments, environment and files. No I/O. Tests compare the output to a golden file.
+"""Builds the k0s arguments, environment and files from the engine plan. No I/O. A golden file tests the output.
 
 Design decisions:
 
@@ -132,7 +132,7 @@ def launch_of(
     worker: WorkerSettings,
     read: Callable[[str], str | None] = lambda path: None,
 ) -> Launch:
-    """Return the k0s start configuration for a node's plan. `read` loads the user's k0s.yaml. Raises EngineError."""
+    """Build the k0s start configuration from an engine plan. The callback `read` loads k0s.yaml. Raises EngineError."""
     plan.check()
     block = block_of(plan, controller, worker)
     arguments = arguments_of(plan, block)
@@ -161,7 +161,7 @@ def launch_of(
 
 
 def launch_on(disk: Disk) -> Launch | None:
-    """Load the start configuration that `status` needs from saved state; None if k0s never ran. Raises EngineError."""
+    """Load k0s' start configuration from disk, for status checks. Return None if k0s never ran. Raises EngineError."""
     state = disk.state()
     if not state.service:
         return None
@@ -181,7 +181,7 @@ def block_of(plan: NodePlan, controller: ControllerSettings, worker: WorkerSetti
 
 
 def arguments_of(plan: NodePlan, block: ServiceSettings) -> tuple[str, ...]:
-    """Return k0s' subcommand (controller or worker) and flags for a node's plan. No join token is needed yet."""
+    """Return the k0s subcommand (controller or worker) and flags for an engine plan. This needs no join token."""
     theirs = tuple(argument for argument in parse_arguments(block.args) if argument.name)
     merged = theirs if block.replace_args else merge_arguments(_arguments(plan, block), theirs)
     if _given_token(block) and not any(argument.name == _TOKEN_FILE.name for argument in merged):
@@ -220,7 +220,7 @@ def _arguments(plan: NodePlan, block: ServiceSettings) -> list[Argument]:
 
 
 def _token(plan: NodePlan, block: ServiceSettings) -> File:
-    """Return the join token file. It holds the user's token if one is set, otherwise the token from the node's plan."""
+    """Return the join token file. It holds the user's token if one is set, otherwise the token from a master."""
     given = _given_token(block)
     if given or plan.join is None:
         return File(TOKEN, given or "")
@@ -230,7 +230,7 @@ def _token(plan: NodePlan, block: ServiceSettings) -> File:
 
 
 def _check_join(plan: NodePlan, *, joins: bool) -> None:
-    """Refuse to join a cluster without a token. If roles are set manually, the user's arguments may provide it."""
+    """Raise EngineError if this node must join a cluster but has no token, from a master or in the user's arguments."""
     # If the plan has a join, the token is missing only with replace_args, which is deliberate.
     if plan.role in (Role.WORKER, Role.HA) and plan.join is None and not joins:
         raise EngineError(
@@ -258,7 +258,7 @@ def _given_config(block: ServiceSettings) -> Mapping[str, Any]:
 
 
 def _manifests(plan: NodePlan, launch: Launch) -> tuple[File, ...]:
-    """Return the network plugins' manifests as files for k0s' manifest directory or the kubelet's static pods."""
+    """Convert the network plugins' manifests to files in the k0s manifest directory or the static pod directory."""
     data, static_pods = launch.data_directory, kubelet_value(launch.arguments, "pod-manifest-path")
     files = []
     for manifest in plan.attachment.manifests if plan.role.is_master else ():

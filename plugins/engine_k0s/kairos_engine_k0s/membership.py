@@ -54,7 +54,7 @@ def check_data(disk: Disk, launch: Launch, plan: NodePlan) -> None:
 
 
 def rejoin_advice(disk: Disk, launch: Launch, plan: NodePlan) -> str:
-    """Return the manual step that a master needs to rejoin after losing its data, or "" if no step is needed.
+    """Return instructions for rejoining a master that lost its data, or "" if the master needs no manual step.
 
     etcd refuses a new member with the address of an old one, and k0s logs that only at level debug.
     """
@@ -94,7 +94,7 @@ def has_new_token(disk: Disk, launch: Launch) -> bool:
 
 
 def _has_joined(disk: Disk, launch: Launch) -> bool:
-    """Return True if this node has joined, judging by the file that makes k0s ignore its join token."""
+    """Return True if this node has joined a cluster. It checks for the file that makes k0s ignore join tokens."""
     if not launch.is_controller:
         return _exists(disk, launch, KUBELET_CONFIG)
     return _exists(disk, launch, _ETCD if launch.spec.has_etcd else _CA_KEY)

@@ -16,7 +16,7 @@ from kairos_engine_k0s.spec import parse_ranges
 
 
 def pod_networks(launch: Launch, attachment: Attachment, assigned: Sequence[str]) -> PodNetworks | None:
-    """Return the pod networks that the VPN must route (possibly none), or None until pod CIDRs are `assigned`."""
+    """Return the pod networks that the VPN must route (possibly none). Return None until this node has a pod CIDR."""
     addresses = (kubelet_value(launch.arguments, "node-ip") or "").split(",")
     ranges = launch.spec.routed_ranges
     if not (attachment.interface and attachment.node_ip in addresses and launch.runs_pods and ranges):

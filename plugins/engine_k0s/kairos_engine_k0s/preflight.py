@@ -17,7 +17,7 @@ _ETCD_CLIENTS = 2379
 
 
 def examine_launches(disk: Disk, launches: Sequence[Launch]) -> Finding:
-    """Check whether another process uses a port that k0s needs. If k0s runs here, check only its current role."""
+    """Check whether another process uses a port that k0s needs. If k0s is set up here, check only its role's ports."""
     here = [launch for launch in launches if launch.service == _service_on(disk)]
     ports = dict.fromkeys(port for launch in here or launches for port in ports_of(launch))
     return check_ports("Kubernetes ports", tuple(ports), _OURS, disk.root)
@@ -50,7 +50,7 @@ def inbound_of(launch: Launch) -> Inbound:
 
 
 def _service_on(disk: Disk) -> str:
-    """Return the service name in the saved state, or "" if that is unreadable (for example without root)."""
+    """Return the name of the k0s service from the saved state, or "" if the state is unreadable (as without root)."""
     try:
         return disk.state().service
     except EngineError:

@@ -25,7 +25,7 @@ _ARGUMENTS = MappingProxyType(
 
 
 def showable(plan: NodePlan) -> NodePlan:
-    """Return the node's plan with a sample join token for `kairos plan`, as only other machines know the real one."""
+    """Add a dummy join token to an engine plan, so that `kairos plan` can show it. Only masters know the real token."""
     return plan if plan.join is None else replace(plan, join=Join("https://master.invalid:6443", sample_token()))
 
 

@@ -66,7 +66,7 @@ def parse_ranges(values: Iterable[Any]) -> tuple[str, ...]:
 
 
 def port_of(value: Any, usual: int) -> int:
-    """Return a value as a port number, or the default `usual` if the value is not a number."""
+    """Convert a value to a port number. If the value is not a number, return the default, `usual`."""
     return int(value) if str(value).isdecimal() else usual
 
 

@@ -34,7 +34,7 @@ def format_tokens(tokens: dict[str, str], *, routed_ranges: Sequence[str] | None
 
 
 def routed_ranges_in(joined: SecretStr) -> tuple[str, ...] | None:
-    """Return the pod CIDRs in a join token, one per IP version; None if it has none (older Kairos versions)."""
+    """Return the pod CIDRs in a join token, one per IP version. Return None for older tokens, which contain none."""
     try:
         return parse_ranges(json.loads(joined.get_secret_value())["pods"][:2])
     except (ValueError, KeyError, TypeError, RecursionError):

@@ -1,4 +1,4 @@
-"""Creates a k0s controller's system users, as `k0s install` would. Without them, etcd and the API server run as root.
+"""Creates the system users of a k0s controller, like `k0s install`. Otherwise etcd and the API server run as root.
 
 `k0s reset` deletes them. Source: pkg/install and pkg/constant of k0sproject/k0s.
 """

@@ -1,4 +1,4 @@
-"""k0s join tokens, and test machines: each is a directory that contains the fake k0s."""
+"""Test fixtures: k0s join tokens, and fake machines. Each machine is a directory that contains the fake k0s."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class Machine(EngineMachine):
         return NodePlan(role, self.name, Attachment(node_ip=self.address), join=join)
 
     def redirected(self, join: Join, issuer: Machine) -> Join:
-        """Return another master's join tokens rewritten to this master's port; the engine replaces only the host."""
+        """Rewrite another master's join tokens to use this master's port. The engine itself rewrites only the host."""
         tokens = json.loads(join.token.get_secret_value())
         for role in ("controller", "worker"):
             text = gzip.decompress(base64.b64decode(tokens[role])).decode().replace(f":{issuer.port}", f":{self.port}")

@@ -1,4 +1,4 @@
-"""What `apply` changes and what it keeps, with a fake supervisor that records its calls."""
+"""Tests of what the k0s engine's `apply` method changes and keeps. A fake service supervisor records the calls."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def _worker(token: str) -> NodePlan:
     return NodePlan(Role.WORKER, "a", Attachment(), join=Join("https://10.1.0.2:6443", SecretStr(token)))
 
 
-async def test_applying_an_unchanged_plan_starts_a_stopped_service_without_a_restart(machine: Machine) -> None:
+async def test_an_unchanged_configuration_starts_k0s_without_a_restart(machine: Machine) -> None:
     await machine.engine().apply(MASTER)
     assert machine.supervisor.orders() == ["restart k0scontroller"]
     await machine.engine().apply(MASTER)
@@ -146,7 +146,7 @@ def _served(machine: Machine, make_token: Make, *data: str) -> str:
     return tokens["controller"]
 
 
-async def test_the_first_master_gets_a_rejoin_token_without_restarting_k0s(machine: Machine, make_token: Make) -> None:
+async def test_the_first_master_saves_a_rejoin_token_without_a_restart(machine: Machine, make_token: Make) -> None:
     await machine.engine().apply(FIRST)
     token = _served(machine, make_token, "pki/ca.key", "etcd/member/snap/db")
     await machine.engine().apply(REJOINING)

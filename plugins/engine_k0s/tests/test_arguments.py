@@ -46,7 +46,7 @@ def test_user_and_kairos_kubelet_arguments_are_merged_into_one_flag() -> None:
     assert kubelet_value([merged], "node-ip") == "192.168.1.7"
 
 
-def test_the_flag_tables_match_the_k0s_command_line() -> None:
+def test_the_lists_of_known_flags_match_the_k0s_command_line() -> None:
     flags = FLAGS["controller"] | FLAGS["worker"]
     assert {name for name, flag in flags.items() if flag.kind == "switch"} == SWITCHES
     assert {name for name, flag in flags.items() if flag.kind == "list"} == ADDING

@@ -67,7 +67,7 @@ async def test_a_token_from_another_master_does_not_restart_a_joined_worker(mach
     assert worker.pid("k0sworker") == pid
 
 
-async def test_a_restarted_agent_adopts_the_running_k0s(machine: Make) -> None:
+async def test_a_restarted_kairos_agent_takes_over_the_running_k0s_process(machine: Make) -> None:
     await check_adoption(machine("a"))
 
 

@@ -105,7 +105,7 @@ async def test_removing_a_node_without_an_etcd_member_leaves_etcd_unchanged(cont
     assert controller.runs[2:-1] == ["etcd member-list", "kubectl delete node node-a"]
 
 
-async def test_removing_a_missing_node_deletes_only_its_tokens(controller: Controller) -> None:
+async def test_removing_a_nonexistent_node_deletes_only_its_join_tokens(controller: Controller) -> None:
     await controller.answer().expel("a,kairos-master")  # would select the tokens of all masters
     assert controller.runs[0] == "etcd member-list"
     assert re.fullmatch("kubectl delete secret --selector=kairos-master=[0-9a-f]{32}", *controller.runs[1:])

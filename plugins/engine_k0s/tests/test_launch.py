@@ -16,7 +16,7 @@ Make = Callable[..., str]
     ("role", "reason"),
     [(Role.NONE, "nothing to apply"), (Role.WORKER, "Wait for a master"), (Role.HA, "Wait for a master")],
 )
-def test_an_invalid_node_plan_is_refused_with_the_reason(role: Role, reason: str) -> None:
+def test_an_invalid_engine_plan_is_refused_with_the_reason(role: Role, reason: str) -> None:
     with pytest.raises(EngineError, match=reason):
         launch_of(NodePlan(role, "a", Attachment()), ControllerSettings(), WorkerSettings())
 
@@ -35,7 +35,7 @@ def test_an_additional_master_with_an_external_database_needs_a_join_token() -> 
         ({"env": {"K0S_TOKEN": "a-token"}}, ("--token-file=/etc/k0s/token",), File("/etc/k0s/token", "a-token")),
     ],
 )
-def test_with_manual_roles_a_worker_joins_with_the_configured_token(
+def test_a_manually_configured_worker_joins_with_the_configured_token(
     given: dict[str, object], arguments: tuple[str, ...], token: File | None
 ) -> None:
     launch = launch_of(NodePlan(Role.WORKER, "a", Attachment()), ControllerSettings(), WorkerSettings.checked(given))
@@ -119,7 +119,7 @@ def test_a_cluster_started_with_the_single_flag_cannot_be_joined() -> None:
     assert [(launch.is_joinable, launch.runs_pods) for launch in launches] == [(True, True), (False, True)]
 
 
-def test_k0s_config_is_merged_into_k0s_yaml_key_by_key() -> None:
+def test_the_k0s_config_setting_is_merged_into_k0s_yaml_key_by_key() -> None:
     config = {"spec": {"api": {"port": 6444, "sans": ["only.example"]}, "network": {"kuberouter": {"mtu": 1400}}}}
     plan = NodePlan(Role.MASTER, "a", Attachment(node_ip="10.1.0.7"))
     launch = launch_of(plan, ControllerSettings(config=config), WorkerSettings())

@@ -78,6 +78,6 @@ def test_a_fatal_error_takes_precedence_over_later_errors() -> None:
     assert complaint.message == "k0s says: the cause"
 
 
-def test_unknown_join_tokens_are_redacted_by_pattern() -> None:
+def test_the_log_filter_hides_any_text_that_looks_like_a_join_token() -> None:
     text = "H4sIAAAAAAAAA0yPQW7CMBRE abcdef.0123456789abcdef and https://10.1.0.2:6443"
     assert JOURNAL.blotted(text, []) == "… … and https://10.1.0.2:6443"

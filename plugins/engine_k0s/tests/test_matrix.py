@@ -74,7 +74,7 @@ CONTROLLERS_ONLY: dict[str, dict[str, Any]] = {
 
 
 def cases() -> Iterator[tuple[str, NodePlan, ControllerSettings, WorkerSettings]]:
-    """Yield name, plan and settings of each case."""
+    """Yield the name, engine plan and settings of each test case."""
     nothing = ControllerSettings(), WorkerSettings()
     for name, plan in plans(NETWORKS, JOIN, DATASTORE):
         yield name, plan, *nothing
@@ -91,7 +91,7 @@ def cases() -> Iterator[tuple[str, NodePlan, ControllerSettings, WorkerSettings]
 
 
 def described_with_files(launch: Launch) -> str:
-    """Describe a launch as text, with the files that k0s reads at startup."""
+    """Describe a k0s start configuration as text, including the files that k0s reads at startup."""
     lines = []
     if launch.token:
         lines.append(f"{launch.token.path} {launch.token.mode:o}: {_unpacked(launch.token.content)}")

@@ -1,4 +1,4 @@
-"""Lost data, lost masters and invalid tokens, with the fake k0s as processes."""
+"""Tests of recovery from lost data, lost masters and invalid join tokens. They run the fake k0s as processes."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def _token(status: EngineStatus, role: str = "controller") -> str:
     return token_for(role, status.join_token)
 
 
-async def test_the_advised_command_lets_the_first_master_rejoin_after_data_loss(machine: Make) -> None:
+async def test_the_suggested_command_lets_the_first_master_rejoin_after_data_loss(machine: Make) -> None:
     machines = first, second, _ = [machine(name) for name in ("first", "second", "third")]
     engines, join = [], None
     for each in machines:

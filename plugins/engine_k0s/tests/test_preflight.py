@@ -56,7 +56,7 @@ def test_the_firewall_advice_lists_node_ports_and_cluster_cidrs() -> None:
     assert calico.preview(WORKER).inbound.ports == ("10250/tcp", "4789/udp")
 
 
-def test_a_port_conflict_is_an_error_only_for_the_nodes_possible_roles(tmp_path: Path) -> None:
+def test_doctor_reports_port_conflicts_only_for_roles_this_node_can_have(tmp_path: Path) -> None:
     with socket.socket() as held:
         held.bind(("127.0.0.1", 0))
         held.listen()

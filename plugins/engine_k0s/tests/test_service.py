@@ -1,4 +1,4 @@
-"""Controlling the k0s service from a process that has not applied a plan, as `kairos engine` does."""
+"""Tests of controlling the k0s service from a process other than the Kairos agent, as `kairos engine` does."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ def left(tmp_path: Path) -> LeftoverMachine:
     return LeftoverMachine(K0sEngine, HOME, tmp_path)
 
 
-async def test_the_engine_has_no_service_until_a_plan_is_applied(left: LeftoverMachine) -> None:
+async def test_no_k0s_service_exists_until_the_engine_is_configured(left: LeftoverMachine) -> None:
     await check_no_service(left)
 
 
-async def test_the_service_log_hides_tokens_and_logins(left: LeftoverMachine) -> None:
+async def test_the_service_log_hides_tokens_and_login_credentials(left: LeftoverMachine) -> None:
     launch = Launch("k0sworker", ("worker",), {"K0S_TOKEN": SecretStr("my-own-secret")})
     lines = {
         "joining with my-own-secret": "joining with …",

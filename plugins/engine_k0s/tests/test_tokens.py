@@ -43,7 +43,7 @@ def test_changing_the_host_of_a_token_keeps_its_port_credentials_and_ca(make_tok
     assert authority_of(changed) == authority_of(token) == "PEM\n"
 
 
-def test_rewriting_a_token_gives_the_same_bytes_at_any_time(make_token: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rewriting_a_join_token_is_deterministic(make_token: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     token = make_token("kubelet-bootstrap", "https://10.1.0.1:6443")
     made = []
     for now in (1e9, 2e9):

@@ -32,7 +32,7 @@ def images_in(source: Path | None, assets: Assets) -> Path | None:
 
 
 def copy_verified(file: Path, draft: Path, assets: Assets, stopped: threading.Event) -> None:
-    """Copy a k3s release file to the temporary file `draft` and sync it to disk. On error, `draft` is deleted.
+    """Copy a k3s release file to a temporary file (`draft`) and sync it to disk. An error deletes the copy.
 
     Uses a checksum file next to the original, if any. Raises InvalidReleaseError on a mismatch, else EngineError.
     """
@@ -59,7 +59,7 @@ def copy_verified(file: Path, draft: Path, assets: Assets, stopped: threading.Ev
 
 
 def copy_images(archive: Path, data_directory: str, disk: Disk, assets: Assets, stopped: threading.Event) -> None:
-    """Copy an image archive to k3s' import directory, and delete the archive that Kairos copied for another release.
+    """Copy an image archive to the k3s import directory. Delete any archive that Kairos copied for another release.
 
     An archive of the same name that the administrator put there is kept. Raises EngineError.
     """

@@ -31,7 +31,7 @@ def merge_arguments(ours: Sequence[Argument], theirs: Sequence[Argument]) -> tup
 
 
 def without_overridden(ours: Iterable[Argument], theirs: Iterable[Argument]) -> list[Argument]:
-    """Return Kairos' arguments without those that the user sets elsewhere; repeatable flags are kept."""
+    """Remove from Kairos' k3s arguments each flag that the user also sets. Repeatable flags are kept."""
     given = {argument.name for argument in theirs} - ADDING
     return [argument for argument in ours if argument.name not in given]
 
@@ -49,7 +49,7 @@ def take_secrets(arguments: Iterable[Argument]) -> tuple[tuple[Argument, ...], d
 
 
 def component_value(arguments: Iterable[str], flag: str, key: str) -> str | None:
-    """Return the last value that the arguments set for `key` with `--flag=key=value`, such as with --kubelet-arg."""
+    """Return the last value of a component option, which is given as `--flag=key=value` (as with --kubelet-arg)."""
     start = f"--{flag}={key}="
     values = [text.removeprefix(start) for text in arguments if text.startswith(start)]
     return values[-1] if values else None

@@ -33,7 +33,7 @@ VERSION_TIMEOUT = 20.0
 
 
 class InvalidReleaseError(EngineError):
-    """The file is damaged or is not the requested k3s, so an immediate retry would not help."""
+    """A k3s release file is damaged or is not the requested version. An immediate retry would not help."""
 
 
 def find_program(root: Path) -> str | None:
@@ -63,7 +63,7 @@ def _version_in(output: str) -> str:
 
 
 def put_program(draft: Path, disk: Disk) -> str:
-    """Install the verified file `draft` as the k3s binary by an atomic rename; return its path. Raises EngineError.
+    """Atomically rename a verified file (`draft`) to the k3s binary, and return the new path. Raises EngineError.
 
     A k3s that the administrator installed is backed up, and restored when ours is removed. The saved state is marked as
     not running, so that a running k3s is restarted.
@@ -82,7 +82,7 @@ def put_program(draft: Path, disk: Disk) -> str:
 
 
 def link_kubectl(disk: Disk) -> None:
-    """Link kubectl to the k3s that Kairos installed, unless the machine has a kubectl. Raises EngineError."""
+    """Create a kubectl symlink to the k3s that Kairos installed, unless kubectl already exists. Raises EngineError."""
     if disk.state().program and locate_program("kubectl", ("/usr/bin/kubectl",), disk.root) is None:
         with suppress(OSError):  # the name is taken or the directory is read-only; `k3s kubectl` still works
             disk.path(KUBECTL).symlink_to(_OUR_LINK)

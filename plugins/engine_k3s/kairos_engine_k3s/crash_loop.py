@@ -44,7 +44,7 @@ class CrashLoop:
 
     @property
     def is_on(self) -> bool:
-        """True if k3s is crash-looping: its last runs were short, and the current run is not yet clearly longer."""
+        """True if k3s is in a crash loop: its last runs were short, and the current run has not lasted much longer."""
         return len(self._short) == SHORT_RUNS
 
     def _stable_after(self) -> float:

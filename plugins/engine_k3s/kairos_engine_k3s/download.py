@@ -1,4 +1,4 @@
-"""Downloads the k3s binary, checksum files and channel versions from k3s' releases or a mirror. The calls block.
+"""Downloads the k3s binary, checksums and release channel data from the k3s releases or a mirror. All calls block.
 
 Imported only when needed, so that an agent does not otherwise load an HTTP client. urllib honours HTTPS_PROXY,
 HTTP_PROXY and NO_PROXY.
@@ -60,7 +60,7 @@ class Timeouts:
 
 
 class Downloader:
-    """Downloads files until `stopped` is set, and counts the received bytes in `progress`.
+    """Downloads k3s release files and counts the bytes in `progress`. Setting the event `stopped` cancels a download.
 
     The `advice` argument of each method is the suggested fix, which is appended to permanent errors.
     """
@@ -184,7 +184,7 @@ class Downloader:
         return data.decode(errors="replace")
 
     def _chunks(self, response: Any, deadline: float) -> Iterator[bytes]:
-        """Yield the bytes as they arrive, so that none are lost if the server is slow or the connection breaks."""
+        """Yield a response's bytes as they arrive, so that a timeout or a broken connection loses no received data."""
         length, received = _length(response), 0
         while True:
             self._check_cancelled()
@@ -213,7 +213,7 @@ class _PermanentError(Exception):
 
 
 class _Redirects(HTTPRedirectHandler):
-    """Follows HTTP redirects, but not from https to http, and not from a release channel to its release page."""
+    """Follows HTTP redirects, except those from HTTPS to HTTP and those from a k3s release channel to its web page."""
 
     def __init__(self, to_version: bool = False) -> None:
         self._to_version, self.has_version = to_version, False

@@ -35,7 +35,7 @@ def stable_ipv6(disk: Disk, interface: str | None, endpoint: str | None) -> str 
 
 
 def node_addresses(node_ip: str, ipv6: str | None, cluster_cidr: str) -> str:
-    """Return the value of `--node-ip`, with IP versions in pod CIDR order. Raises EngineError if IPv6 is missing."""
+    """Return the `--node-ip` value, in the IP version order of the pod CIDRs. Raises EngineError if IPv6 is missing."""
     families = families_of(cluster_cidr)
     if 6 not in families or ":" in node_ip:
         return node_ip

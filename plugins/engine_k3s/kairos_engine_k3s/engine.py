@@ -1,4 +1,4 @@
-"""The engine `k3s`: runs k3s according to the node's plan, and reports its status."""
+"""The engine `k3s`: runs k3s with the role and settings that Kairos chose for this node, and reports its status."""
 
 from __future__ import annotations
 
@@ -191,7 +191,7 @@ class K3sEngine(Engine):
         return *found, *advice, examine_launches(self._root, launches)
 
     def _launch_of(self, plan: NodePlan, *, is_preview: bool = False) -> Launch:
-        """Return a plan's start configuration, with config.yaml. A preview needs no interface. Raises EngineError."""
+        """Build the k3s start configuration; a preview may use a placeholder IPv6 address. Raises EngineError."""
         place = plan.attachment
         configured = read_configuration(self._disk, block_of(plan, self._server, self._agent))
         ipv6 = stable_ipv6(self._disk, place.interface, place.endpoint)
@@ -201,7 +201,7 @@ class K3sEngine(Engine):
         return replace(launch, node_networks=node_networks(place))
 
     def _launches(self, plans: Sequence[NodePlan]) -> list[Launch]:
-        """Return the plans' k3s start configurations. If some match the installed service, return only those."""
+        """Return each valid engine plan's k3s start configuration; only those of the installed service, if any."""
         launches = []
         for plan in plans:
             with contextlib.suppress(EngineError, ValueError):  # an invalid plan has no requirements to check
@@ -222,7 +222,7 @@ class K3sEngine(Engine):
         return service if service.name else None
 
     def _resolve_token(self, plan: NodePlan) -> tuple[Launch, TokenState]:
-        """Return the k3s start configuration with the current join token, and the token state to save."""
+        """Put the current join token into the k3s start configuration. Return it with the token state to save."""
         before = TokenState.decode(self._disk.read(MEMORY))
         given = token_of(plan)
         if plan.role is Role.CLUSTER_INIT and plan.rejoin is None and before.server and given == before.given:
@@ -247,7 +247,7 @@ class K3sEngine(Engine):
             _log.warning("this machine is a worker now; the data of its control plane is kept in %s", retired)
 
     def _check_data(self, plan: NodePlan, launch: Launch) -> None:
-        """Refuse to start the first master without its data: k3s would create an empty cluster of the same name."""
+        """Refuse to start a first master that lost its data, because k3s would create a new, empty cluster."""
         server = self._disk.path(f"{launch.data_directory}/server")
         begins = launch.is_server and plan.join is None and plan.datastore is None
         is_gone = not (server / "db").exists() or (server / "db/etcd/tombstone").exists()
@@ -329,7 +329,7 @@ class K3sEngine(Engine):
 
 
 def _service_on(disk: Disk) -> str:
-    """Return the service name in the saved state, or "" if that is unreadable (for example without root)."""
+    """Return the name of the k3s service from the saved state, or "" if the state is unreadable (as without root)."""
     try:
         return disk.state().service
     except EngineError:

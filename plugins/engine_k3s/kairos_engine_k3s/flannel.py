@@ -32,7 +32,7 @@ _LONGEST = 4096
 
 
 def pod_networks(disk: Disk, launch: Launch) -> PodNetworks | None:
-    """Return flannel's pod networks. They are empty with custom pod routing, and None until flannel has started."""
+    """Return flannel's pod networks: None until flannel has started, and empty if the user configures pod routing."""
     interface = argument_value(launch.effective, "flannel-iface")
     if interface is None or not launch.runs_node or _has_custom_routing(launch):
         return PodNetworks()
@@ -44,7 +44,7 @@ def pod_networks(disk: Disk, launch: Launch) -> PodNetworks | None:
 
 
 def carrier_of(launch: Launch, attachment: Attachment) -> str:
-    """Describe how pod traffic will reach other nodes. Return "" if the VPN cannot route it or no pods run here."""
+    """Describe how pod traffic will reach other nodes. Return "" if the VPN cannot route pods or this node has none."""
     if not attachment.carries_pods or not launch.runs_node:
         return ""
     if _has_custom_routing(launch) or argument_value(launch.effective, "flannel-iface") != attachment.interface:

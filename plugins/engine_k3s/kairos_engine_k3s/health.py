@@ -1,4 +1,4 @@
-"""Checks the health of k3s on this machine. k3s is ready if its Kubernetes node is; otherwise a reason is reported."""
+"""Checks the health of k3s on this machine. k3s counts as ready when its Kubernetes node is Ready."""
 
 from __future__ import annotations
 
@@ -117,7 +117,7 @@ class HealthChecker:
         return status
 
     async def _not_ready(self, launch: Launch, state: EngineState, message: str) -> EngineStatus:
-        """Return a not-ready status with the error in k3s' log, or `message` if none. Permanent errors give FAILED."""
+        """Return a not-ready status, or FAILED for a permanent error. An error in the k3s log replaces `message`."""
         log = await self._supervisor.log(launch.service)
         if self._log_at_ready in log:  # otherwise the marker has scrolled out of the log
             log = log[log.index(self._log_at_ready) + len(self._log_at_ready) :]

@@ -76,7 +76,7 @@ class Installer:
                 await in_thread(lambda stopped: copy_images(archive, data_directory, disk, assets, stopped))
 
     async def _is_wanted(self, found: str) -> bool:
-        """Return True if k3s has the configured version. If not, raise EngineError unless Kairos may replace it."""
+        """Return True if k3s has the configured version. Raises EngineError if Kairos may not replace a wrong one."""
         reported = await program_version(found)
         if parse_version(reported) == self._install.version:
             return True
@@ -130,7 +130,7 @@ class Installer:
         downloader.file(url, draft, digest, advice)
 
     async def _put(self, draft: Path, version: str, origin: str) -> str:
-        """Install the k3s binary `draft` if it runs and has the right version; return its path. Raises EngineError."""
+        """Install a new k3s binary if it runs and has the right version, and return its path. Raises EngineError."""
         try:
             await asyncio.to_thread(draft.chmod, 0o755)  # its checksum was right
             reported = await self._version_of(draft, origin)
@@ -151,7 +151,7 @@ class Installer:
 
     @contextmanager
     def _with_backoff(self, what: str) -> Iterator[None]:
-        """Block an install source for AGAIN seconds after it gave an invalid k3s release. Raises EngineError."""
+        """After a source delivers an invalid k3s release, do not retry it for `AGAIN` seconds. Raises EngineError."""
         until, reason = self._refused.get(what, (0.0, ""))
         if time.monotonic() < until:
             raise EngineError(reason)

@@ -1,4 +1,4 @@
-"""Turns a node's plan into k3s' arguments, environment and files. No I/O. Tests compare the output to a golden file.
+"""Builds the k3s arguments, environment and files from the engine plan. No I/O. A golden file tests the output.
 
 Design decisions:
 
@@ -125,7 +125,7 @@ class Launch:
 
     @property
     def secrets(self) -> list[str]:
-        """The secrets to redact from k3s' log. The address of the server to join is not among them."""
+        """The secrets to hide in the k3s log. The address of the server that this node joins is not hidden."""
         configured = [argument_value(self.configured, name) for name in SECRET]
         given = [secret.get_secret_value() for name, secret in self.environment.items() if name != "K3S_URL"]
         return [*given, *filter(None, configured)]
@@ -151,12 +151,12 @@ class Launch:
         return tuple(filter(None, (*self.node_networks, *ranges, domain and f".{domain}")))
 
     def of_cluster(self, flag: str) -> str:
-        """Return the comma-separated values of a k3s server flag. A worker reads them from its `k3s.args` setting."""
+        """Return the comma-separated values of a k3s server flag. A worker takes the values from `k3s.args`."""
         return _values(self.effective if self.is_server else self.of_masters, flag)
 
     @property
     def lasting(self) -> Service:
-        """The service definition without the settings needed only for joining. A change to it restarts k3s."""
+        """The k3s service definition without the settings that only joining needs. k3s is restarted if this changes."""
         return replace(
             self.definition,
             arguments=tuple(
@@ -188,7 +188,7 @@ class Launch:
         return bool(given) and given[-1] in (f"--{switch}", f"--{switch}=true")
 
     def port_of(self, flag: str, usual: int) -> int:
-        """Return the port set by a flag, or the default `usual` if the flag is missing or 0 (as k3s does)."""
+        """Return the port that a flag sets. If the flag is missing or 0, return the default (`usual`), as k3s does."""
         text = argument_value(self.effective, flag) or ""
         return (int(text) if text.isdecimal() else 0) or usual
 
@@ -204,7 +204,7 @@ def launch_of(
     *,
     ipv6: str | None = None,
 ) -> Launch:
-    """Return a plan's k3s start configuration, using config.yaml's flags and the IPv6 address. Raises EngineError."""
+    """Build the k3s start configuration from an engine plan, config.yaml and the IPv6 address. Raises EngineError."""
     plan.check()
     ours = without_overridden(our_arguments(plan, server), configured)
     secrets = _datastore(plan)
@@ -240,7 +240,7 @@ def launch_of(
 
 
 def launch_on(disk: Disk) -> Launch | None:
-    """Load the start configuration that `status` needs from saved state; None if k3s never ran. Raises EngineError."""
+    """Load k3s' start configuration from disk, for status checks. Return None if k3s never ran. Raises EngineError."""
     state = disk.state()
     if not state.service:
         return None
@@ -259,12 +259,12 @@ def block_of(plan: NodePlan, server: ServerSettings, agent: AgentSettings) -> Se
 
 
 def our_arguments(plan: NodePlan, server: ServerSettings) -> list[Argument]:
-    """Return the k3s arguments that Kairos derives from the node's plan, without the user's arguments."""
+    """Return the k3s arguments that Kairos derives from the engine plan, without the user's arguments."""
     return _server_arguments(plan, server) if plan.role.is_master else _node_arguments(plan)
 
 
 def _with_families(ours: Sequence[Argument], theirs: Sequence[Argument], ipv6: str | None, pods: str) -> list[Argument]:
-    """Return Kairos' arguments with a `--node-ip` address for each pod IP version, unless the user sets that flag."""
+    """Add one `--node-ip` address per IP version of the pods to Kairos' arguments, unless the user sets that flag."""
     is_ours = all(each.name != "node-ip" for each in theirs)
     return [
         Argument(each.name, node_addresses(each.value or "", ipv6, pods))
@@ -290,7 +290,7 @@ def _check_name(launch: Launch) -> None:
 
 
 def _check_join(plan: NodePlan, launch: Launch) -> None:
-    """Refuse to join without a server or token. If roles are set manually, the user's arguments may provide them."""
+    """Raise EngineError if this node must join a cluster but has no server or token, from a master or from the user."""
     if plan.join is not None:
         return  # even if the user replaces our arguments or environment: that is deliberate
     server = argument_value(launch.effective, "server") or launch.environment.get("K3S_URL")
@@ -332,7 +332,7 @@ def _server_arguments(plan: NodePlan, server: ServerSettings) -> list[Argument]:
 
 
 def _passing(plan: NodePlan, arguments: set[str], environment: Mapping[str, str]) -> frozenset[str]:
-    """Return the names of the flags and variables that Kairos sets only for joining, unless the user overrides them."""
+    """Return the names of the flags and variables that Kairos sets only for joining. User overrides are left out."""
     ours = _join_environment(plan)
     variables = {name for name in ("K3S_TOKEN", AGENT_TOKEN) if name in ours and environment.get(name) == ours[name]}
     server = plan.join is not None and f"--server={plan.join.server}" in arguments
@@ -346,13 +346,13 @@ def _datastore(plan: NodePlan) -> dict[str, str]:
 
 
 def token_of(plan: NodePlan) -> str:
-    """Return the join token of a plan, or "" if it has none."""
+    """Return the join token in an engine plan, or "" if the plan has no token."""
     token = plan.join.token if plan.join else plan.cluster_token
     return token.get_secret_value() if token else ""
 
 
 def with_token(plan: NodePlan, token: str) -> NodePlan:
-    """Return a copy of the plan with a different join token."""
+    """Return a copy of the engine plan with a different join token."""
     if plan.join:
         return replace(plan, join=replace(plan.join, token=SecretStr(token)))
     return replace(plan, cluster_token=SecretStr(token))

@@ -37,7 +37,7 @@ def manifest_files(
 
 
 def emptied_files(made: Iterable[str], wanted: Iterable[File], data_directory: str) -> tuple[File, ...]:
-    """Return an empty file to overwrite each obsolete manifest in `made`. Static pod files are just deleted instead."""
+    """Return empty files that overwrite the obsolete auto-deploy manifests. Static pod files are deleted instead."""
     kept = {file.path for file in wanted}
     directory = f"{data_directory}/{_DEPLOYED}/"
     return tuple(File(path, EMPTY) for path in made if path.startswith(directory) and path not in kept)

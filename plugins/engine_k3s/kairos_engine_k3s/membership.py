@@ -20,7 +20,7 @@ _PAGE = "docs/how-to/lost-master.md"
 
 
 def address_change_advice(complaint: str, launch: Launch) -> str:
-    """Return advice if k3s reports that etcd has this node's old address, or "". It must fit a 256-character status."""
+    """Return advice if etcd still has this node's old address, otherwise "". The advice must fit in 256 characters."""
     match = _NOT_A_MEMBER.search(complaint)
     if match is None:
         return ""

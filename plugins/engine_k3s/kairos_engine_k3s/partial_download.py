@@ -43,7 +43,7 @@ class PartialDownload:
         return self.is_resumed
 
     def restart(self, tag: str | None = None) -> None:
-        """Discard the bytes downloaded so far. Without a strong ETag, only the checksum reveals a changed file."""
+        """Discard the bytes downloaded so far. Without a strong ETag, only the checksum detects a changed file."""
         self._file.truncate(0)
         self.size, self.is_resumed = self._file.seek(0), False
         self._tag.unlink(missing_ok=True)
@@ -114,7 +114,7 @@ def _opened(path: Path) -> int:
 
 
 def remove_partial_downloads(directory: Path, but: Path | None = None) -> None:
-    """Delete unfinished downloads and copies in a directory. The file `but` is kept, so that it can be resumed."""
+    """Delete unfinished downloads and copies in a directory. The parameter `but` names a file to keep for resuming."""
     for path in (*directory.glob(".k3s.*.part"), *directory.glob(".k3s.*.part.tag"), directory / ".k3s.new"):
         if but is None or not path.name.startswith(but.name):
             with contextlib.suppress(OSError):  # the next write there reports the error

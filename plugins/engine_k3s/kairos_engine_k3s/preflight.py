@@ -60,7 +60,7 @@ def _server_ports(launch: Launch) -> Iterator[Port]:
 
 
 def inbound_of(launch: Launch) -> Inbound:
-    """Return the ports that other nodes and pods must reach here, and the networks of pods and services.
+    """Return this node's ports that other nodes and pods must reach, and the pod and Service networks.
 
     Pod traffic between nodes uses VXLAN unless `--flannel-backend` says otherwise; a worker does not know that
     flag. Source: docs.k3s.io, installation/requirements.

@@ -31,7 +31,7 @@ _SHARED = "p2p.auto.ha.external_db, where all masters keep the cluster's state; 
 def steps_of(
     plan: NodePlan, launch: Launch, settings: tuple[ServerSettings, AgentSettings], files: Iterable[File]
 ) -> tuple[Step, ...]:
-    """Explain a plan's k3s start configuration for `kairos plan`. `files` are the service supervisor's files."""
+    """Explain a k3s start configuration for `kairos plan`. `files` are the service supervisor's files."""
     return (*_arguments(plan, launch, settings), *_variables(plan, launch, settings), *_files(launch, files))
 
 

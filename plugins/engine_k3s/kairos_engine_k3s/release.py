@@ -38,7 +38,7 @@ _MACHINES = {
 
 @dataclass(frozen=True, slots=True)
 class Assets:
-    """The names of the k3s release files that this machine needs. Of the names in `images`, the first found is used."""
+    """The names of the k3s release files for this machine. `images` lists archive names in order of preference."""
 
     program: str
     sums: str
@@ -46,7 +46,7 @@ class Assets:
 
 
 def assets_of(machine: str) -> Assets:
-    """Return the release file names for a uname machine type. Names for an unknown type follow the same pattern."""
+    """Return the k3s release file names for a CPU architecture (`uname -m`). An unknown one gets the usual pattern."""
     suffix, name = _MACHINES.get(machine, (f"-{machine}", machine))
     images = tuple(f"k3s-airgap-images-{name}.tar{end}" for end in (".zst", ".gz", ""))
     return Assets(f"k3s{suffix}", f"sha256sum-{name}.txt", images)

@@ -36,7 +36,7 @@ async def tear_down(root: Path, data_directory: str) -> None:
 
 
 def has_unpacked(data: Path) -> bool:
-    """Return True if k3s has unpacked its binaries on this machine. If not, its containerd and kubelet never ran.
+    """Return True if k3s has unpacked its binaries on this machine. Otherwise containerd and the kubelet never ran.
 
     Without this check, directories of another kubelet on the machine would be deleted.
     """
@@ -44,7 +44,7 @@ def has_unpacked(data: Path) -> bool:
 
 
 async def _remove_pods(root: Path, data: Path) -> None:
-    """Remove the containers, mounts, interfaces and directories of pods that are outside of the data directory."""
+    """Remove the pods' containers, mounts and interfaces, and the pod directories outside the k3s data directory."""
     _kill_containers(data)
     for mount in await asyncio.to_thread(_mounts, root):
         await run_program("umount", "-f", mount, accept=(0, 1, 32))

@@ -1,4 +1,4 @@
-"""Chooses the join token for k3s' next start: the node plan's token, or a newer one from `k3s token rotate`. No I/O.
+"""Chooses the join token for the next k3s start: the one from Kairos, or a newer one from `k3s token rotate`. No I/O.
 
 `k3s token rotate` writes the new token to server/token on the server where it ran, and encrypts the cluster's data with
 it. From then on, a server started with the old token fails ("encrypted with different token"). Running servers accept
@@ -21,7 +21,7 @@ _LENGTH = 64
 
 @dataclass(frozen=True, slots=True, repr=False)
 class TokenState:
-    """The join tokens at the last `apply`: from the plan (`given`), from k3s' file (`found`), and chosen (`written`).
+    """The last known join tokens. `given` came from Kairos, `found` from k3s' token file, and `written` was chosen.
 
     `server` is the URL of the server to join. All may be empty. The repr shows nothing: three of the fields are tokens.
     """
@@ -57,7 +57,7 @@ def authority(token: str) -> str:
 
 
 def next_token(given: str, found: str, memory: TokenState) -> str:
-    """Return the join token for k3s' next start. `given` comes from the node's plan, `found` from k3s' token file.
+    """Choose the join token for the next k3s start. `given` comes from the engine plan, `found` from k3s' token file.
 
     The token that changed since the last call wins. If both changed, the file wins, because the plan is only as recent
     as the last update from a peer. An unchanged file may be older than the plan, if another server rotated the token.

@@ -1,4 +1,4 @@
-"""Test machines: each is a directory that contains the fake k3s."""
+"""Fake machines for tests. Each machine is a directory that contains the fake k3s."""
 
 from __future__ import annotations
 

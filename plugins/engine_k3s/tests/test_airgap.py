@@ -49,7 +49,7 @@ def archived(release: Path, name: str, content: bytes) -> Path:
     return release / name
 
 
-def test_the_binary_is_found_by_its_architecture_name_or_as_k3s(release: Path) -> None:
+def test_the_k3s_binary_is_found_with_or_without_an_architecture_suffix(release: Path) -> None:
     assert program_in(release, assets_of("aarch64")) == release / "k3s"
     (release / "k3s-arm64").write_bytes(b"")
     assert program_in(release, assets_of("aarch64")) == release / "k3s-arm64"

@@ -51,7 +51,7 @@ def test_secret_arguments_are_moved_to_environment_variables() -> None:
     assert secrets == {"K3S_TOKEN": "one", "K3S_DATASTORE_ENDPOINT": "two"}
 
 
-def test_the_flag_tables_match_the_k3s_command_line() -> None:
+def test_the_lists_of_known_flags_match_the_k3s_command_line() -> None:
     flags = FLAGS["server"] | FLAGS["agent"]
     assert {name for name, flag in flags.items() if flag.kind == "switch"} == SWITCHES - set(REMOVED)
     assert {name for name, flag in flags.items() if flag.kind == "list"} == ADDING | ONE_PER_FAMILY

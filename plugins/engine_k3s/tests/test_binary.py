@@ -63,7 +63,7 @@ def test_the_error_for_a_failed_install_names_the_target_path(disk: Disk) -> Non
         put_program(draft, disk)
 
 
-def test_kubectl_is_linked_only_to_a_k3s_that_kairos_installed(disk: Disk) -> None:
+def test_the_kubectl_symlink_is_created_only_if_kairos_installed_k3s(disk: Disk) -> None:
     link_kubectl(disk)
     assert not disk.path(KUBECTL).is_symlink()
     put_program(drafted(disk), disk)

@@ -72,7 +72,7 @@ def test_kube_vip_for_services_conflicts_with_servicelb(tmp_path: Path) -> None:
     assert findings(tmp_path, launch_of(plan, settings, AgentSettings())) == {}
 
 
-def test_an_embedded_registry_needs_a_list_of_registries(tmp_path: Path) -> None:
+def test_doctor_reports_an_embedded_registry_without_a_registry_list(tmp_path: Path) -> None:
     launch = launched("--embedded-registry", role=Role.MASTER)
     assert "/etc/rancher/k3s/registries.yaml" in findings(tmp_path, launch)["embedded registry"]
     (tmp_path / "etc/rancher/k3s").mkdir(parents=True)
@@ -80,7 +80,7 @@ def test_an_embedded_registry_needs_a_list_of_registries(tmp_path: Path) -> None
     assert findings(tmp_path, launch) == {}
 
 
-def test_doctor_reports_overriding_config_yaml_keys_without_their_values(tmp_path: Path) -> None:
+def test_doctor_reports_config_yaml_overrides_without_showing_their_values(tmp_path: Path) -> None:
     launch = launched(role=Role.MASTER, token="hidden", debug=True)
     found = findings(tmp_path, launch)["k3s' own file"]
     assert "config.yaml sets token, " in found

@@ -7,7 +7,7 @@ from kairos_engine_k3s.crash_loop import STEADY, CrashLoop
 
 
 def after(*runs: float) -> CrashLoop:
-    """Return a detector that has seen runs of these durations, and a new run starting at time 1000."""
+    """Return a crash loop detector that has seen k3s runs of these durations. A new run starts at time 1000."""
     loop, now = CrashLoop(), 0.0
     for length in runs:
         loop.note_running(now)

@@ -352,7 +352,7 @@ def test_an_interrupted_text_download_is_retried(releases: Releases) -> None:
     assert len(downloader().text(f"{releases.url}/text", ADVICE)) == 1000
 
 
-def test_a_channel_is_resolved_without_loading_the_release_page(releases: Releases) -> None:
+def test_a_release_channels_version_is_read_without_loading_the_release_page(releases: Releases) -> None:
     releases.redirects |= {"/moved": "/stable", "/stable": f"{releases.url}/tag/v1.31.4+k3s1"}
     assert downloader().channel(f"{releases.url}/moved", ADVICE) == "v1.31.4+k3s1"
     assert [path for path, _ in releases.asked] == ["/moved", "/stable"]

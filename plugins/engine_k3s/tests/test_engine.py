@@ -132,7 +132,7 @@ async def test_the_status_stays_failed_while_k3s_is_in_a_crash_loop(machine: Mak
     assert set(seen[seen.index(seen[-1]) :]) == {seen[-1]}
 
 
-async def test_k3s_is_not_reported_ready_between_repeated_kills(machine: Make) -> None:
+async def test_k3s_is_not_reported_as_ready_while_it_keeps_being_killed(machine: Make) -> None:
     a = machine("a")
     engine = a.engine(back_off=SEEN)
     await engine.apply(a.plan(Role.MASTER))
@@ -146,7 +146,7 @@ async def test_k3s_is_not_reported_ready_between_repeated_kills(machine: Make) -
     assert status.message.startswith("k3s ends soon after each start")
 
 
-async def test_an_old_token_error_is_not_blamed_for_a_later_failure(machine: Make) -> None:
+async def test_an_old_token_error_is_not_reported_for_a_later_failure(machine: Make) -> None:
     master, other = machine("master"), machine("other")
     _, join = await begun(master)
     engine = other.engine(back_off=SEEN)
@@ -158,7 +158,7 @@ async def test_an_old_token_error_is_not_blamed_for_a_later_failure(machine: Mak
     assert "join token" not in (await reached(engine, EngineState.FAILED)).message
 
 
-async def test_a_restarted_agent_adopts_the_running_k3s(machine: Make) -> None:
+async def test_a_restarted_kairos_agent_takes_over_the_running_k3s_process(machine: Make) -> None:
     await check_adoption(machine("a"))
 
 
@@ -166,7 +166,7 @@ async def test_k3s_is_restarted_when_it_dies(machine: Make) -> None:
     await check_crash_recovery(machine("a"))
 
 
-async def test_apply_restarts_k3s_only_if_the_plan_has_changed(machine: Make) -> None:
+async def test_k3s_is_restarted_only_if_its_configuration_has_changed(machine: Make) -> None:
     a = machine("a")
     engine, _ = await begun(a, role=Role.MASTER)
     pid = a.pid()

@@ -63,7 +63,7 @@ def server(tmp_path: Path) -> Server:
     return Server(tmp_path)
 
 
-async def test_a_node_can_be_removed_before_any_plan_is_applied(server: Server) -> None:
+async def test_a_node_can_be_removed_before_the_engine_is_configured(server: Server) -> None:
     await K3sEngine(root=server.root).expel("worker")
     assert server.verbs == [
         "get node worker --ignore-not-found --output=json",
@@ -72,7 +72,7 @@ async def test_a_node_can_be_removed_before_any_plan_is_applied(server: Server) 
     ]
 
 
-async def test_a_stuck_masters_node_finalizer_is_removed_only_if_no_other_remains(server: Server) -> None:
+async def test_a_master_stuck_in_deletion_is_released_only_after_its_etcd_finalizer_is_gone(server: Server) -> None:
     master = NODE | {"metadata": {"name": "a", "labels": {"node-role.kubernetes.io/control-plane": "true"}}}
     released = server.root / "released"
     server.answer(master, delete=f"test -e {released}")  # the patch's test fails: etcd's finalizer is still there
@@ -144,7 +144,7 @@ async def test_a_removed_server_leaves_etcd_and_its_data_is_deleted(machine: Mak
 
 
 def _begun(machine: Any) -> int:
-    """Return how many times k3s has moved aside the data of a removed etcd member."""
+    """Return how many times k3s has backed up its etcd data because its etcd member was removed."""
     return len(list((machine.root / "var/lib/rancher/k3s/server/db").glob("etcd-old-*")))
 
 
@@ -175,7 +175,7 @@ async def test_a_first_master_whose_node_was_deleted_rejoins_automatically(machi
 
 
 @pytest.mark.system
-async def test_a_deleted_first_master_without_a_rejoin_address_creates_a_second_cluster(
+async def test_a_deleted_first_master_creates_a_second_cluster_if_it_knows_no_other_master(
     machine: Make,
 ) -> None:
     """Shows why the first master needs a rejoin address: k3s really behaves like this (k3s#13623)."""

@@ -72,7 +72,7 @@ def test_an_explicit_host_gw_backend_allows_pod_routing_by_the_vpn(tmp_path: Pat
     assert reported(tmp_path, "--flannel-backend=host-gw") == FOUND
 
 
-def test_a_worker_reads_the_flannel_backend_from_the_k3s_file(tmp_path: Path) -> None:
+def test_a_worker_reads_the_flannel_backend_from_the_file_that_k3s_writes(tmp_path: Path) -> None:
     assert reported(tmp_path, backend='{"Backend": {"Type": "wireguard"}}') == PodNetworks()
 
 

@@ -128,7 +128,7 @@ async def test_k3s_is_not_installed_without_a_checksum(disk: Disk, releases: Rel
     assert not disk.path(PROGRAM).exists()
 
 
-async def test_an_interrupted_download_resumes_at_the_next_apply(disk: Disk, releases: Releases) -> None:
+async def test_an_interrupted_download_resumes_at_the_next_install_attempt(disk: Disk, releases: Releases) -> None:
     engine = made(disk, releases, version=NEW)
     releases.breaks = [1000, 500]
     with pytest.raises(EngineError, match="resumes it"):
@@ -199,7 +199,7 @@ async def test_a_local_binary_with_the_wrong_version_is_rejected_until_replaced(
     assert await engine.provide_program() == str(disk.path(PROGRAM))
 
 
-async def test_k3s_is_downloaded_if_the_source_has_only_images(disk: Disk, releases: Releases, tmp_path: Path) -> None:
+async def test_k3s_is_downloaded_if_only_its_images_are_local(disk: Disk, releases: Releases, tmp_path: Path) -> None:
     source = tmp_path / "source"
     source.mkdir()
     (source / "k3s-airgap-images-amd64.tar.zst").write_bytes(b"images")
@@ -211,7 +211,7 @@ async def test_k3s_is_downloaded_if_the_source_has_only_images(disk: Disk, relea
     assert disk.path("/data/agent/images/k3s-airgap-images-amd64.tar.zst").read_bytes() == b"images"
 
 
-async def test_no_images_are_installed_without_a_source(disk: Disk) -> None:
+async def test_no_images_are_installed_without_an_install_directory(disk: Disk) -> None:
     await made(disk).provide_images("/data")
     assert not disk.path("/data").exists()
 
@@ -248,7 +248,7 @@ async def test_download_progress_appears_in_the_status_but_not_in_the_log(
     assert [each for each in caplog.messages if "downloading" in each] == []
 
 
-async def test_the_in_thread_helper_passes_on_results_and_exceptions() -> None:
+async def test_a_function_run_in_a_thread_returns_its_result_or_exception() -> None:
     with pytest.raises(ZeroDivisionError):
         await in_thread(lambda stopped: 1 // 0)
     assert await in_thread(lambda stopped: stopped.is_set()) is False

@@ -17,12 +17,12 @@ from kairos_core import Attachment, EngineError, Home, Join, Manifest, NodePlan,
         (Role.HA, "Wait for a master"),
     ],
 )
-def test_an_invalid_node_plan_is_refused_with_the_reason(role: Role, reason: str) -> None:
+def test_an_invalid_engine_plan_is_refused_with_the_reason(role: Role, reason: str) -> None:
     with pytest.raises(EngineError, match=reason):
         launch_of(NodePlan(role, "a", Attachment()), ServerSettings(), AgentSettings())
 
 
-def test_with_manual_roles_a_worker_joins_the_configured_server() -> None:
+def test_a_manually_configured_worker_joins_the_configured_server() -> None:
     agent = AgentSettings.checked({"env": {"K3S_URL": "https://10.0.0.1:6443", "K3S_TOKEN": "t"}})
     launch = launch_of(NodePlan(Role.WORKER, "a", Attachment()), ServerSettings(), agent)
     assert launch.environment["K3S_URL"].get_secret_value() == "https://10.0.0.1:6443"
@@ -67,7 +67,7 @@ def test_the_state_and_settings_paths_match_earlier_releases() -> None:
     assert Home("/var/lib/kairos/engine_k3s", "/etc/rancher/k3s") == HOME
 
 
-def test_the_shorter_leader_election_lease_does_not_restart_masters() -> None:
+def test_kairos_leader_election_flags_do_not_cause_a_k3s_restart() -> None:
     plan = NodePlan(Role.CLUSTER_INIT, "a", Attachment(node_ip="10.1.0.1"), cluster_token=SecretStr("t"))
     launch = launch_of(plan, ServerSettings(), AgentSettings())
     assert "--kube-controller-manager-arg=leader-elect-lease-duration=12s" in launch.arguments
@@ -78,7 +78,7 @@ def test_the_shorter_leader_election_lease_does_not_restart_masters() -> None:
         assert [each for each in arguments if "leader-elect" in each] == [theirs]
 
 
-def test_adding_a_rejoin_address_does_not_restart_the_first_master() -> None:
+def test_giving_the_first_master_an_address_for_rejoining_does_not_restart_it() -> None:
     first = NodePlan(Role.CLUSTER_INIT, "a", Attachment(node_ip="10.1.0.1"), cluster_token=SecretStr("t"))
     alone, safe, elsewhere = (
         launch_of(replace(first, rejoin=server), ServerSettings(), AgentSettings())

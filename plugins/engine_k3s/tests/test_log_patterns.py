@@ -44,7 +44,7 @@ def test_a_failed_join_is_reported_even_if_logged_at_info_level() -> None:
     assert (complaint.message, complaint.is_hopeless) == (f"k3s says: {reason}", False)
 
 
-def test_klog_lines_are_parsed_too() -> None:
+def test_errors_are_also_found_in_kubernetes_klog_format() -> None:
     error = "E1120 15:33:52.123456    1234 kubelet.go:1511] out of luck"
     complaint = JOURNAL.last_complaint(f"{START}\n{error}")
     assert complaint
@@ -156,17 +156,17 @@ def test_pod_errors_in_the_log_are_not_reported_as_k3s_errors(message: str) -> N
         "Failed to authenticate request from 10.1.0.9:41000: invalid bearer token",
     ],
 )
-def test_rejecting_a_client_is_not_reported_as_a_server_token_error(message: str) -> None:
+def test_a_log_line_about_a_rejected_client_is_not_a_k3s_error(message: str) -> None:
     assert JOURNAL.last_complaint(f"{START}\n{_line('error', message)}") is None
 
 
-def test_the_advice_for_a_rotated_token_names_the_variable_that_k3s_reads() -> None:
+def test_the_advice_after_a_token_rotation_names_the_k3s_token_variable() -> None:
     line = _line("fatal", "bootstrap data already found and encrypted with different token")
     complaint = JOURNAL.last_complaint(f"{START}\n{line}")
     assert complaint
     assert " K3S_TOKEN in k3s.env" in complaint.message
 
 
-def test_unknown_join_tokens_are_redacted_by_pattern() -> None:
+def test_the_log_filter_hides_any_text_that_looks_like_a_join_token() -> None:
     text = f"K10{'a' * 64}::server:pw and https://10.1.0.2:6443"
     assert JOURNAL.blotted(text, []) == "K10… and https://10.1.0.2:6443"

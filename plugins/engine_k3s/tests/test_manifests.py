@@ -61,7 +61,7 @@ def plan(machine: Any, *manifests: Manifest, role: Role = Role.CLUSTER_INIT, joi
 
 
 async def become(machine: Any, expected: list[str]) -> None:
-    """Wait until the AddOns of the cluster own these objects."""
+    """Wait until the cluster's k3s AddOn resources own the given Kubernetes objects."""
     program = str(machine.root / "usr/local/bin/k3s")
     for _ in range(100):
         _, found = await run_program(program, "kubectl", "get", "--raw", "/stand-in/objects")
@@ -72,7 +72,7 @@ async def become(machine: Any, expected: list[str]) -> None:
 
 
 @pytest.mark.system
-async def test_a_removed_manifests_objects_are_deleted_without_restarting_k3s(machine: Make) -> None:
+async def test_removing_a_manifest_deletes_its_objects_without_restarting_k3s(machine: Make) -> None:
     a = machine("a")
     a.write({f"{MANIFESTS}/mine.yaml": "kind: Service\n"})
     engine, _ = await begun(a)
@@ -90,7 +90,7 @@ async def test_a_removed_manifests_objects_are_deleted_without_restarting_k3s(ma
 
 
 @pytest.mark.system
-async def test_a_static_pod_replaces_the_auto_deployed_manifest(machine: Make) -> None:
+async def test_switching_a_manifest_to_a_static_pod_deletes_its_deployed_objects(machine: Make) -> None:
     a = machine("a")
     engine, _ = await begun(a)
     await engine.apply(plan(a, VIP))

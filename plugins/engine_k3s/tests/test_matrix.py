@@ -56,7 +56,7 @@ OVERRIDES = {
 
 
 def cases() -> Iterator[tuple[str, NodePlan, ServerSettings, AgentSettings]]:
-    """Yield name, plan and settings of each case."""
+    """Yield the name, engine plan and settings of each test case."""
     nothing = ServerSettings(), AgentSettings()
     for name, plan in plans(PLACES, JOIN, DATASTORE):
         yield name, plan, *nothing

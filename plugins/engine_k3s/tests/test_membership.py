@@ -46,7 +46,7 @@ def test_a_master_missing_from_the_etcd_member_list_is_reported() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "k3s says: 401 Unauthorized", WORDS, WORDS + "Found [], expect: nothing"])
-def test_other_errors_get_no_etcd_address_advice(text: str) -> None:
+def test_unrelated_errors_get_no_advice_about_etcd_addresses(text: str) -> None:
     assert address_change_advice(text, LAUNCH) == ""
 
 

@@ -92,7 +92,7 @@ def test_each_role_lists_its_inbound_ports_and_networks(role: Role, arguments: t
     assert " ".join((*inbound.ports, *inbound.networks)) == expected
 
 
-def test_a_port_conflict_is_an_error_only_for_the_nodes_possible_roles(
+def test_doctor_reports_port_conflicts_only_for_roles_this_node_can_have(
     tmp_path: Path,
 ) -> None:
     with socket.socket() as held:

@@ -63,7 +63,7 @@ def test_a_sha256sum_file_is_parsed_and_other_lines_are_ignored() -> None:
         "v1.31.4+k3s1\n",
     ],
 )
-def test_a_channel_response_may_give_the_version_as_url_or_text(answer: str) -> None:
+def test_a_release_channel_may_return_the_version_as_a_url_or_text(answer: str) -> None:
     assert parse_channel(answer) == "v1.31.4+k3s1"
 
 
@@ -80,7 +80,7 @@ def test_the_version_is_extracted_without_the_commit_hash() -> None:
 
 
 @pytest.mark.parametrize("version", ["", "v1.31.4+k3s1", "v1.29.1-rc2+k3s1", "v1.31.4+k3s1-custom"])
-def test_release_names_are_valid_versions(version: str) -> None:
+def test_k3s_release_names_are_accepted_as_the_version_setting(version: str) -> None:
     assert checked_version(version) == version
 
 

@@ -1,4 +1,4 @@
-"""Token rotation and address changes: what the engine restarts and what keeps running. Uses real processes."""
+"""Tests of when a token rotation or an address change restarts k3s. They use real processes."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ async def knows_the_rotation(machine: Any) -> None:
 
 
 async def published_join(engine: Engine, secret: str) -> Join:
-    """Wait until a master publishes a join token with this secret; return a Join without a server address."""
+    """Wait until a master publishes a join token with this secret. Return the join data without a server address."""
     async with asyncio.timeout(20):
         while True:
             status = await engine.status()
@@ -178,7 +178,7 @@ async def test_the_first_master_does_not_create_a_second_cluster_after_data_loss
 
 
 @pytest.mark.parametrize("role", [Role.MASTER, Role.CLUSTER_INIT])
-async def test_a_master_with_a_new_address_either_works_or_suggests_a_fix(role: Role, machine: Make) -> None:
+async def test_after_an_address_change_a_master_becomes_ready_or_suggests_a_fix(role: Role, machine: Make) -> None:
     a = machine("a")
     engine, plan = a.engine(), a.plan(role)
     await engine.apply(plan)

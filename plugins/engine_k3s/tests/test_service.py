@@ -1,4 +1,4 @@
-"""Controlling the k3s service from a process that has not applied a plan, as `kairos engine` does."""
+"""Tests of controlling the k3s service from a process other than the Kairos agent, as `kairos engine` does."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def left(tmp_path: Path) -> LeftoverMachine:
     return LeftoverMachine(K3sEngine, HOME, tmp_path)
 
 
-async def test_the_engine_has_no_service_until_a_plan_is_applied(left: LeftoverMachine) -> None:
+async def test_no_k3s_service_exists_until_the_engine_is_configured(left: LeftoverMachine) -> None:
     await check_no_service(left)
 
 

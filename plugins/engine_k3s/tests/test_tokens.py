@@ -55,7 +55,7 @@ def test_other_nodes_get_the_token_that_k3s_will_start_with_next(found: str, mem
     assert shared_token(found, memory) == token
 
 
-def test_the_token_state_decodes_to_its_saved_value_or_empty_if_damaged() -> None:
+def test_the_saved_token_state_is_restored_unless_it_is_damaged() -> None:
     memory = TokenState("a", "b", "c", "d")
     assert TokenState.decode(memory.encode()) == memory
     for damaged in (None, "", "{", "[]", "{}", '{"given": "a"}', "null"):

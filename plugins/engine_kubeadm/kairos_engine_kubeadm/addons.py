@@ -27,7 +27,7 @@ def network_manifests(plan: NodePlan) -> tuple[File, ...]:
 
 
 async def apply_addons(disk: Disk, plan: NodePlan, secrets: JoinSecrets, revocations: int) -> None:
-    """Apply this master's manifests, and delete the bootstrap tokens that revoked machines know. Raises EngineError."""
+    """Apply this master's manifests, and delete the bootstrap tokens known to revoked machines. Raises EngineError."""
     own = File(f"{DIRECTORY}/{_OWN}", cluster_objects(secrets.worker_bootstrap_token(revocations)))
     wanted = {disk.path(file.path): file for file in (own, *network_manifests(plan))}
     if revocations:

@@ -42,7 +42,7 @@ class Bootstrap:
         self._disk.write(File(_RECORD, record.encode()))
 
     def next_action(self, plan: NodePlan, secrets: JoinSecrets) -> Action:
-        """Return what kubeadm must do for a plan."""
+        """Return what kubeadm must do next on this machine to fulfil the engine plan."""
         found = FoundFiles(
             has_kubeconfig=self._disk.path(paths.KUBELET_KUBECONFIG).exists(),
             has_etcd_data=self._disk.path(self._etcd_data).exists(),
@@ -51,7 +51,7 @@ class Bootstrap:
         return next_action(plan, secrets, self.record(), found)
 
     async def prepare(self, plan: NodePlan, secrets: JoinSecrets) -> None:
-        """Record a new kubeadm attempt and clean up the previous one, which cannot resume. Stop the kubelet first.
+        """Record a new kubeadm run, and clean up after the previous run. The caller must stop the kubelet first.
 
         The data and keys of a master are renamed, not deleted.
         """
@@ -94,7 +94,7 @@ class Bootstrap:
         await run_kubeadm(self._disk, "init", "phase", "upload-certs", *flags)
 
     async def erase(self) -> None:
-        """Delete Kubernetes' containers and data, if Kairos set them up. Stop the kubelet first."""
+        """Delete the Kubernetes containers and data if Kairos set them up. The caller must stop the kubelet first."""
         if self._disk.path(_RECORD).exists():
             await self._reset()
         for name in (paths.KUBEADM_CONFIG, paths.KUBEADM_LOG, _RECORD):

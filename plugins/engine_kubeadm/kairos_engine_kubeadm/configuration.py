@@ -20,7 +20,7 @@ _RBAC = "rbac.authorization.k8s.io"
 
 
 def init_config(plan: NodePlan, settings: KubeadmSettings, secrets: JoinSecrets, version: str) -> str:
-    """Return the configuration for `kubeadm init`. Passing kubeadm's own `version` avoids an online version lookup."""
+    """Return the configuration for `kubeadm init`. It includes `version`, so kubeadm does not look one up online."""
     tokens = (secrets.bootstrap_token, secrets.worker_bootstrap_token(plan.revocations))
     init = _node(plan, settings, "InitConfiguration") | _control_plane(plan, secrets)
     init["bootstrapTokens"] = [{"token": token, "ttl": "0s"} for token in tokens]

@@ -50,7 +50,7 @@ class ApiEndpoint:
 
     @property
     def current(self) -> Address | None:
-        """The master to which the control plane endpoint is redirected; None if it is this machine."""
+        """The master that the local control plane endpoint points to. None means this machine itself."""
         with suppress(ValueError):
             return Address.parse(self._disk.read(_CURRENT) or "")
         return None
@@ -65,7 +65,7 @@ class ApiEndpoint:
             await asyncio.to_thread(close_connections, API_ADDRESS)
 
     async def choose(self, servers: Sequence[Address]) -> Address | None:
-        """Return the master for the control plane endpoint. `servers` are the masters that are alive.
+        """Choose the master that the local control plane endpoint should point to. `servers` are the live masters.
 
         The current one stays while it is ready, even if its agent is stopped. If it is alive it may miss one probe:
         switching makes every client list all its objects again, which a busy cluster can least afford.

@@ -143,7 +143,7 @@ class KubeadmEngine(Engine):
         return service if service.name else None
 
     def _secrets(self, plan: NodePlan) -> JoinSecrets:
-        """Return the secrets to create or join the cluster. Raises EngineError if the node's plan is invalid."""
+        """Return the secrets to create or join the cluster. Raises EngineError if the engine plan is invalid."""
         _check(plan)
         if plan.attachment.node_ip is None or ":" in plan.attachment.node_ip:
             raise EngineError("this machine has no IPv4 address, which the kubeadm engine needs. Turn on the VPN.")
@@ -176,5 +176,5 @@ def _check(plan: NodePlan) -> None:
 
 
 def _identity(plan: NodePlan, secrets: JoinSecrets) -> tuple[object, ...]:
-    """Return the key fields of a node's plan. If one of them changes, a running kubeadm is cancelled."""
+    """Return the engine plan's essential fields. If one of these fields changes, a running kubeadm is cancelled."""
     return plan.role.is_master, plan.node_name, plan.attachment.node_ip, secrets.secret or secrets.ca_hash

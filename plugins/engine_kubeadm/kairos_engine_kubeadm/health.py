@@ -1,4 +1,4 @@
-"""Checks the health of Kubernetes on this machine. It is ready if its node is; otherwise a reason is reported."""
+"""Checks the health of Kubernetes on this machine. The engine counts as ready when its Kubernetes node is Ready."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from kairos_engine_kubeadm.tokens import JoinSecrets
 
 
 class Health:
-    """Reports the engine's status. It keeps the last message if the new one differs only in numbers, such as a port."""
+    """Reports the engine's status. A message that changes only in its numbers, such as a port, is not updated."""
 
     def __init__(self, disk: Disk, supervisor: Supervisor) -> None:
         self._disk, self._supervisor = disk, supervisor

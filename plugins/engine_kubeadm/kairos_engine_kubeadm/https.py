@@ -1,4 +1,4 @@
-"""A minimal HTTPS client for the API server and etcd. It uses HTTP/1.0, so each response ends with a close."""
+"""A minimal HTTPS client for the API server and etcd. It uses HTTP/1.0, so the connection closes after a response."""
 
 from __future__ import annotations
 

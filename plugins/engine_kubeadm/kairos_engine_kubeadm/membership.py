@@ -34,7 +34,7 @@ class Membership:
         return cls(**{key: value for key, value in dict(json.loads(text)).items() if key in cls.__dataclass_fields__})
 
     def is_same_cluster(self, secrets: JoinSecrets) -> bool:
-        """Return whether these secrets belong to the recorded cluster."""
+        """Return True if these join secrets belong to the cluster that this machine's saved state describes."""
         if secrets.ca_hash and self.ca_hash:
             return secrets.ca_hash == self.ca_hash
         return bool(self.secret) and secrets.secret == self.secret
@@ -58,7 +58,7 @@ class Action(Enum):
 
 
 def next_action(plan: NodePlan, secrets: JoinSecrets, record: Membership | None, found: FoundFiles) -> Action:
-    """Return what kubeadm must do for a plan. Raises EngineError if the administrator must decide."""
+    """Return what kubeadm must do for an engine plan. Raises EngineError if the administrator must decide."""
     if record is None and (found.has_kubeconfig or found.has_etcd_data):
         raise EngineError(
             "this machine belongs to a Kubernetes cluster that Kairos did not set up. Nothing was changed. "

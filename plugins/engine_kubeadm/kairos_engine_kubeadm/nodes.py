@@ -48,7 +48,7 @@ def parse_node(node: Mapping[str, Any]) -> PodSubnet | None:
 
 
 class NodeWatch:
-    """Keeps the nodes' pod subnets in `subnets` (None until first listed), and calls `changed` after each change."""
+    """Tracks the nodes' pod subnets in `subnets` (None at first). The callback `changed` runs after each change."""
 
     def __init__(self, disk: Disk, changed: Callable[[], None]) -> None:
         self.subnets: Mapping[str, PodSubnet] | None = None

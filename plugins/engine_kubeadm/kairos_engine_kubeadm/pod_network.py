@@ -1,4 +1,4 @@
-"""Connects pods: a bridge on each node, a route to each other node's subnet, and NAT for traffic to the outside.
+"""Sets up pod networking: a Linux bridge on each node, routes to other nodes' pod subnets, and outbound NAT.
 
 There is no tunnel. The routes lead over the VPN, or without it over a LAN that all nodes share.
 Source: cni.dev, the plugins bridge, host-local and portmap.
@@ -66,7 +66,7 @@ class PodNetwork:
         return PodNetworks(interface, (subnet,), (self._range,), has_fallback=False) if subnet else None
 
     async def converge(self, plan: NodePlan, subnets: Mapping[str, PodSubnet] | None) -> None:
-        """Update NAT, the bridge and routes. `subnets` maps node names to pod subnets; if None, only NAT is updated."""
+        """Update NAT, the Linux bridge and the routes to other nodes' pods. If `subnets` is None, update only NAT."""
         await run_program(require("nft"), nat_rules(self._range))
         if subnets is None:
             return
@@ -75,7 +75,7 @@ class PodNetwork:
         await self._set_routes({name: each for name, each in subnets.items() if name != plan.node_name})
 
     async def remove(self) -> None:
-        """Remove everything that `converge` created."""
+        """Remove the NAT rules, Linux bridge, routes and everything else that the method `converge` created."""
         self._disk.remove(CNI_CONFIG)
         await self._delete_bridge()
         await self._set_routes({})

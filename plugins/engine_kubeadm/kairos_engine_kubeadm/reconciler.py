@@ -47,7 +47,7 @@ _log = logging.getLogger(__name__)
 
 
 class Reconciler:
-    """Brings this machine to the state that `plan` describes, in three loops that do not wait for each other.
+    """Configures this machine according to the engine plan. It runs three independent loops.
 
     `activity` says what kubeadm is doing, and `errors` has the last failure of each loop.
     """
@@ -154,7 +154,7 @@ class Reconciler:
         await (self._bootstrap.init if is_init else self._bootstrap.join)(self.plan, self.secrets)
 
     def _masters(self) -> list[Address]:
-        """Return the API servers of other live masters, or the plan's if none is known. Invalid hosts are skipped."""
+        """Return the other live masters' API servers, or else the one in the engine plan. Invalid hosts are skipped."""
         named = urlsplit(self.plan.join.server if self.plan.join else self.plan.rejoin or "")
         masters = []
         for server in self.servers or [Address(named.hostname or "", named.port or API_PORT)]:

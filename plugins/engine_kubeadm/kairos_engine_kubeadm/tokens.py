@@ -51,7 +51,7 @@ class JoinSecrets:
 
     @classmethod
     def of_plan(cls, plan: NodePlan) -> JoinSecrets:
-        """Return the secrets in a plan that has a join token or a cluster token. Raises EngineError."""
+        """Return the join secrets from an engine plan's join token or cluster token. Raises EngineError."""
         if plan.join is not None:
             return cls.parse(plan.join.token.get_secret_value())
         assert plan.cluster_token is not None
@@ -64,7 +64,7 @@ class JoinSecrets:
         return _derive(self.secret, "certificates")
 
     def worker_bootstrap_token(self, revocations: int) -> str:
-        """Return the workers' bootstrap token. All masters derive the same one, and it changes with each revocation."""
+        """Return the workers' bootstrap token. It is the same on all masters, and changes when a node is revoked."""
         return _bootstrap_token(self.secret, f"workers {revocations}")
 
     def master_token(self) -> SecretStr:

@@ -41,7 +41,7 @@ async def test_the_kubelets_log_is_shown_without_bootstrap_tokens(left):
         (plan_of(Role.WORKER, NETWORKS["vpn"], Join("https://10.1.0.8:6443", SecretStr("K10::x"))), "not for kubeadm"),
     ],
 )
-async def test_applying_an_invalid_node_plan_changes_nothing(left, plan, message):
+async def test_applying_an_invalid_engine_plan_changes_nothing(left, plan, message):
     with pytest.raises(EngineError, match=message):
         await left.engine().apply(plan)
     assert list(left.root.iterdir()) == []
@@ -61,7 +61,7 @@ def test_kairos_plan_shows_files_and_ports_but_no_secrets(left):
     assert CLUSTER_TOKEN not in repr(preview)
 
 
-def test_a_static_pod_gets_kubeadms_kubeconfig():
+def test_a_static_pod_uses_the_kubeconfig_that_kubeadm_writes():
     pod = Manifest("kubevip.yaml", "", static_pod=True, template=f"path: {Manifest.KUBECONFIG}")
     plan = replace(MASTER, attachment=replace(MASTER.attachment, manifests=(pod,)))
     [file] = wanted_service(plan, KubeadmSettings(), Systemd(), "kubelet").read_later

@@ -52,12 +52,12 @@ REFUSALS = {
 
 
 @pytest.mark.parametrize(("plan", "record", "found", "action"), ACTIONS.values(), ids=ACTIONS)
-def test_the_kubeadm_action_depends_on_the_plan_and_existing_files(plan, record, found, action):
+def test_the_kubeadm_action_depends_on_the_engine_plan_and_existing_files(plan, record, found, action):
     assert next_action(plan, JoinSecrets.of_plan(plan), record, found) is action
 
 
 @pytest.mark.parametrize(("plan", "record", "found", "message"), REFUSALS.values(), ids=REFUSALS)
-def test_a_plan_that_could_lose_data_or_split_the_cluster_is_refused(plan, record, found, message):
+def test_kubeadm_is_not_run_if_it_could_lose_data_or_split_the_cluster(plan, record, found, message):
     with pytest.raises(EngineError, match=message):
         next_action(plan, JoinSecrets.of_plan(plan), record, found)
 

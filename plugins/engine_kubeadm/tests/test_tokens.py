@@ -29,7 +29,7 @@ def test_the_worker_token_contains_no_master_secret():
     assert not [each for each in (MASTER.secret, MASTER.certificate_key, MASTER.bootstrap_token) if each in text]
 
 
-def test_each_revocation_changes_the_worker_bootstrap_token_id():
+def test_revoking_a_machine_changes_the_worker_bootstrap_token_id():
     assert len({MASTER.worker_bootstrap_token(number)[:6] for number in range(50)}) == 50
 
 

@@ -14,7 +14,7 @@ _ADDED_BREAK = "# The line above had no line break."
 
 
 def with_block(text: str, lines: Sequence[str]) -> str:
-    """Replace the marked block in `text` with `lines`, or append it. Empty `lines` restore the original text."""
+    """Replace or append Kairos' marked block of lines in a text. If `lines` is empty, remove the block."""
     present: list[str] = re.findall(r"[^\n]*\n|[^\n]+", text)
     start = next((number for number, line in enumerate(present) if _is_marked(line)), len(present))
     before, after = "".join(present[:start]), "".join(line for line in present[start:] if not _is_marked(line))

@@ -25,7 +25,7 @@ MAX_SERVERS = 5
 
 
 def server_block(zone: Zone, servers: Sequence[Address]) -> list[str]:
-    """Return a CoreDNS server block that resolves the known names without a Kairos agent, and forwards other names."""
+    """Return a CoreDNS server block that answers known .kairos names itself, and forwards the rest to Kairos agents."""
     hosts = (*zone.host_lines(), f"ttl {TTL}", *(["fallthrough"] if servers else []))
     forward = [f"    forward . {' '.join(map(str, servers[:MAX_SERVERS]))}"] if servers else []
     return [f"{DOMAIN}:53 {{", "    hosts /dev/null {", *(f"        {line}" for line in hosts), "    }", *forward, "}"]

@@ -17,7 +17,7 @@ _ENCODING = "latin-1"  # maps every byte to a character and back
 
 
 class HostsFile:
-    """Edits /etc/hosts below `root`. The first Kairos process that writes the file holds a lock until `release`."""
+    """Edits /etc/hosts below the directory `root`. The first Kairos process to write it holds a lock until released."""
 
     def __init__(self, root: Path) -> None:
         self.path, self._lock_path = root / "etc/hosts", root / "run/kairos-names.lock"
@@ -33,7 +33,7 @@ class HostsFile:
             raise NetworkError(f"cannot write the names into {self.path}: {error.strerror}") from None
 
     def clear(self) -> bool:
-        """Remove Kairos' lines from the hosts file unless it is locked; return True if removed. Raises NetworkError."""
+        """Remove Kairos' lines from the hosts file unless it is locked. Return True on removal. Raises NetworkError."""
         try:
             is_ours = self.path.exists() and MARK.encode() in self.path.read_bytes() and self._acquire()
             return is_ours and self._rewrite(())

@@ -1,4 +1,4 @@
-"""The job `names`. An agent without `p2p.dns` imports only this module and the settings."""
+"""The background job that publishes DNS names. If `p2p.dns` is off, only this module and the settings are imported."""
 # ruff: noqa: PLC0415
 
 from __future__ import annotations

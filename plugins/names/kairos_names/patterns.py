@@ -36,7 +36,7 @@ class Patterns:
 
     @property
     def faults(self) -> list[str]:
-        """A warning for each ignored pattern."""
+        """The warnings about DNS records with regular expressions that are ignored, one per record."""
         found = [f"the pattern {text!a} {why}" for text, why in self._compiled.items() if isinstance(why, str)]
         too_many = f"only the first {MAX_PATTERNS} of {self._count} patterns are used"
         return [too_many, *found] if self._count > MAX_PATTERNS else found
@@ -48,7 +48,7 @@ class Patterns:
         self._compiled = {text: self._compiled.get(text) or _compile(text) for text in self._records}
 
     def find(self, name: str) -> dict[str, str]:
-        """Return the DNS data, by record type, of each regex that matches the whole name (final dot optional).
+        """Return the data of each regex DNS record that matches the whole name (final dot optional), by record type.
 
         Raises TimeoutError after SEARCH_TIME; the slowest pattern is then disabled.
         """

@@ -37,7 +37,7 @@ MAX_FAULTS = 3
 
 
 class Publisher:
-    """Publishes the DNS names while the job runs, and keeps its `kairos doctor` results in `findings` by check name."""
+    """Publishes the DNS names while the job runs. The attribute `findings` holds its results for `kairos doctor`."""
 
     def __init__(self, host: JobHost, settings: NamesSettings, root: Path, findings: dict[str, Finding]) -> None:
         self._host, self._settings, self._root, self._findings = host, settings, root, findings
@@ -48,7 +48,7 @@ class Publisher:
         self._changed = asyncio.Event()
 
     async def run(self) -> None:
-        """Publish the names until cancelled. They stay in the hosts file if Kubernetes keeps running."""
+        """Publish the DNS names until cancelled. If Kubernetes keeps running, the names stay in the hosts file."""
         targets = (
             ("hosts file", self._write_hosts, "run one agent or bridge with p2p.dns, as root"),
             ("DNS server", self._listen, "run as root and free the port, or set p2p.names.port"),
@@ -70,7 +70,7 @@ class Publisher:
                 self._hosts.clear()
 
     async def withdraw(self) -> None:
-        """Remove the DNS names of an earlier agent run. A master first waits for Kubernetes. Raises KairosError."""
+        """Remove the DNS names of an earlier agent run. On a master, wait for Kubernetes first. Raises KairosError."""
         self._hosts.clear()
         self._host.publish(TOPIC, None)
         async for _ in self._host.changes():
@@ -100,7 +100,7 @@ class Publisher:
                 self._changed = asyncio.Event()
 
     async def _maintain(self, check: str, update: Callable[[], Awaitable[None]], remedy: str) -> None:
-        """Update one destination of the DNS names on each change and periodically. Report a failure as a finding."""
+        """Keep one target (hosts file, DNS server or CoreDNS) up to date. Report failures to `kairos doctor`."""
         while True:
             changed = self._changed
             try:

@@ -55,7 +55,7 @@ def make_zone(
     *,
     signed: Mapping[str, object] | None = None,
 ) -> Zone:
-    """Return a cluster's DNS zone. `signed` DNS records override machine names, which override unsigned records."""
+    """Build a cluster's DNS zone. In a name conflict, signed DNS records win, then machines, then unsigned records."""
     zone, signed = Zone(), signed or {}
     _add_machines(zone, members, cluster)
     _add_records(zone, {name: record for name, record in records.items() if name not in signed})

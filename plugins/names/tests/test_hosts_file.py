@@ -69,7 +69,7 @@ def test_writing_the_hosts_file_preserves_its_symlink_and_mode(tmp_path: Path, h
     assert (hosts.read_bytes(), hosts.is_symlink(), hosts.stat().st_mode & 0o777) == (ORIGINAL, True, 0o664)
 
 
-async def test_the_names_job_passes_the_job_conformance_check(tmp_path: Path) -> None:
+async def test_the_dns_names_job_passes_the_conformance_check_for_jobs(tmp_path: Path) -> None:
     await check_job(lambda: names(tmp_path))
 
 

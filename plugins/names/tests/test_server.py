@@ -101,7 +101,7 @@ async def test_the_dns_server_tolerates_malformed_queries_and_ignores_responses(
             assert await source.answer(answer, is_datagram=True) is None
 
 
-async def test_the_dns_server_keeps_answering_after_more_queries_than_it_has_slots() -> None:
+async def test_the_dns_server_keeps_answering_after_many_consecutive_queries() -> None:
     async with serving(resolver()) as server:
         with pytest.raises(NetworkError, match="in use"):
             await serving(resolver(), server).__aenter__()

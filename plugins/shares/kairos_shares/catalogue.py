@@ -52,14 +52,14 @@ class Share:
 
 
 def is_namespace(cluster: str) -> bool:
-    """Return True if a network id is a valid namespace name: an RFC 1123 label that Kubernetes does not reserve."""
+    """Return True if a network ID can be a namespace name: it must be an RFC 1123 label, and not a reserved name."""
     return _is_label(cluster) and cluster not in ("default", "svc") and not cluster.startswith("kube-")
 
 
 def read_shares(
     entries: Mapping[PeerId, Mapping[str, Any]], members: Sequence[Member], own: str, pool: IPv4Network
 ) -> list[Share]:
-    """Return the valid shared Services of all clusters except `own`. Every master gets the same result."""
+    """Return the valid Services that other clusters share. `own` is this cluster. All masters get the same result."""
     authors = [each for each in members if each.peer in entries and each.cluster != own and is_namespace(each.cluster)]
     # For each cluster, the author that sorts last wins. It may be a dead master, since its workers still serve.
     authors.sort(key=lambda each: (each.alive, entries[each.peer].get("current") is True, each.peer))
@@ -72,7 +72,7 @@ def read_shares(
 
 
 def _addresses(members: Sequence[Member], pool: IPv4Network) -> tuple[str, ...]:
-    """Return the VPN addresses of the live nodes, or of all nodes if none seems alive (as just after startup)."""
+    """Return the VPN addresses of a cluster's live nodes. If none seems alive, as after startup, return them all."""
     leased = [each for each in members if each.is_in_vpn and each.address and ip_address(each.address) in pool]
     nodes = [each for each in leased if each.role not in (None, Role.NONE)]
     chosen = [each for each in nodes if each.alive] or nodes

@@ -20,7 +20,7 @@ cluster `com` and shares `example` would receive their connections to example.co
 
 
 class Convergence:
-    """One reconciliation pass. A shared Service that fails is reported as a finding and does not affect the others."""
+    """One reconciliation of shared Services. A failing Service is reported to `kairos doctor`; the others go on."""
 
     def __init__(self, cluster: ClusterObjects) -> None:
         self.exported: dict[str, list[list[Any]]] = {}
@@ -81,7 +81,7 @@ class Convergence:
         self.imported += 1
 
     def _namespace_obstacle(self, cluster: str) -> str | None:
-        """Return why an administrator must create the namespace for another cluster, or None if Kairos may do it."""
+        """Return why Kairos may not create the namespace for another cluster's Services, or None if Kairos may."""
         namespaces = {key.name for key in self._owned if key.kind == "Namespace"}
         if cluster in namespaces:
             return None
@@ -90,7 +90,7 @@ class Convergence:
         return f"the limit of {MAX_CLUSTERS} namespaces is reached" if len(namespaces) >= MAX_CLUSTERS else None
 
     async def _ensure(self, wanted: Object) -> Object | None:
-        """Create or update a Kubernetes object and return it as stored; None if Kairos owns no object of that name."""
+        """Create or update a Kubernetes object and return the result. Return None if Kairos does not own the object."""
         key = Key.of(wanted)
         self._kept.add(key)
         if has_fields(self._owned.get(key), wanted):

@@ -1,4 +1,4 @@
-"""The job `shares`. It stays idle until this node is a master and the network has a second cluster."""
+"""The job `shares`, which shares Services between clusters. It works only on masters, and needs a second cluster."""
 
 from __future__ import annotations
 

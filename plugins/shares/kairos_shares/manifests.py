@@ -35,7 +35,7 @@ class Key(NamedTuple):
 
 
 def is_ours(found: Object) -> bool:
-    """Return True if an object that has this plugin's owner label was really created by the plugin.
+    """Return True if this plugin created the object. The plugin's owner label alone does not prove that.
 
     Kubernetes copies the labels of a Service to the EndpointSlices that it creates for the Service's pods.
     """
@@ -68,12 +68,12 @@ def node_port_service(service: Object) -> Object:
 
 
 def namespace(share: Share) -> Object:
-    """Return the Namespace object that lets pods reach another cluster's Service as NAME.CLUSTER."""
+    """Return the Namespace for another cluster's Services. Pods reach such a Service as SERVICE.CLUSTER."""
     return {"kind": "Namespace", "metadata": {"name": share.cluster}}
 
 
 def imported_service(share: Share) -> Object:
-    """Return the Service without a selector that represents another cluster's Service in this cluster."""
+    """Return a local Service that represents another cluster's Service. The local Service has no selector."""
     ports = [{"name": each.name or None, "protocol": each.protocol, "port": each.port} for each in share.ports]
     return {"kind": "Service", "metadata": {"namespace": share.cluster, "name": share.name}, "spec": {"ports": ports}}
 

@@ -55,13 +55,13 @@ class ShareSync:
         return [Finding(TOPIC, Severity.OK, summary), *obstacles, *last.findings]
 
     def _publish(self, services: Mapping[str, Any], peers: Sequence[Member]) -> None:
-        """Publish the exported Services. An empty list is published only to override another master's old list."""
+        """Publish the exported Services in the ledger. An empty list is published only to replace an outdated list."""
         entries = self._host.published(TOPIC)
         is_needed = services or any(entries.get(each.peer, {}).get("services") for each in peers)
         self._host.publish(TOPIC, {"services": services, "current": True} if is_needed else None)
 
     def _mark_outdated(self) -> None:
-        """Mark this node's ledger entry as outdated, so that other masters' entries win. A former master deletes it.
+        """Mark this node's list of shared Services as outdated, so other masters' lists win. An ex-master deletes it.
 
         Keeping the entry lets shares survive a restart of the only master.
         """

@@ -113,7 +113,7 @@ async def test_sync_never_touches_objects_that_kairos_does_not_manage(home, shop
 
 
 @pytest.mark.parametrize(("name", "limit"), [("com", 32), ("io", 32), ("home", 0)])
-async def test_an_administrator_must_create_domain_like_or_excess_namespaces(home, shop, monkeypatch, name, limit):
+async def test_no_namespace_is_created_for_a_domain_like_name_or_over_the_limit(home, shop, monkeypatch, name, limit):
     monkeypatch.setattr(sync, "RESYNC", 0)
     monkeypatch.setattr(convergence, "MAX_CLUSTERS", limit)
     home.me = shop.others[0] = replace(home.me, cluster=name)
@@ -159,7 +159,7 @@ async def test_a_shared_service_stays_imported_while_its_master_is_down(home, sh
     assert not await shop.made()
 
 
-async def test_the_shares_job_only_cleans_up_when_no_other_cluster_exists(home, shop, monkeypatch):
+async def test_service_sharing_only_removes_old_objects_when_no_other_cluster_exists(home, shop, monkeypatch):
     monkeypatch.setattr(job, "INTERVAL", 0.01)
 
     async def first_sync(shares: Shares) -> None:
@@ -182,5 +182,5 @@ async def test_the_shares_job_only_cleans_up_when_no_other_cluster_exists(home, 
     assert not await shop.made()
 
 
-async def test_the_shares_job_passes_the_job_conformance_check():
+async def test_the_service_sharing_job_passes_the_conformance_check_for_jobs():
     await check_job(Shares)

@@ -81,7 +81,7 @@ class JournalFile:
 
     @property
     def is_long(self) -> bool:
-        """Whether the journal needs compaction, because appended batches make up at least half of the file."""
+        """True if the journal needs compaction, because the appended changes make up at least half of the file."""
         return self.content.end >= self._replace_at
 
     @property

@@ -83,7 +83,7 @@ def encode_snapshot(entries: dict[Place, bytes], mark: bytes) -> bytes:
 
 
 def encode_batch(batch: StoreBatch, mark: bytes) -> bytes:
-    """Encode a batch of changes for the journal. Deletions come first, so a key both deleted and written is kept."""
+    """Encode a batch of ledger changes. Deletions come first, so an entry that is deleted and written is kept."""
     deletions = [_change(_DELETE, bucket, key, b"") for bucket, key in batch.delete]
     return _record(mark, b"".join([*deletions, *[_change(_PUT, *each) for each in batch.put]]))
 

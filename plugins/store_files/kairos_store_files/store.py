@@ -101,7 +101,7 @@ class FilesStore(LedgerStore):
             file.postpone()
 
     def _take_lock(self) -> int:
-        """Lock the directory through `ledger.lock`. A lock on the journal would be lost when that file is replaced."""
+        """Lock the directory with the file `ledger.lock`. The journal itself is not locked, since it gets replaced."""
         handle = os.open(self.path.with_name("ledger.lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         give_up = time.monotonic() + LOCK_WAIT
         try:

@@ -119,7 +119,7 @@ def test_garbage_at_the_end_of_the_journal_does_not_lose_earlier_batches(
     assert loaded(directory) == entries(1, 2)
 
 
-def test_entry_data_that_looks_like_a_journal_record_is_not_parsed_as_one(tmp_path: Path) -> None:
+def test_a_ledger_value_is_never_mistaken_for_a_journal_record(tmp_path: Path) -> None:
     """A member may write anything into the ledger, also the bytes of another node's journal."""
     other = tmp_path / "other"
     other.mkdir()
@@ -199,7 +199,7 @@ def flip(content: bytes, at: int) -> bytes:
 
 
 def with_damage(path: Path, damage: str) -> list[int]:
-    """Corrupt the test journal (snapshot: entries 0 and 1; batches: 2 to 4). Return the entries that stay intact."""
+    """Corrupt one part of the test journal, and return the ledger entries that stay intact."""
     whole = path.read_bytes()
     places = {number: whole.index(f"{number};".encode()) for number in range(5)}
     harmed, rescued = {
@@ -255,7 +255,7 @@ def test_a_damaged_journal_is_backed_up_and_its_intact_entries_are_kept(
     assert loaded(tmp_path) == entries(*rescued, 9)
 
 
-def test_damaged_files_within_one_second_get_distinct_backup_names(tmp_path: Path) -> None:
+def test_two_journals_damaged_in_the_same_second_get_different_backup_names(tmp_path: Path) -> None:
     for _ in range(3):
         (tmp_path / "ledger.journal").write_bytes(b"not a journal, not by far" * 100)
         store = FilesStore(directory=tmp_path)

@@ -114,7 +114,7 @@ class SqliteStore(LedgerStore):
         connection.execute("commit")
 
     def _create(self) -> None:
-        """Create the database under a temporary name, then rename it. It and its WAL and SHM files get mode 0600."""
+        """Create the database under a temporary name, then rename it. The database, WAL and SHM files get mode 0600."""
         unfinished = self.path.with_name("ledger.db.new")
         unfinished.unlink(missing_ok=True)
         # These remain if a killed agent's database was moved away, and SQLite would replay them into the new one.

@@ -90,7 +90,7 @@ def test_a_damaged_database_is_backed_up_and_replaced_by_an_empty_one(tmp_path: 
     assert SqliteStore(directory=tmp_path).load() == [b"signed"]
 
 
-def test_damaged_files_within_one_second_get_distinct_backup_names(tmp_path: Path, store: SqliteStore) -> None:
+def test_backups_made_in_the_same_second_get_different_names(tmp_path: Path, store: SqliteStore) -> None:
     for _ in range(3):
         store.path.write_bytes(b"not a database, not by far" * 100)
         with pytest.raises(StoreError):

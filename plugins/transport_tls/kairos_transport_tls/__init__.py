@@ -21,5 +21,5 @@ __all__ = ["TlsDrop", "TlsSettings", "TlsTransport", "register_transport"]
 
 @hookimpl
 def register_transport(register: Register[Transport]) -> None:
-    """Register the transport `tls`."""
+    """Register the transport plugin `tls`."""
     register("tls", TlsTransport, settings=TlsSettings, section="p2p.transport")

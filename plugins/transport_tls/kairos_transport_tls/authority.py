@@ -1,4 +1,4 @@
-"""Builds the TLS certificates for a network key: the CA certificate (the same on every node) and each node's leaf.
+"""Builds TLS certificates from a network key: the CA certificate, identical on all nodes, and each node's own.
 
 Every member derives the authority's private key from the token and signs its own leaf, so no server is needed. The
 leaf's key is the node's identity: TLS proves possession of it, and it determines the peer ID. Anyone with the token can

@@ -1,4 +1,4 @@
-"""Creates client and server TLS contexts for each accepted network key on demand, and discards those of old keys.
+"""Creates and caches the client and server TLS contexts for each network key. Contexts of old keys are discarded.
 
 A client names its network key in the server name (SNI), such as `e493827.kairos.invalid` (no real host has such a name:
 RFC 2606). The label is public. The server presents the leaf for that key and verifies against that key's authority
@@ -111,7 +111,7 @@ class Contexts:
         return self._pair(key, self._host.network_keys()).client
 
     def enter(self) -> InitialContext:
-        """Borrow a TLS context from the pool for one handshake (a new one costs 200 us). `leave` gives it back."""
+        """Borrow a pooled TLS context for one handshake; creating one costs 200 us. The method `leave` returns it."""
         entrance = self._pool.pop() if self._pool else InitialContext()
         entrance.outcome = TlsDrop.NOT_TLS
 

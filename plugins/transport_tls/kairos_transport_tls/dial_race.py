@@ -79,7 +79,7 @@ class DialRace:
 
 
 def _has_reached(runner: asyncio.Task[Reached]) -> bool:
-    """Return True if an attempt reached the peer, even if the TLS handshake failed."""
+    """Return True if a connection attempt reached the peer, even if the TLS handshake then failed."""
     return runner.done() and (runner.exception() is None or isinstance(runner.exception(), HANDSHAKE_ERRORS))
 
 

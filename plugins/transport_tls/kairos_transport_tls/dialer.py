@@ -1,4 +1,4 @@
-"""Opens outbound streams: name resolution, connection, TLS handshake and greeting, all within one deadline."""
+"""Opens outbound TLS streams. One deadline covers DNS lookup, connecting, the TLS handshake and the first message."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Dialer:
     """Opens this node's outbound TLS streams to other nodes."""
 
     def __init__(self, host: TransportHost, contexts: Contexts, exchange: Callable[[], UdpEndpoint]) -> None:
-        """Create a dialer. It calls `exchange` to get the reliable UDP endpoint only when TCP does not connect."""
+        """Create a dialer. The callback `exchange` returns the reliable UDP endpoint; it is used only if TCP fails."""
         self._host, self._contexts, self._exchange = host, contexts, exchange
         self._without_tcp: dict[Address, None] = {}  # last reached by reliable UDP
         self._dials: set[asyncio.Task[TlsStream]] = set()

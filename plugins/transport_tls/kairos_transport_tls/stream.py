@@ -36,7 +36,7 @@ class TlsStream(Stream):
         assert isinstance(tls, ssl.SSLObject)
         self.peer: PeerId = peer_of(tls.getpeercert(binary_form=True))
         if tls.selected_alpn_protocol() != ALPN:
-            raise ProtocolError(Drop.BAD_HELLO, f"the protocol is not {ALPN}")
+            raise ProtocolError(Drop.BAD_HELLO, f"the peer's ALPN protocol is not {ALPN}")
 
     def __repr__(self) -> str:
         return f"TlsStream({self.peer.short} at {self.address})"
@@ -52,11 +52,11 @@ class TlsStream(Stream):
         await self.send(GREETING)
 
     async def greeted(self) -> None:
-        """Wait for the peer's first message (the greeting). Raises TransportError or ProtocolError (bad_hello)."""
+        """Wait for the peer's first message, the greeting. Raises TransportError or ProtocolError (bad_hello)."""
         try:
             greeting = await self.receive()
         except ProtocolError:
-            raise ProtocolError(Drop.BAD_HELLO, f"a greeting of more than {MAX_GREETING} bytes") from None
+            raise ProtocolError(Drop.BAD_HELLO, f"the peer sent a greeting of more than {MAX_GREETING} bytes") from None
         if not greeting.startswith(GREETING):
             raise ProtocolError(Drop.BAD_HELLO, f"the greeting does not start with {GREETING.decode()}")
         self._decoder.limit = MAX_MESSAGE

@@ -19,7 +19,7 @@ MAX_ADDRESSES = 4
 
 async def connected(targets: Sequence[SocketAddress], seconds: float) -> tuple[socket.socket, SocketAddress]:
     """Try the addresses in order; return the first connected TCP socket and its address. Raises OSError."""
-    failure = OSError("the name has no address")
+    failure = OSError("the host name has no address")
     for target in targets:
         try:
             async with asyncio.timeout(seconds / len(targets)):

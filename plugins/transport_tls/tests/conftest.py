@@ -12,7 +12,7 @@ from kairos_testing.transports import RecordingHost, running
 
 @pytest.fixture
 def make_tls():
-    """Return a function that takes settings and returns a factory of transports that listen on any free port."""
+    """Return a function that builds a TLS transport factory from settings. The transports listen on any free port."""
     return lambda **settings: lambda: TlsTransport(TlsSettings(**{"port": 0, **settings}))
 
 
@@ -25,7 +25,7 @@ async def member(make_tls):
 
 @pytest.fixture
 def hand_made():
-    """Return a factory of client TLS contexts. Each may have a certificate for `identity`, signed with `key`."""
+    """Return a factory of client TLS contexts. The factory can add a client certificate, signed by a network key."""
 
     def make(key=None, identity=None, alpn=ALPN):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -41,7 +41,7 @@ def hand_made():
 
 @pytest.fixture
 def dial(member):
-    """Return a function that connects directly to the test node, over plain TCP or (given a context and key) TLS."""
+    """Return a function that connects to the test node. It uses TLS if given a context and key, otherwise plain TCP."""
 
     @asynccontextmanager
     async def opened(context=None, key=None, name=None):

@@ -37,7 +37,7 @@ async def is_disconnected(reader):
 
 
 @pytest.mark.parametrize("seed", range(6))
-async def test_a_connection_that_sends_random_bytes_is_dropped_as_not_tls(member, friend, dial, seed):
+async def test_a_client_that_sends_random_bytes_instead_of_tls_is_disconnected(member, friend, dial, seed):
     noise = random.Random(seed)
     async with dial() as (reader, writer):
         writer.write(noise.randbytes(noise.choice([1, 5, 100, 20_000])))
@@ -48,7 +48,7 @@ async def test_a_connection_that_sends_random_bytes_is_dropped_as_not_tls(member
 
 
 @pytest.mark.parametrize("cut", [1, 6, 60, 200])
-async def test_a_truncated_client_hello_is_dropped_as_not_tls(member, dial, cut, hand_made):
+async def test_a_truncated_tls_client_hello_is_counted_as_non_tls_traffic(member, dial, cut, hand_made):
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     tls = hand_made().wrap_bio(incoming, outgoing, server_hostname="join.kairos.invalid")
     with pytest.raises(ssl.SSLWantReadError):
@@ -84,7 +84,7 @@ async def test_a_tls_1_2_client_is_rejected(member, dial, hand_made, key):
 
 # With an IP address, the client sends no server name at all.
 @pytest.mark.parametrize("name", ["e1.kairos.invalid", "kairos.invalid", "example.com", "127.0.0.1"])
-async def test_an_unknown_server_name_is_dropped_as_unknown_key(member, dial, hand_made, key, name):
+async def test_an_unknown_tls_server_name_is_counted_as_an_unknown_network_key(member, dial, hand_made, key, name):
     with pytest.raises((ssl.SSLError, ConnectionError)):
         async with dial(hand_made(key, CLIENT), name=name):
             pass
@@ -108,7 +108,7 @@ async def test_a_client_certificate_from_another_network_is_rejected(member, dia
     assert member.host.streams.empty()
 
 
-async def test_a_certificate_for_one_network_key_is_rejected_under_another(member, dial, hand_made, key):
+async def test_a_client_certificate_signed_with_the_wrong_network_key_is_rejected(member, dial, hand_made, key):
     join = member.host.network_keys()[-1]
     async with dial(hand_made(join, CLIENT), key) as (reader, writer):
         writer.write(encode_frame(GREETING))
@@ -223,7 +223,7 @@ async def test_the_total_number_of_inbound_streams_is_limited(member, friend, ma
     assert await member.host.saw_drop() == "too_many_streams"
 
 
-async def test_accept_is_retried_after_file_descriptors_run_out(member, friend, monkeypatch):
+async def test_accepting_connections_resumes_after_file_descriptors_run_out(member, friend, monkeypatch):
     monkeypatch.setattr(admission, "_PAUSE", 0.01)
     loop = asyncio.get_running_loop()
     accept, failures = loop.sock_accept, [24, 23, 103]
@@ -250,7 +250,7 @@ async def test_each_cause_of_a_failed_connection_has_its_own_error_message(make_
     assert "TLS handshake" not in str(await refused(member.transport.connect(Address("no.such.invalid", 1))))
 
 
-async def test_a_server_that_is_not_kairos_is_reported_after_two_attempts(member):
+async def test_connecting_to_a_non_kairos_server_fails_after_two_attempts(member):
     tries = []
 
     async def answer(reader, writer):
@@ -299,7 +299,7 @@ async def test_closing_the_transport_cancels_a_pending_connect(friend):
         assert "closed meanwhile" in str(await refused(connecting))
 
 
-async def test_a_cancelled_connect_leaves_no_pending_dial(friend, member):
+async def test_cancelling_a_connection_attempt_leaves_nothing_pending(friend, member):
     for turns in range(0, 60, 3):
         connecting = asyncio.create_task(friend.transport.connect(member.address))
         for _ in range(turns):
@@ -321,7 +321,7 @@ async def test_both_ends_of_a_stream_set_tcp_nodelay_and_keepalive(friend, membe
         assert connection.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
 
 
-async def test_a_handshake_is_rejected_if_the_secret_is_rotated_during_it(member, friend, dial, hand_made, key):
+async def test_a_handshake_is_rejected_if_the_network_secret_changes_meanwhile(member, friend, dial, hand_made, key):
     async with dial(hand_made(key, CLIENT), key) as (reader, writer):
         member.host._keyring.switch(b"new")
         writer.write(encode_frame(GREETING))

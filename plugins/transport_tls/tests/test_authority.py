@@ -144,7 +144,7 @@ SIGNATURE_AT = 340 - 64
 
 
 @given(st.integers(0, 339), st.integers(1, 255))
-def test_a_corrupted_certificate_never_yields_another_peer_id(position, change):
+def test_a_corrupted_certificate_is_never_parsed_as_a_different_peer_id(position, change):
     """`peer_of` does not verify the signature or the issuer's key, because TLS does that."""
     host = RecordingHost("one")
     whole = Authority(host.network_keys()[0]).leaf(host.identity.peer_id)

@@ -97,7 +97,7 @@ def test_one_percent_random_loss_is_not_treated_as_congestion():
     assert transfer(path, 1_000_000) < 2
 
 
-def test_a_rate_policer_causes_few_retransmissions():
+def test_a_link_that_drops_excess_traffic_causes_few_retransmissions():
     path = VirtualPath(Faults(delay=0.05, rate=1000, queue=0.005))  # a policer drops excess packets without delay
     size = 5_000_000
     transfer(path, size)
@@ -179,7 +179,7 @@ def test_an_invalid_datagram_is_dropped_without_breaking_the_connection(kind, bo
 
 
 @given(st.sampled_from([Type.DATA, Type.ACK, Type.PING]), st.binary(max_size=1182))
-def test_an_arbitrary_datagram_body_raises_nothing_but_protocol_error(kind, body):
+def test_a_random_datagram_body_can_only_raise_protocol_error(kind, body):
     path = VirtualPath(Faults())
     path.ends[0].write(bytes(50_000))
     path.run(lambda: False, 0.12)

@@ -31,7 +31,7 @@ def test_only_accepted_server_names_create_a_tls_context():
     assert len(contexts._pairs) == 4
 
 
-def test_an_initial_tls_context_serves_one_handshake_at_a_time():
+def test_concurrent_inbound_handshakes_do_not_share_an_initial_tls_context():
     contexts = Contexts(RecordingHost("one"))
     first, second = contexts.enter(), contexts.enter()
     assert first is not second
@@ -92,7 +92,7 @@ def test_no_repr_shows_a_secret(make_tls):
     assert host.network_keys()[0].derive("network ca").hex() not in shown
 
 
-def test_the_unraisable_hook_still_shows_unrelated_errors(monkeypatch):
+def test_the_hook_that_hides_tls_errors_still_shows_unrelated_errors(monkeypatch):
     shown = []
     monkeypatch.setattr(sys, "unraisablehook", shown.append)
     Contexts(RecordingHost("one"))

@@ -70,7 +70,7 @@ async def test_an_unvalidated_source_address_gets_no_reply_larger_than_its_reque
     assert not member.transport._admission._handshakes
 
 
-async def test_a_datagram_of_type_end_gets_no_reply(member, caller):
+async def test_a_datagram_that_ends_a_connection_gets_no_reply(member, caller):
     caller.send(Type.END, bytes(ID))
     caller.send(Type.PING, bytes(ID))
     assert (await caller.receive())[0].type is Type.END

@@ -107,7 +107,7 @@ def test_socket_addresses_are_normalized(name, address):
 
 
 @given(st.ip_addresses(), st.integers(1, 65535))
-def test_an_address_is_unchanged_after_conversion_to_a_socket_address_and_back(ip, port):
+def test_converting_an_address_to_a_socket_tuple_and_back_preserves_it(ip, port):
     family = socket.AF_INET if ip.version == 4 else socket.AF_INET6
     name = to_kernel(ip, port)
     address = from_kernel((socket.inet_ntop(family, socket.inet_pton(family, name[0])), *name[1:]))

@@ -40,10 +40,10 @@ _ATTEMPTS = 32  # ports to try until one is free for UDP and TCP
 
 
 class RelayClient:
-    """Connects to the relays, and gives this node's services local addresses that are forwarded to peers."""
+    """Connects to the relays. It provides loopback addresses through which local services reach relayed peers."""
 
     def __init__(self, relays: Sequence[str], beacon: DiscoveryHost, *, is_configured: bool = True) -> None:
-        """Create the relay client. Raises NetworkError if the discovery host provides no secret or no peer ID."""
+        """Create the relay client. Raises NetworkError if the node provides no network secret or no peer ID."""
         if beacon.me is None:
             raise NetworkError("the discovery host provides no peer ID; the relay client needs a running node")
         self._host = beacon
@@ -73,7 +73,7 @@ class RelayClient:
                 self._sockets.popitem()[1].close()
 
     def detour(self, service: str, port: int, peer: PeerId) -> Address | None:
-        """Return the local address that is forwarded to a peer's service; None if we share no relay with the peer."""
+        """Return the loopback address that reaches a peer's service through a relay; None if no relay has that peer."""
         member = self._credentials.number_of(peer)
         if not any(member in link.members for link in self._links):
             return None
@@ -112,7 +112,7 @@ class RelayClient:
             self._host.dropped(error.drop)
 
     def _find_link(self, host: str) -> tuple[RelayLink, bytes]:
-        """Return the relay connection and peer behind a loopback address. Raises ProtocolError (relay_absent)."""
+        """Return the relay connection and the peer for a loopback address. Raises ProtocolError (relay_absent)."""
         member = self._hosts.member_at(host)
         links = [link for link in self._links if member in link.members]
         if member is None or not links:
@@ -125,7 +125,7 @@ class RelayClient:
         return self._best(links, member), member
 
     def _best(self, links: Sequence[RelayLink], member: bytes) -> RelayLink:
-        """Return the lowest-latency relay to a member, preferring relays that passed the last health probe."""
+        """Return the fastest relay that reaches a peer. Relays that passed the last health probe are preferred."""
         silent = self._probes[member].silent if member in self._probes else ()
         return min(links, key=lambda link: (link.relay in silent, link.round_trip))
 
@@ -154,7 +154,7 @@ class RelayClient:
             self._host.dropped(error.drop)
 
     async def _report_unknown_members(self) -> None:
-        """Pass the addresses of relay clients that are not yet peers to the local node, until cancelled."""
+        """Keep telling the local node about relay clients that it does not know yet, until cancelled."""
         while True:
             self._has_new.clear()
             here = set[bytes]().union(*(link.members for link in self._links))

@@ -1,4 +1,4 @@
-"""Derives the relay credentials from the network token: the key of the network's room, and member IDs. No I/O."""
+"""Derives the relay credentials from the network token: the network's signing key and the client IDs. No I/O."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Forwards a service's UDP datagrams through relays. One local socket serves all peers, each at a loopback address.
+"""Forwards a service's UDP datagrams through relays. Each peer has its own loopback address on one shared socket.
 
 One socket serves all these addresses: it is bound to the whole loopback interface, and IP_PKTINFO reports each
 datagram's destination. So the number of file descriptors does not grow with the number of members.
@@ -54,7 +54,7 @@ def bind_to_loopback(kind: socket.SocketKind, port: int) -> socket.socket:
 
 
 class DatagramForwarder:
-    """Forwards one service's datagrams to and from the relays. The service listens on the local port `home`."""
+    """Forwards one local service's datagrams to and from the relays. `home` is the port that the service listens on."""
 
     def __init__(self, udp: socket.socket, home: int, forward: Forward) -> None:
         self.port: int = udp.getsockname()[1]
@@ -94,7 +94,7 @@ class DatagramForwarder:
                 self._forward(host, bytes(memoryview(self._buffer)[:length]), size)
 
     def deliver(self, host: str, data: bytes, size: int) -> None:
-        """Pass a peer's datagrams to the local service with source `host`. Raises ProtocolError (relay_malformed)."""
+        """Deliver a peer's datagrams locally; `host` is the source IP. Raises ProtocolError (relay_malformed)."""
         if len(data) > size * MAX_DATAGRAMS or min(size, len(data)) > _MAX_PAYLOAD:
             raise ProtocolError(RelayDrop.MALFORMED, "size")
         information = (socket.IPPROTO_IP, _IP_PKTINFO, _INFO.pack(0, socket.inet_aton(host), bytes(4)))

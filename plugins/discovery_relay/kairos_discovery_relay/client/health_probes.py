@@ -1,4 +1,4 @@
-"""Detects relays that answer PINGs but drop datagrams, by probing another member through each relay. No I/O.
+"""Detects relays that answer keepalives but drop datagrams. It sends a probe to a peer through each relay. No I/O.
 
     REQUEST or REPLY 2 | round u32      sent as a gossip datagram; no real one starts with a zero byte
 

@@ -19,7 +19,7 @@ class LoopbackAddresses:
         self._members: dict[str, bytes] = {}
 
     def host_of(self, member: bytes) -> str:
-        """Return a relayed peer's loopback address. Raises ProtocolError (relay_crowded) beyond MAX_MEMBERS peers."""
+        """Return a relayed peer's loopback address. Raises ProtocolError (relay_crowded) if the peer limit is hit."""
         if member in self._hosts:
             return self._hosts[member]
         if len(self._hosts) >= MAX_MEMBERS:
@@ -31,7 +31,7 @@ class LoopbackAddresses:
         return host
 
     def member_at(self, host: str) -> bytes | None:
-        """Return the member that has this loopback address."""
+        """Return the ID of the relayed peer that has this loopback address."""
         return self._members.get(host)
 
 

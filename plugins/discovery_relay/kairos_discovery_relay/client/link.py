@@ -131,7 +131,7 @@ class RelayLink:
             writer.transport.abort()
 
     async def connect(self, purpose: Purpose, receiver: bytes = bytes(8), call: bytes = bytes(16)) -> Streams:
-        """Connect to the relay and send the hello. Raises OSError, ProtocolError (relay_malformed)."""
+        """Connect to the relay and send the handshake message. Raises OSError or ProtocolError (relay_malformed)."""
         async with asyncio.timeout(CONNECT_TIMEOUT):
             reader, writer = await self._open()
             try:
@@ -166,7 +166,7 @@ class RelayLink:
         raise failure
 
     async def _challenge(self, reader: asyncio.StreamReader) -> bytes:
-        """Return the relay's challenge. If none arrives, switch TLS on or off for the next attempt."""
+        """Return the relay's handshake challenge. If none arrives, switch between TLS and TCP for the next attempt."""
         try:
             async with asyncio.timeout(CHALLENGE):
                 challenge = await reader.readexactly(CHALLENGE_SIZE)

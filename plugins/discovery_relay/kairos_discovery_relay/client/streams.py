@@ -24,7 +24,7 @@ class StreamForwarder:
     """Forwards TCP connections in both directions between the local gossip transport and relayed peers."""
 
     def __init__(self, find_link: Callable[[str], tuple[RelayLink, bytes]], dropped: Callable[[str], None]) -> None:
-        """`find_link` maps a loopback address to its relay connection and peer, or raises ProtocolError."""
+        """Create the forwarder. The callback `find_link` maps a loopback address to (relay, peer), or raises."""
         self._find_link, self._dropped = find_link, dropped
         self._tasks: set[asyncio.Task[None]] = set()
         self._server: asyncio.Server | None = None
@@ -45,7 +45,7 @@ class StreamForwarder:
         self._begin(self._call(reader, writer), writer)
 
     def answer(self, link: RelayLink, call: bytes, home: tuple[str, int], host: str) -> None:
-        """Accept a peer's relayed stream, and connect it to the local address `home` with source address `host`."""
+        """Accept a peer's relayed stream and connect it to a local service. `home` is the target, `host` the source."""
         self._begin(self._answer(link, call, home, host), None)
 
     def _begin(self, work: Coroutine[Any, Any, None], writer: asyncio.StreamWriter | None) -> None:
@@ -74,7 +74,7 @@ class StreamForwarder:
 
     @contextlib.contextmanager
     def _suppress_errors(self) -> Any:
-        """Suppress network errors in a stream, and count relay protocol errors as drops."""
+        """Suppress network errors in a relayed stream, and add relay protocol errors to the drop counters."""
         try:
             yield
         except ProtocolError as error:
@@ -91,7 +91,7 @@ async def _join(one: Streams, other: Streams) -> None:
                 tasks.create_task(_copy(one[0], other[1]))
                 tasks.create_task(_copy(other[0], one[1]))
         except* OSError as errors:
-            raise OSError("a stream broke") from errors
+            raise OSError("a relayed stream failed") from errors
 
 
 async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

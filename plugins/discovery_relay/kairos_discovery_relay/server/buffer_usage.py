@@ -9,7 +9,7 @@ Holder = TypeVar("Holder")
 
 
 class BufferUsage(Generic[Holder]):
-    """Counts buffered bytes per room (one network's clients). When memory is full, each room gets an equal share."""
+    """Counts the bytes that the relay buffers per network. When memory is full, each network gets an equal share."""
 
     def __init__(self) -> None:
         self.total = 0
@@ -28,7 +28,7 @@ class BufferUsage(Generic[Holder]):
             del self._holders[room], self._rooms[room]
 
     def to_evict(self, room: bytes) -> Holder | None:
-        """Return the connection to evict: the largest of the largest room. None if `room` already has its share."""
+        """Return the largest connection of the network that buffers most. Return None if `room` has used its share."""
         if self._rooms[room] * len(self._rooms) >= self.total:
             return None
         holders = self._holders[max(self._rooms, key=self._rooms.__getitem__)]

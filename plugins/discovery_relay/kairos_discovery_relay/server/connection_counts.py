@@ -11,7 +11,7 @@ from kairos_discovery_relay.server.limits import Limits
 
 
 def host_of(address: str) -> str:
-    """Return the key for per-host limits: an IPv4 address, or an IPv6 /64, since one machine may own a whole /64."""
+    """Return the address that per-host limits apply to: the IPv4 address, or the IPv6 /64 (one host may own it all)."""
     found = ip_address(address.partition("%")[0])
     if not isinstance(found, IPv6Address):
         return str(found)
@@ -44,7 +44,7 @@ class ConnectionCounts:
         _decrement(self._in_handshake, host)
 
     def leave(self, host: str) -> None:
-        """Record that a connection has closed. Call `greet` first."""
+        """Record that a connection has closed. The method `greet` must have been called for the connection before."""
         _decrement(self._all, host)
         self.connections -= 1
 

@@ -25,7 +25,7 @@ _PKTINFO_SPACE = socket.CMSG_SPACE(20)  # struct in6_pktinfo, the larger of the 
 
 
 class DhtNode(Protocol):
-    """The interface of the DHT node that the relay loads by calling the `dht` entry point without arguments."""
+    """The interface of the relay's DHT node. The relay creates the node by calling the `dht` entry point."""
 
     def answer(self, data: bytes, source: Address, now: float) -> bytes:
         """Return the reply to a datagram; `now` is monotonic seconds. Raises ProtocolError, which is counted."""
@@ -38,7 +38,7 @@ def load_dht_node() -> DhtNode | None:
 
 @contextmanager
 def serving_dht(relay: Relay, node: DhtNode, listener: socket.socket) -> Iterator[None]:
-    """Answer DHT queries over UDP on a TCP listener's port number. Entering the context may raise OSError."""
+    """Answer DHT queries over UDP, on the same port number as the relay's TCP listener. May raise OSError on entry."""
     with socket.socket(listener.family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as udp:
         if udp.family == socket.AF_INET6:
             is_only_ipv6 = listener.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
@@ -55,7 +55,7 @@ def serving_dht(relay: Relay, node: DhtNode, listener: socket.socket) -> Iterato
 
 
 def _answer(relay: Relay, node: DhtNode, udp: socket.socket) -> None:
-    """Answer one DHT query. The reply's source is the query's destination address, or the client's NAT drops it."""
+    """Answer one DHT query. The reply comes from the address that was queried, or the client's NAT would drop it."""
     with suppress(OSError):  # the client retries
         data, packet_info, _, name = udp.recvmsg(MAX_QUERY, _PKTINFO_SPACE)
         try:

@@ -15,7 +15,7 @@ _MEMBER = HEAD.size - 8
 
 
 class Run(NamedTuple):
-    """Consecutive frames of one kind for one receiver, including headers. They are forwarded in one write."""
+    """A batch of consecutive relay frames with the same type and receiver. The relay forwards a batch in one write."""
 
     kind: int
     member: bytes

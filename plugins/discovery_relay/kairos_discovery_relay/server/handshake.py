@@ -14,7 +14,7 @@ from kairos_discovery_relay.server.state import RelayState
 
 
 class Handshake(asyncio.BufferedProtocol):
-    """Reads only the client's hello message, and leaves later bytes for the connection's next protocol handler."""
+    """Reads a client's first (hello) message. Later bytes are left for the handler that takes over the connection."""
 
     transport: asyncio.Transport
     _host: str
@@ -49,7 +49,7 @@ class Handshake(asyncio.BufferedProtocol):
             relay.start(self._secure())
 
     async def _secure(self) -> None:
-        """Do the TLS handshake here, not in asyncio's server, so that the connection is counted before it."""
+        """Run the TLS handshake. asyncio's server does not run it, because the connection must be counted first."""
         relay = self._relay
         assert relay.tls is not None
         try:
@@ -70,7 +70,7 @@ class Handshake(asyncio.BufferedProtocol):
         self.transport.write(MAGIC + self._nonce)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Return the unfilled part of the hello buffer."""
+        """Return the free part of the buffer that receives the client's hello message."""
         return memoryview(self._hello)[self._size :]
 
     def buffer_updated(self, nbytes: int) -> None:
@@ -96,7 +96,7 @@ class Handshake(asyncio.BufferedProtocol):
         self.transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Clean up after a connection that closed before its hello."""
+        """Clean up after a client that disconnected before it sent its hello message."""
         self._relay.connections.discard(self)
         if self._is_counted:
             self._is_counted = False

@@ -110,7 +110,7 @@ def drop_privileges() -> None:
 
 
 def allow_connections(wanted: int) -> int:
-    """Raise the open file limit as far as needed and allowed; return the number of connections that fit."""
+    """Raise the process's open file limit if needed and allowed. Return how many connections the limit permits."""
     spare = 64
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     soft = max(soft, min(hard, wanted + spare))

@@ -33,7 +33,7 @@ class PendingStreams(Generic[End]):
         self._streams[hello.room] += 1
 
     def answer(self, hello: Hello) -> End:
-        """Accept a pending stream and return the end that opened it. Raises ProtocolError (relay_unanswered)."""
+        """Accept a pending stream; return the connection that requested it. Raises ProtocolError (relay_unanswered)."""
         caller = self._waiting.pop((hello.room, hello.member, hello.call), None)
         if caller is None:
             raise ProtocolError(RelayDrop.UNANSWERED)

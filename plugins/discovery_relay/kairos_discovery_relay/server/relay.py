@@ -48,7 +48,7 @@ class Relay(RelayState):
         receiver.tell(encode_frame(Frame(Kind.CALLED, hello.member, hello.call)))
 
     async def watch(self) -> None:
-        """Disconnect idle members, until cancelled."""
+        """Keep disconnecting idle relay clients, until cancelled."""
         while True:
             await asyncio.sleep(self.limits.idle / 8)
             for session in self.rooms.links():

@@ -1,4 +1,4 @@
-"""Tracks the members of each room (the clients of one network). No I/O."""
+"""Tracks which clients are connected to the relay. The clients of one Kairos network form a "room". No I/O."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ Link = TypeVar("Link")
 
 
 class RoomTable(Generic[Link]):
-    """Maps the member IDs in each room (one network's clients) to connections. An empty room is deleted."""
+    """Maps each network's client IDs to their relay connections. A network without clients is removed."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
@@ -23,7 +23,7 @@ class RoomTable(Generic[Link]):
         return len(self._rooms)
 
     def enter(self, room: bytes, member: bytes, link: Link) -> tuple[dict[bytes, Link], Link | None]:
-        """Add a client to its network's room. Return a live view of the room, and the client's old connection if any.
+        """Add a client to its network. Return the network's client table, and the client's old connection if any.
 
         The old connection is replaced immediately, since detecting that it is dead would take a minute. This requires
         the room's key. Raises ProtocolError (relay_no_room, relay_room_full).
@@ -41,7 +41,7 @@ class RoomTable(Generic[Link]):
         return links, replaced
 
     def leave(self, room: bytes, member: bytes, link: Link) -> bool:
-        """Remove a client from its network's room. Return False, and keep the client, if it has reconnected."""
+        """Remove a client from the relay's table. If the client has reconnected, keep it and return False."""
         links = self._rooms.get(room)
         if links is None or links.get(member) is not link:
             return False
@@ -52,9 +52,9 @@ class RoomTable(Generic[Link]):
         return True
 
     def find(self, room: bytes, member: bytes) -> Link | None:
-        """Return the connection of a member."""
+        """Return a client's connection to the relay."""
         return self._rooms.get(room, {}).get(member)
 
     def links(self) -> list[Link]:
-        """Return the connections of all members."""
+        """Return the relay connections of all clients."""
         return [link for links in self._rooms.values() for link in links.values()]

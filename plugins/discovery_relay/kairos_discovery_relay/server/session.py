@@ -18,7 +18,7 @@ class Session(Connection):
     """A client's connection to the relay. A client that reads slowly loses datagrams, and does not delay others."""
 
     def __init__(self, relay: RelayState, transport: asyncio.Transport, host: str, hello: Hello) -> None:
-        """Add the client to its network's room. Raises ProtocolError (relay_no_room, relay_room_full)."""
+        """Register the client in its network. Raises ProtocolError (relay_no_room, relay_room_full) at a limit."""
         self._hello = hello
         self.heard = relay.loop.time()
         self._others: dict[bytes, Session]
@@ -29,7 +29,7 @@ class Session(Connection):
         self._introduce(is_new=replaced is None)
 
     def _introduce(self, *, is_new: bool) -> None:
-        """Send the member list to this client. Unless this is a reconnect, also announce the client to the others."""
+        """Tell this client about the other clients of its network. Unless it is reconnecting, tell them about it."""
         others = [(member, link) for member, link in self._others.items() if link is not self]
         self.tell(b"".join(encode_frame(Frame(Kind.HERE, member)) for member, _ in others))
         if is_new:
@@ -37,7 +37,7 @@ class Session(Connection):
                 link.tell(encode_frame(Frame(Kind.HERE, self._hello.member)))
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Return the shared buffer, after copying this connection's incomplete frame to its start."""
+        """Copy this connection's incomplete frame to the start of the shared read buffer, and return the buffer."""
         rest, buffer = self._rest, self.relay.buffer
         buffer[: len(rest)] = rest
         return buffer[len(rest) :]
@@ -92,7 +92,7 @@ class Session(Connection):
             self.weigh(transport.get_write_buffer_size())
 
     def tell(self, data: bytes) -> None:
-        """Send control frames, which must not be dropped. A member that does not read them is disconnected."""
+        """Send control frames, which must not be dropped. A client that does not read these frames is disconnected."""
         if self.transport.is_closing():
             return
         if self.is_behind and self.transport.get_write_buffer_size() > 2 * self.relay.limits.waiting:
@@ -109,7 +109,7 @@ class Session(Connection):
             self.tell(_PING)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Remove the client from its network's room and notify the other clients, unless it has reconnected."""
+        """Unregister the client and notify the other clients of its network, unless the client has reconnected."""
         if self.relay.rooms.leave(self._hello.room, self._hello.member, self):
             gone = encode_frame(Frame(Kind.GONE, self._hello.member))
             for link in list(self._others.values()):

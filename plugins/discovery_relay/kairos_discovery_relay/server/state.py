@@ -44,7 +44,7 @@ class RelayState(ABC):
         return self.buffered.total
 
     def reclaim_memory(self, room: bytes) -> bool:
-        """Return True if a network's room may buffer more. If memory is full, evict from rooms above their share."""
+        """Return True if a network may buffer more data. If memory is full, close connections of larger networks."""
         while self.memory >= self.limits.memory:
             if (largest := self.buffered.to_evict(room)) is None:
                 return False

@@ -1,4 +1,4 @@
-"""One end of a stream between two members: copies bytes to the other end."""
+"""One end of a relayed stream between two clients. It copies the received bytes to the other end."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ CHUNK = 1 << 16
 
 
 class Stream(Connection):
-    """One end of a relayed stream. It reads once both ends are joined, and only as fast as the other end can send."""
+    """One end of a relayed stream. Reading starts when both ends are connected, and follows the other end's speed."""
 
     def __init__(
         self, relay: RelayState, transport: asyncio.Transport, host: str, room: bytes, call: Hello | None = None
     ) -> None:
-        """`call` is the hello message if this end opened the stream. Raises ProtocolError (relay_busy)."""
+        """Create a stream end. The opener passes its hello message as `call`. Raises ProtocolError (relay_busy)."""
         if call is not None:
             relay.calls.open(call, self)
         super().__init__(relay, transport, host, room)

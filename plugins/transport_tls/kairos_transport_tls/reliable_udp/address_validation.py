@@ -26,7 +26,7 @@ class AddressValidator:
         self._secret = secret
 
     def prove(self, name: bytes, source: Address, now: float) -> bytes:
-        """Return the full connection ID for an OPEN request. `name` starts with the nonce that the client chose."""
+        """Return the connection ID for a client that requests a connection. `name` starts with the client's nonce."""
         return self._make(name[:NONCE], source, int(now / VALID_FOR))
 
     def is_proof(self, name: bytes, source: Address, now: float) -> bool:

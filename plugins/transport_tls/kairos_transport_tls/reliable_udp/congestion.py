@@ -43,7 +43,7 @@ class Congestion:
         self._losses, self._before = 0, (self.window, self._threshold)  # losses in this recovery; the state before it
 
     def acknowledged(self, sent_at: float, *, has_queue: bool) -> None:
-        """Grow the window by a segment per ACK in slow start (until queueing delay appears), then per round trip."""
+        """Grow the congestion window by one segment per ACK, or per round trip once loss or queueing has appeared."""
         self._ignorable_losses = min(_MAX_IGNORED_LOSSES, self._ignorable_losses + TOLERATED_LOSS)
         if has_queue:
             self._threshold = min(self._threshold, self.window)
@@ -51,7 +51,7 @@ class Congestion:
             self.window += 1 if self.window < self._threshold else 1 / self.window
 
     def lost(self, sent_at: float, now: float, *, has_queue: bool) -> None:
-        """Shrink the congestion window after a loss. Losses of segments that were in flight together count once."""
+        """Shrink the congestion window after a loss. Segments that were in flight together count as a single loss."""
         if sent_at <= self._recovering_since:
             self._losses += 1
         elif self._ignorable_losses >= 1 and not has_queue:

@@ -27,7 +27,7 @@ class UdpConnectionDriver(asyncio.Transport):
     _start_tls_compatible = True
 
     def __init__(self, pipe: UdpConnection, send: Callable[[bytes], None], when_over: Callable[[], None]) -> None:
-        """Wrap a connection. `send` sends a datagram; `when_over` is called after it closes and its data is read."""
+        """Wrap a connection. The callback `send` sends a datagram; `when_over` runs once it is closed and read."""
         super().__init__()
         self._connection, self._send, self._when_over = pipe, send, when_over
         self._loop = asyncio.get_running_loop()
@@ -151,7 +151,7 @@ class UdpConnectionDriver(asyncio.Transport):
             self._detach()
 
     def abort(self) -> None:
-        """Close the connection like `close`. Queued data is still sent, as data in a kernel TCP buffer would be."""
+        """Close the connection, exactly like `close`. Queued data is still sent, as the kernel does for TCP."""
         self.close()
 
     def _force_close(self, error: BaseException | None) -> None:

@@ -88,7 +88,7 @@ class UdpEndpoint:
             self._host.dropped(error.drop)
 
     def _receive_first(self, head: Head, body: bytes, source: Address) -> None:
-        """Handle a datagram that belongs to no open connection. The reply is never larger than that datagram."""
+        """Handle a datagram that belongs to no open connection. Any reply is at most as large as the request."""
         now = self._loop.time()
         if head.type is Type.OPEN and head.by_opener:
             name = self._validator.prove(head.id, source, now)
@@ -112,7 +112,7 @@ class UdpEndpoint:
     def _take_answer(self, name: bytes, source: Address) -> None:
         answer = self._opening.get(name[:NONCE])
         if answer is None or answer.done():
-            raise ProtocolError(Drop.REPLAYED, "an unsolicited connection ID")
+            raise ProtocolError(Drop.REPLAYED, "received an unsolicited connection ID")
         answer.set_result((name, source))
 
     def _begin(self, name: bytes, address: Address, *, is_opener: bool) -> UdpConnectionDriver:

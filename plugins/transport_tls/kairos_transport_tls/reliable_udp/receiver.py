@@ -28,11 +28,11 @@ class Receiver:
         self._must_acknowledge = False
 
     def receive(self, segment: Segment) -> None:
-        """Store a segment. A duplicate or out-of-window segment raises ProtocolError, but still causes an ACK."""
+        """Store a segment. If it is a duplicate or outside the window, schedule an ACK and raise ProtocolError."""
         self.pinged(segment.serial)
         ahead = segment.number - self._expected
         if ahead < 0 or segment.number in self._early:
-            raise ProtocolError(Drop.REPLAYED, "a duplicate segment")
+            raise ProtocolError(Drop.REPLAYED, "received a duplicate segment")
         if segment.number >= self._limit:
             raise ProtocolError(TlsDrop.BEYOND_WINDOW)
         self._early[segment.number] = segment.data

@@ -66,7 +66,7 @@ class Sender:
     def receive(self, said: Acknowledgement, now: float) -> None:
         """Handle an acknowledgement. Raises ProtocolError (malformed) if it covers data that was never sent."""
         if said.expected > self._number or said.latest > self._serial:
-            raise ProtocolError(Drop.MALFORMED, "an acknowledgement of data that was never sent")
+            raise ProtocolError(Drop.MALFORMED, "received an acknowledgement of data that was never sent")
         self._limit, self._latest = max(self._limit, said.limit), max(self._latest, said.latest)
         self._probes = 0
         # Grow the congestion window only if it was in use (RFC 9002, 7.8).
@@ -170,7 +170,7 @@ class Sender:
 
     @property
     def is_asking(self) -> bool:
-        """Whether a PING must be sent to get a receive window update, because no segment in flight will cause one."""
+        """True if a PING must be sent to learn the peer's receive window, because no other ACK is expected."""
         return self._is_probing
 
     def ping(self, now: float) -> int:
