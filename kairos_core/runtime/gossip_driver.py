@@ -187,7 +187,7 @@ class GossipDriver:
     async def changes(self, *, urgent: bool = False) -> AsyncIterator[None]:
         """Yield immediately, and then whenever something may have changed. Several changes may cause a single yield.
 
-        A reader that is not `urgent` pauses between two changes (see REST).
+        In a large network, a reader that is not `urgent` pauses between two changes (see REST).
         """
         with self._listening() as listener:
             while True:
@@ -197,7 +197,7 @@ class GossipDriver:
                 cost = time.thread_time() - began + self._lag
                 rest_until = time.monotonic() + min(MAX_REST, self.batch_time + REST * cost)
                 await listener.wait()
-                if not urgent and (rest := rest_until - time.monotonic()) > 0.0:
+                if not urgent and self.batch_time and (rest := rest_until - time.monotonic()) > 0.0:
                     await asyncio.sleep(rest)
 
     async def until(self, next_timer: Callable[[], float]) -> None:

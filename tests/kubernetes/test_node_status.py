@@ -152,7 +152,6 @@ async def test_a_response_without_a_ready_condition_counts_as_not_ready(
 ) -> None:
     watched.answer = answer
     assert (await watched.after(0)).trouble.startswith(f"the node {NAME} is not Ready in Kubernetes: ")
-    assert (await watched.after(0)).trouble.startswith(f"Kubernetes does not call the node {NAME} ready: ")
 
 
 async def test_a_slow_api_server_is_asked_less_often(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> None:

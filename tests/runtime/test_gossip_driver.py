@@ -310,7 +310,8 @@ async def test_reading_related_entries_does_not_scan_the_whole_ledger(world, mon
         assert read_topic(one.driver, "reports") == {one.id: {"role": "master"}}
 
 
-async def test_a_slow_reader_gets_batched_change_notifications_unless_it_is_marked_urgent(world):
+async def test_a_slow_reader_gets_batched_change_notifications_unless_it_is_marked_urgent(world, monkeypatch):
+    monkeypatch.setattr(driver_module, "SMALL_NETWORK", -1)
     peer = await world.peer("one")
     seen = {True: [], False: []}
 

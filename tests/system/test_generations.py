@@ -35,7 +35,7 @@ async def test_a_new_cluster_generation_replaces_a_permanently_lost_master(lab: 
 
     refused = await agents[0].machine.run("kairos", "cluster", "new-generation", "--yes", check=False)
     assert refused.code == 1
-    assert "lives" in refused.stderr
+    assert "is running on" in refused.stderr
     [master] = [a for a, status in zip(agents, before, strict=True) if status["me"]["role"] == "master"]
     others = [agent for agent in agents if agent is not master]
     await master.machine.power_off()

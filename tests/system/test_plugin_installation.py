@@ -110,9 +110,9 @@ def test_uninstalling_a_plugin_leaves_the_others_available(outside_venv: Path) -
 
 
 def test_the_core_without_plugins_reports_what_is_missing(outside_venv: Path) -> None:
-    every = list(listed(outside_venv))
+    every = listed(outside_venv).keys() - {"kairos-core"}
     assert run(outside_venv, "python", "-m", "pip", "uninstall", "-qy", "kairos-testing", *every).returncode == 0
-    assert listed(outside_venv) == {}
+    assert listed(outside_venv).keys() == {"kairos-core"}  # the built-in plugins
     file = outside_venv / "config.yaml"
     file.write_text(run(outside_venv, "kairos", "create-config").stdout)
     started = run(
