@@ -27,6 +27,7 @@ _WRITTEN_WHOLE = (
     f"orders-{_NETWORK}",
     f"operators-{_NETWORK}",
     f"roll-{_NETWORK}",
+    f"holders-{_NETWORK}",
 )
 _DRAFTS = tuple(f".{name}.*" for name in _WRITTEN_WHOLE)
 _STATE = (*_WRITTEN_WHOLE, *_DRAFTS, "ledger", "lock", MARKER, *STATE_FILES)

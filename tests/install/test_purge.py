@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import re
+from fnmatch import fnmatch
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from kairos_core.agent import state_directory
 from kairos_core.agent.state_directory import StateDirectory
 from kairos_core.errors import EngineError, StoreError
 from kairos_core.install.definition import AgentService
 from kairos_core.install.installer import Installation
-from kairos_core.install.purge import Leftovers, purge, remove_all, without_agent
+from kairos_core.install.purge import _STATE, Leftovers, purge, remove_all, without_agent
 from kairos_core.interfaces import Network, NetworkHost
 from kairos_core.model import EngineState, PeerId
 from kairos_core.runtime.signed_orders_driver import OrderFile
@@ -143,3 +146,10 @@ async def test_purge_keeps_kubernetes_while_a_manually_started_agent_runs(state:
         await remove_all(Leftovers(None, engine, state, tmp_path / "run"))
     assert (await engine.status()).state is not EngineState.ABSENT
     running.release()
+
+
+def test_purge_knows_every_documented_file_of_the_state_directory():
+    documented = re.findall(r"^([a-z][\w<>/-]+)  ", state_directory.__doc__, flags=re.MULTILINE)
+    names = [re.sub("<cluster>", "c.json", name).replace("<network>", "0123abcd").rstrip("/") for name in documented]
+    assert len(names) > 10
+    assert [name for name in names if not any(fnmatch(name, pattern) for pattern in _STATE)] == []
