@@ -44,6 +44,7 @@ _EXPORTS = {
         "MAX_DATAGRAM MAX_MESSAGE Discovery DiscoveryHost Engine EngineService LedgerStore Network NetworkHost "
         "PeerLink RendezvousNames StoreBatch Stream Transport TransportHost"
     ),
+    "interfaces.datastore": "Datastore Snapshot",
     "interfaces.job": "Job JobHost Member",
     "interfaces.peer_service": "PeerService",
     "kubernetes.credentials": "with_server",

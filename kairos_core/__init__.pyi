@@ -66,6 +66,8 @@ from kairos_core.interfaces import StoreBatch as StoreBatch
 from kairos_core.interfaces import Stream as Stream
 from kairos_core.interfaces import Transport as Transport
 from kairos_core.interfaces import TransportHost as TransportHost
+from kairos_core.interfaces.datastore import Datastore as Datastore
+from kairos_core.interfaces.datastore import Snapshot as Snapshot
 from kairos_core.interfaces.job import Job as Job
 from kairos_core.interfaces.job import JobHost as JobHost
 from kairos_core.interfaces.job import Member as Member

@@ -16,6 +16,7 @@ from typing import Any
 
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import EngineError, NetworkError
+from kairos_core.interfaces.datastore import Datastore
 from kairos_core.interfaces.discovery_host import DiscoveryResources, ExternalAddressSource, RelayedAddressSource
 from kairos_core.interfaces.transport import MAX_DATAGRAM, MAX_MESSAGE, Stream, Transport, TransportHost
 from kairos_core.model import Address, Attachment, EngineStatus, Finding, NodePlan, PeerId, PodNetworks, Preview
@@ -363,6 +364,10 @@ class Engine(ABC):
 
         An engine without a service has no logs, and cannot be stopped or started manually.
         """
+        return None
+
+    def datastore(self) -> Datastore | None:
+        """Return the object that takes and restores snapshots, or None if the engine cannot. Works on any node."""
         return None
 
 

@@ -1,0 +1,92 @@
+"""An optional ability of an engine: takes snapshots of the cluster's datastore, restores them, and prepares for HA."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from dataclasses import asdict, dataclass, fields
+from pathlib import Path
+
+from kairos_core.errors import EngineError
+from kairos_core.model import NodePlan
+
+_MAX_TEXT = 253
+"""Characters in a field of a snapshot's description. The longest one is a node name (RFC 1123)."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Snapshot:
+    """Describes a snapshot of a cluster's datastore. Contains no secret.
+
+    `engine` and `version` name the Kubernetes that wrote it, and `node_name` the master. `kind` is "sqlite" or "etcd".
+    `cluster_uid` is the UID of the namespace kube-system, which identifies a cluster.
+    """
+
+    engine: str
+    version: str
+    kind: str
+    cluster_uid: str
+    node_name: str
+
+    def to_json(self) -> dict[str, str]:
+        """Return the description in JSON types."""
+        return asdict(self)
+
+    @classmethod
+    def from_json(cls, value: object) -> Snapshot:
+        """Parse the result of `to_json`, which may be untrusted. Unknown keys are ignored. Raises EngineError."""
+        given, texts = value if isinstance(value, dict) else {}, {}
+        for name in (field.name for field in fields(cls)):
+            text = given.get(name)
+            if not (isinstance(text, str) and 0 < len(text) <= _MAX_TEXT and text.isprintable()):
+                raise EngineError(f"the snapshot's description has no valid {name}. Use another backup.")
+            texts[name] = text
+        return cls(**texts)
+
+
+class Datastore(ABC):
+    """The cluster's datastore, as seen from this machine. `Engine.datastore` returns it.
+
+    All methods raise EngineError. A snapshot is a directory of regular files, without subdirectories. The files contain
+    the cluster's keys, so they have the mode 0600, and the directory 0700.
+    """
+
+    @abstractmethod
+    async def snapshot(self, directory: Path) -> Snapshot:
+        """Write all that a restore needs into a new or empty directory, and verify the content.
+
+        Called on a ready master. The API keeps serving, and memory use does not depend on the size of the data. After a
+        failure, the directory is empty.
+        """
+
+    @abstractmethod
+    async def final_snapshot(self, directory: Path) -> Snapshot:
+        """Stop this master's API server, then take a snapshot, so that it contains every acknowledged write.
+
+        Also works if the API server is already stopped, or if etcd has lost its quorum. Other masters are not stopped.
+        The API server stays stopped, even after a failure or a reboot, until the next `Engine.apply`.
+        """
+
+    @abstractmethod
+    async def check(self, snapshot: Snapshot) -> None:
+        """Raise EngineError if this machine cannot restore the snapshot, such as a newer version's. Changes nothing."""
+
+    @abstractmethod
+    async def restore(self, directory: Path, snapshot: Snapshot, plan: NodePlan) -> None:
+        """Make this machine the only master of the snapshot's cluster. `Engine.apply(plan)` then starts that cluster.
+
+        The machine may be a worker, a master, or without Kubernetes; its network must be attached. `plan` is a first
+        master's, without `join` and `rejoin`. The cluster keeps the masters' join token of the snapshot, whatever
+        `plan.cluster_token` is. The files are verified before anything changes, and are not modified. Existing data is
+        moved aside, never deleted. After an interruption, call this again. Never call it again after `apply`, since
+        that would discard the writes in between, and never while `apply` runs.
+        """
+
+    async def check_growth(self) -> None:  # noqa: B027 - etcd accepts more members as it is
+        """Raise EngineError if no other master could join this one, even after `prepare_growth`. Changes nothing."""
+
+    async def prepare_growth(self, plan: NodePlan) -> None:  # noqa: B027 - etcd accepts more members as it is
+        """Prepare the only master for more masters, for example by converting SQLite to etcd. The API may pause.
+
+        `plan` has the role CLUSTER_INIT; apply it only after this call has returned. Idempotent: after an interruption,
+        call this again. After an EngineError the cluster runs as before, and the previous plan stays valid.
+        """
