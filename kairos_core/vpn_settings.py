@@ -113,8 +113,8 @@ class VpnSettings(Settings):
     """Whether Kubernetes runs over the VPN. If false, the VPN is created but the cluster does not use it."""
     env: dict[str, _Text] = setting(default_factory=dict)
     """Variables as in upstream Kairos. `ADDRESS` (10.1.0.5/24) is the preferred VPN address; with `DHCP` "false" it is
-    required. `ROUTER` (10.1.0.1) is the node that receives packets with no other route. Other variables are accepted
-    and ignored."""
+    required. `ROUTER` (10.1.0.1) is the node that receives packets with no other route. The core reads
+    `EDGEVPNDHT`, and warns about all others."""
     subnet: _Subnet | None = None
     """The VPN's address pool; must be the same on every node. Default: the network of env.ADDRESS, or 10.1.0.0/24."""
     ipv6: bool = True

@@ -43,7 +43,7 @@ _JOINING = (
         "Cloud-config file of the nodes, or EdgeVPN's token file, instead of --token.  [default: $EDGEVPNCONFIG]",
         envvar="EDGEVPNCONFIG",
     ),
-    click.option("--dht", **_switch, help="--dht=false: find nodes in the LAN only."),
+    click.option("--dht", **_switch, envvar="EDGEVPNDHT", help="--dht=false: find nodes in the LAN only."),
     click.option("--peer", "peers", multiple=True, help="HOST:PORT of a node, where it cannot be discovered."),
     click.option(
         "--relay", "relays", multiple=True, help="HOST:PORT of a relay, where no node can be reached directly."
@@ -147,11 +147,11 @@ def _p2p(given: dict[str, Any]) -> Iterator[tuple[str, Any]]:
 
 def _documents(paths: tuple[Path, ...]) -> Documents:
     """Read the configuration files. An EdgeVPN config or a token file is converted to a cloud-config with its token."""
-    from kairos_core.crypto.token import token_in
+    from kairos_core.config.token_file import token_in_file
     from kairos_core.host.files import read_documents
 
     documents = []
     for name, text in read_documents(paths) if paths else ():
-        token = token_in(text)
+        token = token_in_file(text)
         documents.append((name, text if token is None else json.dumps({"p2p": {"network_token": token}})))
     return documents

@@ -21,12 +21,13 @@ from kairos_core.config.aliases import (
     repair_warnings,
     unify_enable_keys,
 )
+from kairos_core.config.edgevpn_env import apply_edgevpn_env
 from kairos_core.config.error_messages import Problem, from_validation, nearest, raise_any, unknown_key
 from kairos_core.config.introspection import Model, fields, is_open, models, select
 from kairos_core.config.legacy import LEGACY_BLOCKS, modernise
 from kairos_core.config.migration import Migration
 from kairos_core.config.sections import CloudConfig, Config
-from kairos_core.config.warnings import config_warnings, wants_kubernetes
+from kairos_core.config.warnings import config_warnings, unused_engine_warnings, wants_kubernetes
 from kairos_core.config.yaml.loader import Document, read_document
 from kairos_core.config.yaml.tree import Mark, YamlNode, merge, printable, show_key, without_node
 from kairos_core.errors import ConfigError
@@ -64,7 +65,7 @@ def parse_config(documents: Sequence[tuple[str, str]], sections: Sections | None
     raise_any([*problems, *found, *refused])
     assert config is not None
     warnings = (*tree.warnings, *_misspelt_blocks(tree.root, sections), *config_warnings(config, tree.root))
-    warnings = tuple(map(printable, warnings))
+    warnings = tuple(map(printable, (*warnings, *unused_engine_warnings(config, tree.root, sections))))
     ours = {field.name: getattr(config, field.name) for field in dataclasses.fields(config)}
     return Config(**ours, settings=settings, warnings=warnings)
 
@@ -81,6 +82,7 @@ def rewritten(documents: Sequence[tuple[str, str]], sections: Sections) -> Migra
     unify_enable_keys(tree)
     nest_misplaced_keys(tree, sections)
     repair_arguments(tree, blocks)
+    apply_edgevpn_env(tree)
     _drop_p2p_without_token(tree)
     return tree
 

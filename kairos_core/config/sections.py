@@ -44,7 +44,7 @@ class Vpn(Settings):
     env: Environment = setting(
         default_factory=dict,
         repr=False,
-        description="EdgeVPN environment variables. Only some, such as ADDRESS and DHCP, have an effect.",
+        description="EdgeVPN environment variables. Only ADDRESS, DHCP, ROUTER and EDGEVPNDHT have an effect.",
         examples=[{"ADDRESS": "10.1.0.5/24", "DHCP": "false"}],
     )
     subnet: Subnet = setting(

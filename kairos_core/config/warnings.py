@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from kairos_core.config.cidr_overlap import overlap_warnings
 from kairos_core.config.sections import P2P, CloudConfig
@@ -14,6 +14,9 @@ REFERENCE_TUNNEL = "edgevpn0"
 
 _KUBERNETES = ("k3s", "k3s-agent", "k0s", "k0s-worker")
 """Blocks that start a standalone Kubernetes if they are enabled and there is no `p2p` network."""
+
+_ENGINES = {"k3s": ("k3s", "k3s-agent"), "k0s": ("k0s", "k0s-worker"), "kubeadm": ("kubeadm",)}
+"""The blocks that each first-party engine reads. k3s is the default engine."""
 
 _NODE_NAME = re.compile(r"""--node-name[= ]++["']?([^\s"']++)""")
 _INVALID_NAME = re.compile(r"[^A-Za-z0-9.-]|^[.-]|[.-]$|\.[.-]|-\.|^.{254}")
@@ -39,8 +42,31 @@ def config_warnings(config: CloudConfig, root: YamlNode) -> Iterator[str]:
 
 def wants_kubernetes(root: YamlNode) -> bool:
     """Return True if a k3s or k0s block is enabled."""
-    nodes = (root.at((block, "enabled")) for block in _KUBERNETES)
-    return any(node is not None and node.value is True for node in nodes)
+    return any(_enabled(root, block) is True for block in _KUBERNETES)
+
+
+def unused_engine_warnings(config: CloudConfig, root: YamlNode, sections: Collection[str]) -> Iterator[str]:
+    """Warn about blocks for a Kubernetes engine that this node does not run. `sections` are the plugins' blocks."""
+    installed = [engine for engine in _ENGINES if engine in sections]
+    if config.p2p is None:
+        enabled = [engine for engine in installed if any(_enabled(root, block) for block in _ENGINES[engine])]
+        if len(enabled) > 1:
+            yield f"{' and '.join(enabled)} are both enabled, but a machine runs only one of them. Disable one."
+        return
+    used = config.p2p.plugins.engine or ("k3s" if "k3s" in installed else None)
+    for engine in installed if used is not None else ():
+        for block in _ENGINES[engine] if engine != used else ():
+            node = root.at((block,))
+            if node is not None and node.children and _enabled(root, block) is not False:
+                yield (
+                    f"{node.mark}: the {block} block has no effect, because this node runs {used}. Remove it, or "
+                    f"set p2p.plugins.engine: {engine} on all machines before the cluster is created."
+                )
+
+
+def _enabled(root: YamlNode, block: str) -> object:
+    node = root.at((block, "enabled"))
+    return None if node is None else node.value
 
 
 def _control_plane(p2p: P2P) -> Iterator[str]:

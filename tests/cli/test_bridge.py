@@ -48,6 +48,14 @@ def bridge(directory: Path, *options: str, **environment: str) -> Result:
     [
         base64.b64decode(TOKEN).decode(),
         f"# a comment\n{base64.b64decode(TOKEN).decode()}",
+        f"```yaml\n{base64.b64decode(TOKEN).decode()}```\n",
+        f"Here it is:\n~~~\n{base64.b64decode(TOKEN).decode()}~~~\nThanks\n",
+        base64.b64decode(TOKEN).decode().replace("  ", "\t"),
+        base64.b64decode(TOKEN).decode().replace(": ", ":\t"),
+        base64.b64decode(TOKEN).decode().replace(" ", "\u00a0"),
+        base64.b64decode(TOKEN).decode().replace("\n", "\r\n"),
+        "    " + base64.b64decode(TOKEN).decode().replace("\n", "\n    "),
+        f"```text\n{TOKEN}\n```\n",
         f"{TOKEN}\n",
         f"{TOKEN[:100]}\n{TOKEN[100:]}",
         f"p2p:\n  network_token: {TOKEN}\n",
@@ -137,3 +145,9 @@ def test_flags_and_listen_addresses_in_golang_syntax_are_accepted(tmp_path: Path
 @pytest.mark.parametrize("words", [["--tokne", "x"], ["x"], ["-x"]])
 def test_an_unknown_flag_or_argument_is_a_usage_error(words: list[str]) -> None:
     assert CliRunner().invoke(module.bridge, words).exit_code == 2
+
+
+def test_the_edgevpn_dht_variable_turns_off_the_dht_of_a_bridge(tmp_path: Path, run: Run) -> None:
+    bridge(tmp_path, EDGEVPNTOKEN=TOKEN, EDGEVPNDHT="false")
+    assert run.config.p2p is not None
+    assert run.config.p2p.disable_dht

@@ -23,7 +23,8 @@ def test_all_values_of_the_full_upstream_example_are_parsed(full_example: str, t
     assert config.p2p.auto.ha_masters == 2
     assert config.p2p.auto.ha.external_db is not None
     assert config.p2p.auto.ha.external_db.get_secret_value() == "external-db-string"
-    assert config.warnings == ()
+    [warning] = config.warnings
+    assert warning.endswith("p2p.vpn.env.EDGEVPNMAXCONNS has no effect. Remove it.")
 
 
 def test_the_first_example_enables_ha_with_two_more_masters(token: str) -> None:
