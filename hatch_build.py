@@ -1,4 +1,4 @@
-"""Generates the extras of kairos-core: `default`, the bundled plugins, and `testing`, the test kit.
+"""Records the commit in a build, and generates the extras of kairos-core: `default` (plugins) and `testing`.
 
 In an index or a directory of wheels, pip finds a plugin by name. An install from git has neither, so the extras then
 refer to the plugins in the same repository. uv finds them through `tool.uv.sources`.
@@ -7,11 +7,14 @@ refer to the plugins in the same repository. uv finds them through `tool.uv.sour
 from __future__ import annotations
 
 import re
+import runpy
 import subprocess
+import tempfile
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit, urlunsplit
 
+from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 from hatchling.metadata.plugin.interface import MetadataHookInterface
 
 BUNDLE = (
@@ -20,7 +23,7 @@ BUNDLE = (
 )
 """The directories of the bundled plugins. Omitting one turns its feature off."""
 
-VERSIONS = ">=0.1,<0.2"
+VERSIONS = ">=0.2,<0.3"
 
 CHECKOUT = re.compile(r"/pip-(install|req-build)-[^/]+(/[^/]+)?$")
 """Matches pip's clone directories. Releases are never built there, so no direct reference reaches an index."""
@@ -36,6 +39,23 @@ class CustomMetadataHook(MetadataHookInterface):
             "default": [requirement(f"plugins/{plugin}", source) for plugin in BUNDLE],
             "testing": [requirement("testing", source)],
         }
+
+
+class CustomBuildHook(BuildHookInterface):
+    """Adds kairos_core/commit.txt to wheels and source distributions that are built in a clone."""
+
+    def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        """Write the file to a temporary directory, so that the clone stays unchanged."""
+        self._directory = tempfile.TemporaryDirectory()
+        commit = runpy.run_path(f"{self.root}/kairos_core/version.py")["commit_of_clone"]()
+        if commit and version != "editable":
+            file = Path(self._directory.name, "commit.txt")
+            file.write_text(f"{commit}\n")
+            build_data["force_include"][str(file)] = "kairos_core/commit.txt"
+
+    def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
+        """Remove the temporary directory."""
+        self._directory.cleanup()
 
 
 def requirement(directory: str, source: str | None) -> str:

@@ -11,7 +11,7 @@ import click
 
 from kairos_core.cli.options import json_option
 from kairos_core.cli.output import print_json
-from kairos_core.version import __version__
+from kairos_core.version import __version__, commit
 
 
 @click.command(short_help="Print the versions of Kairos, its plugins and the platform.")
@@ -20,6 +20,7 @@ def version(as_json: bool) -> None:
     """Print the versions of Kairos, its plugins and the platform: Python, OpenSSL, SQLite, kernel."""
     versions = {
         "kairos-core": __version__,
+        "commit": commit() or "unknown",
         **dict(sorted((p.dist.name, p.dist.version) for p in entry_points(group="kairos.plugins") if p.dist)),
         "python": platform.python_version(),
         "openssl": ssl.OPENSSL_VERSION,

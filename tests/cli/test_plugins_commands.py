@@ -22,6 +22,7 @@ from kairos_core.cli.scaffold import PATTERNS
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import load_plugins
+from kairos_core.version import __version__
 
 TRANSPORT = """
     from kairos_core import hookimpl
@@ -56,7 +57,7 @@ def test_the_plugin_list_shows_the_built_in_store_and_transport_as_selected() ->
         "name": "sqlite",
         "plugin": "store_sqlite",
         "distribution": "kairos-store-sqlite",
-        "version": "0.1.0",
+        "version": __version__,
         "state": "loaded",
         "chosen": True,
         "reason": "",
@@ -69,7 +70,7 @@ def test_the_plugin_table_and_the_json_output_show_the_same_data() -> None:
     lines = run("plugins", "list").stdout.splitlines()
     assert lines[0].split()[:6] == ["KIND", "NAME", "DISTRIBUTION", "VERSION", "STATE", "CHOSEN"]
     assert any(
-        line.split()[:6] == ["transport", "tls", "kairos-transport-tls", "0.1.0", "loaded", "yes"] for line in lines
+        line.split()[:6] == ["transport", "tls", "kairos-transport-tls", __version__, "loaded", "yes"] for line in lines
     )
 
 
