@@ -1,11 +1,14 @@
-"""Code written against the released version keeps importing: its modules, classes and functions are read from git."""
+"""Code written against the released version keeps working: its names and signatures are read from git."""
 
 import ast
 import io
+import json
+import os
+import runpy
 import subprocess
 import sys
 import tarfile
-from functools import cache
+from functools import cache, reduce
 from importlib import import_module
 from pathlib import Path
 
@@ -15,19 +18,28 @@ ROOT = Path(__file__).parent.parent
 RELEASE = "a69363a0"
 DISTRIBUTIONS = ["kairos_core", "kairos_testing", *sorted(path.name for path in ROOT.glob("plugins/*/kairos_*"))]
 
-REMOVED = {
-    line.split()[0]
-    for line in (ROOT / "tests/removed_names.txt").read_text().splitlines()
-    if line and not line.startswith("#")
-}
+SIGNATURES = ROOT / "tests/released_signatures.py"
+POSITIONAL = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
+
+
+def listed(name):
+    lines = (ROOT / "tests" / name).read_text().splitlines()
+    return {line.split()[0] for line in lines if line and not line.startswith("#")}
+
+
+REMOVED, CHANGED = listed("removed_names.txt"), listed("changed_signatures.txt")
+
+
+@cache
+def released_archive():
+    return subprocess.run(["git", "archive", RELEASE], cwd=ROOT, capture_output=True, check=True).stdout
 
 
 @cache
 def released_modules():
     """Return the syntax tree of each released module, by name."""
-    archive = subprocess.run(["git", "archive", RELEASE], cwd=ROOT, capture_output=True, check=True).stdout
     modules = {}
-    with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
+    with tarfile.open(fileobj=io.BytesIO(released_archive())) as tar:
         for member in tar:
             parts = Path(member.name).with_suffix("").parts
             start = next((at for at, part in enumerate(parts) if part in DISTRIBUTIONS), None)
@@ -59,6 +71,40 @@ def test_every_released_module_class_and_function_can_be_imported(distribution):
             assert [each for each in exported(tree) if not hasattr(module, each)] == [], name
             missing |= {f"{name}:{each}" for each in defined(tree) if not hasattr(module, each)}
     assert missing == {name for name in REMOVED if name.startswith(f"{distribution}.")}
+
+
+def accepts_the_same_calls(old, new):
+    if old is None or new is None:
+        return old is None
+    before, after = ([name for name, kind, _ in each if kind in POSITIONAL] for each in (old, new))
+    required, needed = (
+        {name for name, kind, optional in each if not optional and "VAR" not in kind} for each in (old, new)
+    )
+    keywords = {name for name, kind, _ in old if kind == "KEYWORD_ONLY"}
+    return after[: len(before)] == before and needed <= required and keywords <= {name for name, _, _ in new}
+
+
+@pytest.mark.filterwarnings("ignore:kairos_.* is deprecated:DeprecationWarning")
+def test_every_released_function_class_and_method_accepts_the_same_arguments(tmp_path):
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=released_archive(), check=True)
+    path = os.pathsep.join(map(str, (tmp_path, tmp_path / "testing", *tmp_path.glob("plugins/*"))))
+    argv = [sys.executable, SIGNATURES, *(name for name in DISTRIBUTIONS if name in released_modules())]
+    released = json.loads(subprocess.check_output(argv, env={**os.environ, "PYTHONPATH": path}))
+    assert "kairos_core.node.gate:Gate" in released
+    parameters, changed = runpy.run_path(str(SIGNATURES))["parameters"], set()
+    for name, old in released.items():
+        module, attributes = name.split(":")
+        if f"{module}:{attributes.partition('.')[0]}" not in REMOVED:
+            value = reduce(lambda parent, key: getattr(parent, key, None), attributes.split("."), import_module(module))
+            changed |= set() if accepts_the_same_calls(old, parameters(value)) else {name}
+    assert changed == CHANGED
+
+
+def test_no_name_of_the_stable_api_is_listed_as_removed_or_changed():
+    stable = exported(released_modules()["kairos_core"])
+    for module, _, name in (each.partition(":") for each in REMOVED | CHANGED):
+        assert name.partition(".")[0] not in exported(released_modules()[module])
+        assert not (module.startswith("kairos_core.") and name.partition(".")[0] in stable), name
 
 
 def run_python(code):

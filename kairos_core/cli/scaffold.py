@@ -19,6 +19,7 @@ import kairos_core
 from kairos_core import interfaces
 from kairos_core.errors import PluginError
 from kairos_core.interfaces.job import Job
+from kairos_core.interfaces.peer_service import PeerService
 from kairos_core.version import __version__
 
 _NAME = re.compile(r"[a-z][a-z0-9_]{0,30}")
@@ -52,7 +53,11 @@ PATTERNS = {
     "network": Pattern("net", interfaces.Network, "networks.check_network"),
     "engine": Pattern("engine", interfaces.Engine, "engine_conformance.check_engine_on_machine"),
     "job": Pattern("job", Job, "jobs.check_job"),
+    "peer_service": Pattern("service", PeerService, "peer_services.check_peer_service"),
 }
+
+_WITHOUT_CLASS = {"commands": "command", "routes": "routes"}
+"""The template for each kind of plugin that has no abstract class."""
 
 
 def write_project(kind: str, name: str, directory: Path) -> list[Path]:
@@ -76,8 +81,8 @@ def write_project(kind: str, name: str, directory: Path) -> list[Path]:
 def _project(kind: str, name: str) -> Iterator[tuple[str, str]]:
     pattern = PATTERNS.get(kind)
     words = _words(kind, name, pattern)
-    source, test = ("provider", "provider_test") if pattern else ("command", "command_test")
-    test = "engine_test" if kind == "engine" else test  # an engine changes the machine, so it runs in a lab
+    source = "provider" if pattern else _WITHOUT_CLASS[kind]
+    test = "engine_test" if kind == "engine" else f"{source}_test"  # an engine changes the machine, so it runs in a lab
     yield "pyproject.toml", _filled("pyproject", words)
     yield "README.md", _filled("readme", words)
     yield f"{words['package']}/__init__.py", _filled(source, words)
@@ -91,13 +96,13 @@ def _filled(template: str, words: dict[str, str]) -> str:
 
 
 def _words(kind: str, name: str, pattern: Pattern | None) -> dict[str, str]:
-    package = f"kairos_{pattern.prefix if pattern else 'command'}_{name}"
+    package = f"kairos_{pattern.prefix if pattern else _WITHOUT_CLASS[kind]}_{name}"
     major, minor, *_ = __version__.split(".")
     versions = f">={major}.{minor},<{major}.{int(minor) + 1}"
-    for_tests = [f"kairos-testing{versions}"] if pattern else []
+    for_tests = [f"kairos-testing{versions}"] if kind != "commands" else []
     for_tests += ["pytest-asyncio>=1"] if pattern and pattern.is_async else []
     words = {
-        "kind": kind.replace("_", " ") if pattern else "command",
+        "kind": kind.replace("_", " ") if pattern else _WITHOUT_CLASS[kind],
         "hook": f"register_{kind}",
         "name": name if pattern else name.replace("_", "-"),
         "function": name,

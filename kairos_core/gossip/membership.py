@@ -70,13 +70,13 @@ class MemberState:
     next_probe: float = float("inf")
     due: float = float("inf")  # when the failure detector must next handle it
     probe: tuple[int, float, bool] | None = None  # nonce, deadline, whether no second try follows
-    probed_at: float = -1e9  # when that probe began
-    overdue: tuple[tuple[int, float], ...] = ()  # nonce and start of the last probes without a direct answer
-    timeout_scale: float = 1.0  # above 1 while its answers come late; see `late_answers`
     search: int | None = None  # nonce of the ping that tests a direct path while a relay is in use
     direct_at: float = -1e9  # when a direct address last worked
     round_trip: float | None = None  # seconds, by probes
     witness: MemberState | None = field(default=None, repr=False)  # a peer that reaches it while we do not
+    probed_at: float = -1e9  # when that probe began
+    overdue: tuple[tuple[int, float], ...] = ()  # nonce and start of the last probes without a direct answer
+    timeout_scale: float = 1.0  # above 1 while its answers come late; see `late_answers`
 
     def took(self, seconds: float) -> None:
         """Record a probe's round-trip time. A slow answer counts less, because the peer may just have been busy."""

@@ -104,8 +104,8 @@ def test_a_missing_configuration_file_is_an_error() -> None:
     assert "/nowhere.yaml" in result.stderr
 
 
-def test_plugin_templates_exist_for_all_kinds_except_routes_and_peer_services() -> None:
-    assert set(KINDS) == set(Kind) - {Kind.PEER_SERVICE, Kind.ROUTES} == {*PATTERNS, "commands"}
+def test_plugin_templates_exist_for_all_kinds() -> None:
+    assert set(KINDS) == set(Kind) == {*PATTERNS, "routes", "commands"}
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -124,7 +124,7 @@ def test_a_generated_plugin_loads_without_changes(kind: str, tmp_path: Path, mon
     monkeypatch.syspath_prepend(str(directory))
     plugins = load_plugins(found=[EntryPoint(package.name, package.name, "kairos.plugins")])
     assert [(record.kind, record.state) for record in plugins.records] == [(kind, "loaded")]
-    name = "first-try" if kind == "commands" else "first_try"
+    name = "first-try" if kind in ("routes", "commands") else "first_try"
     extra = {"directory": tmp_path} if kind == "ledger_store" else {}
     assert plugins.get(kind, name).create({}, **extra) is not None
 
@@ -134,6 +134,17 @@ def test_each_plugin_template_calls_an_existing_conformance_check_correctly(kind
     module, _, function = PATTERNS[kind].check.partition(".")
     check = getattr(import_module(f"kairos_testing.{module}"), function)
     assert inspect.iscoroutinefunction(check) is PATTERNS[kind].is_async
+
+
+def test_the_generated_test_of_a_routes_plugin_passes(tmp_path: Path) -> None:
+    run("plugins", "new", "routes", "hello", str(tmp_path))
+    installed = tmp_path / "kairos_routes_hello-1.dist-info"
+    installed.mkdir()
+    (installed / "METADATA").write_text("Name: kairos-routes-hello\nVersion: 1\n")
+    (installed / "entry_points.txt").write_text("[kairos.plugins]\nhello = kairos_routes_hello\n")
+    argv = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-c", "pyproject.toml"]
+    done = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert "1 passed" in done.stdout, done.stdout
 
 
 @pytest.mark.system

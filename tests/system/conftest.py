@@ -71,20 +71,33 @@ def outside_venv(tmp_path: Path, wheels: Path, libraries: Path) -> Path:
     return make_venv(tmp_path / "venv", wheels, libraries)
 
 
-@pytest.fixture
-def released_kairos(tmp_path: Path, libraries: Path) -> Path:
-    """Build and install the last release from this repository's history, and return its `kairos` executable."""
-    source, wheels = tmp_path / "release", tmp_path / "release-wheels"
-    source.mkdir()
+@pytest.fixture(scope="session")
+def released_wheels(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Build the wheels of the last release from this repository's history."""
+    source, wheels = tmp_path_factory.mktemp("release"), tmp_path_factory.mktemp("release-wheels")
     archive = subprocess.run(["git", "archive", LAST_RELEASE], cwd=ROOT, capture_output=True, check=False)
     assert archive.returncode == 0, f"this clone lacks the commit {LAST_RELEASE}; run: git fetch --unshallow"
     subprocess.run(["tar", "-x", "-C", str(source)], input=archive.stdout, check=True)
     projects = (source, *sorted(source.glob("plugins/*/")))
     subprocess.run([sys.executable, "-c", BUILD, str(wheels), *map(str, projects)], check=True, capture_output=True)
-    return make_venv(tmp_path / "release-venv", wheels, libraries) / "bin/kairos"
+    return wheels
 
 
-def make_venv(venv: Path, wheels: Path, libraries: Path) -> Path:
+@pytest.fixture
+def released_kairos(tmp_path: Path, released_wheels: Path, libraries: Path) -> Path:
+    """Install the last release, and return its `kairos` executable. It runs without its dependency PyNaCl."""
+    return make_venv(tmp_path / "release-venv", released_wheels, libraries, "--no-deps") / "bin/kairos"
+
+
+@pytest.fixture
+def kairos_with_released_plugins(tmp_path: Path, wheels: Path, released_wheels: Path, libraries: Path) -> Path:
+    """Install the current core with the plugins of the last release, and return the `kairos` executable."""
+    venv = make_venv(tmp_path / "mixed-venv", released_wheels, libraries, "--no-deps")
+    pip_install(venv, "--force-reinstall", "--no-deps", *wheels.glob("kairos_core-*.whl"))
+    return venv / "bin/kairos"
+
+
+def make_venv(venv: Path, wheels: Path, libraries: Path, *pip_options: str) -> Path:
     """Create a virtual environment with the Kairos wheels of a directory."""
     options = (
         ["--without-pip"] if (libraries / "pip").exists() else []
@@ -92,7 +105,7 @@ def make_venv(venv: Path, wheels: Path, libraries: Path) -> Path:
     subprocess.run([sys.executable, "-m", "venv", *options, str(venv)], check=True, capture_output=True)
     (site,) = venv.glob("lib/python*/site-packages")
     (site / "libraries.pth").write_text(f"{libraries}\n")
-    pip_install(venv, *sorted(wheels.glob("kairos_*.whl")))
+    pip_install(venv, *pip_options, *sorted(wheels.glob("kairos_*.whl")))
     return venv
 
 
@@ -106,7 +119,7 @@ def install_outside_plugin(wheels: Path) -> Callable[[Path], None]:
     return add
 
 
-def pip_install(venv: Path, *wheels: Path) -> None:
+def pip_install(venv: Path, *wheels: Path | str) -> None:
     """Install wheels with plain pip. Their dependencies are checked, and must be there already."""
     argv = [
         str(venv / "bin/python"),

@@ -1,0 +1,42 @@
+"""Prints the parameters of every public function, class and method in the given packages, as JSON.
+
+`test_released_names.py` runs this script on the source of the last release.
+"""
+
+import inspect
+import json
+import pkgutil
+import sys
+from importlib import import_module
+
+
+def parameters(value):
+    """Return (name, kind, has a default) for each parameter, or None if the value has no signature."""
+    try:
+        found = inspect.signature(value).parameters.values()
+    except (TypeError, ValueError):
+        return None
+    return [(each.name, each.kind.name, each.default is not each.empty) for each in found]
+
+
+def signatures(module):
+    for name, value in vars(module).items():
+        is_code = inspect.isclass(value) or inspect.isfunction(value)
+        if is_code and value.__module__ == module.__name__ and not name.startswith("_"):
+            yield name, parameters(value)
+            for method, function in vars(value).items() if inspect.isclass(value) else ():
+                if inspect.isfunction(function) and not method.startswith("_"):
+                    yield f"{name}.{method}", parameters(function)
+
+
+def module_names(package):
+    inner = pkgutil.walk_packages(import_module(package).__path__, f"{package}.")
+    names = (each.name for each in inner)
+    return [package, *(name for name in names if not name.endswith("__main__") and "core.testing" not in name)]
+
+
+if __name__ == "__main__":
+    modules = [name for package in sys.argv[1:] for name in module_names(package)]
+    json.dump(
+        {f"{name}:{key}": value for name in modules for key, value in signatures(import_module(name))}, sys.stdout
+    )
