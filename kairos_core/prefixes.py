@@ -31,6 +31,11 @@ def is_within(prefix: Prefix, whole: Prefix) -> bool:
     return prefix.version == whole.version and prefix.prefixlen >= whole.prefixlen and prefix.overlaps(whole)
 
 
+def is_almost_default(prefix: Prefix) -> bool:
+    """Return True for a default route or a part of one, such as a VPN's 0.0.0.0/1. It is wider than any network."""
+    return prefix.prefixlen < (8 if prefix.version == 4 else 16)
+
+
 def read_prefixes(texts: Iterable[str]) -> Iterator[Prefix]:
     """Parse strings in CIDR notation, and skip the invalid ones."""
     for text in texts:

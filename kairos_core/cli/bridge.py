@@ -141,8 +141,22 @@ def _p2p(given: dict[str, Any]) -> Iterator[tuple[str, Any]]:
         vpn["mtu"] = max(given["mtu"], LEAST_MTU)
     if given["address"]:
         vpn["env"] = {"ADDRESS": given["address"], "DHCP": "true" if given["dhcp"] else "false"}
+    elif given["token"] and not given["paths"] and (subnet := _subnet_in(given["token"])):
+        vpn["subnet"] = subnet
     if vpn:
         yield "vpn", vpn
+
+
+def _subnet_in(token: str) -> str:
+    """Return the VPN's address pool that a token from `kairos create-config` names, or ""."""
+    from kairos_core.crypto.token import parse_token
+    from kairos_core.errors import ConfigError
+
+    try:
+        terms = parse_token(token).kairos
+    except ConfigError:  # reported when the configuration is read
+        return ""
+    return terms.subnet if terms else ""
 
 
 def _documents(paths: tuple[Path, ...]) -> Documents:

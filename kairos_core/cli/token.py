@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Iterator
 from dataclasses import replace
+from ipaddress import IPv4Network
 from pathlib import Path
 
 import click
@@ -55,8 +56,8 @@ def create_config(interval: int, nodes: int | None, no_operator_key: bool, appro
     """Print a cloud-config with a new token. Give the same file to every machine.
 
     The keys of the token rotate every INTERVAL seconds (default 3600). The token includes the public operator key; a
-    key is created if this machine has none. The file closes the Kubernetes ports to everything but the VPN. With
-    --nodes, it also sets larger VPN and pod subnets if the defaults are too small.
+    key is created if this machine has none. The file closes the Kubernetes ports to everything but the VPN, and sets
+    a random VPN subnet that this machine does not use. With --nodes, the VPN and pod subnets are large enough.
     """
     from kairos_core.cli.operator_key import ensure_key
 
@@ -71,10 +72,12 @@ def create_config(interval: int, nodes: int | None, no_operator_key: bool, appro
     click.echo("\n".join(_config_lines(token, nodes or 1)))
 
 
-def _config_lines(token: Token, nodes: int) -> Iterator[str]:
-    from kairos_core.cluster.address_pool import pod_network_for, pool_for
-    from kairos_core.vpn_settings import DEFAULT_SUBNET
+def _config_lines(token: Token, nodes: int, pool: IPv4Network | None = None) -> Iterator[str]:
+    from kairos_core.cluster.address_pool import pod_network_for
+    from kairos_core.overlay.random_pool import random_pool
 
+    pool = pool or random_pool(nodes)
+    token = replace(token, kairos=replace(token.kairos or Terms(), subnet=str(pool)))
     yield "#cloud-config\n"
     if pods := pod_network_for(nodes):
         yield "# Each node takes a /24 for its pods, so the default /16 ends at 256 nodes."
@@ -82,8 +85,7 @@ def _config_lines(token: Token, nodes: int) -> Iterator[str]:
         yield f"k3s:\n  args:\n    - --cluster-cidr={pods}\n"
     yield f"p2p:\n  network_token: {format_token(token)}\n  vpn:"
     yield "    firewall: true  # close Kubernetes' ports to everything but the VPN"
-    if (pool := pool_for(nodes)) != DEFAULT_SUBNET:
-        yield f"    subnet: {pool}  # VPN addresses for {nodes} nodes, and for bridges and guests"
+    yield f"    subnet: {pool}  # VPN addresses; the same on every node"
 
 
 def _print_renewed(file: Path) -> None:

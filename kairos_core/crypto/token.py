@@ -87,6 +87,8 @@ class Terms:
     operator: PeerId | None = None
     secrets: tuple[bytes, ...] = field(default=(), repr=False)
     approve: bool = False
+    subnet: str = field(default="", kw_only=True)
+    """The VPN's address pool, for a bridge that has only the token. Nodes and the checksum ignore it."""
 
     @property
     def expected(self) -> int | None:
@@ -216,6 +218,7 @@ def _terms(part: _Part) -> Terms:
         operator=part.public_key("operator") if has_operator else None,
         secrets=part.secrets("secrets") if part.has("secrets") else (),
         approve=part.has("approve"),
+        subnet=part.text("subnet", most=18) if part.has("subnet") else "",
     )
 
 

@@ -52,6 +52,8 @@ _IFF_UP, _IFF_LOOPBACK, _IFF_POINTOPOINT, _IFF_MULTICAST = 0x1, 0x8, 0x10, 0x100
 _TEMPORARY, _UNUSABLE = 0x01, 0x08 | 0x20 | 0x40  # IFA_F_*; unusable is duplicate, deprecated or tentative
 _SCOPE_GLOBAL, _SCOPE_LINK, _SCOPE_ANY, _CLONED, _LOOKUP = 0, 253, 255, 0x200, 1
 _LINK_GROUP, _ADDRESS_GROUPS = 0x1, 0x10 | 0x100
+_GET, _LOOKUP_TABLE = (2, 0x005), 0x1000
+_LINK_ATTRIBUTES, _TYPE_MASK, _IFLA_MASTER, _IFLA_LINKINFO, _IFLA_INFO_KIND = 32, 0x3FFF, 10, 18, 1  # linux/if_link.h
 _FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
 
 
@@ -155,14 +157,46 @@ def interface_addresses() -> tuple[InterfaceAddress, ...]:
 
 def routes(table: int = MAIN_TABLE) -> list[Route]:
     """Return the IPv4 and IPv6 routes of a routing table."""
-    attributes = "RTA_DST RTA_OIF RTA_GATEWAY RTA_VIA RTA_MULTIPATH RTA_PREFSRC RTA_PRIORITY RTA_TABLE"
-    return [route for route in _read(_ROUTE, _route, attributes) if route.table == table]
+    return [route for route in all_routes() if route.table == table]
 
 
 def default_routes(version: int) -> list[Route]:
     """Return the usable default routes for IP version 4 or 6, lowest metric first."""
     found = (each for each in routes() if each.kind == UNICAST and each.destination.prefixlen == 0)
     return sorted((each for each in found if each.destination.version == version), key=lambda each: each.metric)
+
+
+def all_routes() -> list[Route]:
+    """Return the IPv4 and IPv6 routes of all routing tables."""
+    return _read(_ROUTE, _route, "RTA_DST RTA_OIF RTA_GATEWAY RTA_VIA RTA_MULTIPATH RTA_PREFSRC RTA_PRIORITY RTA_TABLE")
+
+
+def route_to(address: Ip) -> Route | None:
+    """Return the route that the kernel chooses for an address, as `ip route get` does; None if there is none."""
+    fields = {"family": _FAMILIES[address.version], "dst_len": address.max_prefixlen, "flags": _LOOKUP_TABLE}
+    try:
+        message = _message_class(_ROUTE)(_request(_ROUTE, _GET, **fields, RTA_DST=str(address))[0])
+    except OSError:  # also for a route of type unreachable, prohibit or blackhole
+        return None
+    message.decode()
+    message["flags"] &= ~_CLONED
+    decoded = _route(message)
+    return decoded[1](dict(socket.if_nameindex()).get(decoded[0], "")) if decoded else None
+
+
+def link_kinds() -> dict[str, tuple[str, str]]:
+    """Return the kind of each interface ("bridge"; "" for hardware), and the name of its bridge or bond, if any."""
+    names, found = dict(socket.if_nameindex()), {}
+    for reply in _request(_LINK, _DUMP):  # pyroute2 needs milliseconds to decode the details of one bridge
+        attributes = {number & _TYPE_MASK: data[4:] for number, data in _split(reply[_LINK_ATTRIBUTES:], "=HH")}
+        kind = dict(_split(attributes.get(_IFLA_LINKINFO, b""), "=HH")).get(_IFLA_INFO_KIND, b"")[4:]
+        (index,), (master,) = (
+            struct.unpack_from("=20xi", reply),
+            struct.unpack("=i", attributes.get(_IFLA_MASTER, bytes(4))),
+        )
+        if index in names:
+            found[names[index]] = kind.partition(b"\0")[0].decode(), names.get(master, "")
+    return found
 
 
 def neighbors(family: int) -> list[Neighbor]:

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import json
+from collections import defaultdict
+from ipaddress import ip_network
 
 import pytest
 import yaml
 from click.testing import CliRunner, Result
 
 from kairos_core.cli import kairos
+from kairos_core.cli.bridge import _p2p as bridge_settings
 from kairos_core.config import parse_config
 from kairos_core.config.cidr_overlap import kubernetes_ranges
 from kairos_core.crypto.token import parse_token
+from kairos_core.overlay.random_pool import random_pool
 
 
 def run(*arguments: str) -> Result:
@@ -75,22 +79,50 @@ def test_create_config_prints_a_configuration_that_is_valid_without_edits() -> N
 
 
 @pytest.mark.parametrize(
-    ("nodes", "subnet", "pods"),
+    ("nodes", "length", "pods"),
     [
-        (127, "10.1.0.0/24", "10.42.0.0/16"),
-        (128, "10.1.0.0/23", "10.42.0.0/16"),
-        (300, "10.1.0.0/22", "10.48.0.0/15"),
-        (1999, "10.1.0.0/20", "10.48.0.0/12"),
+        (127, 24, "10.42.0.0/16"),
+        (128, 23, "10.42.0.0/16"),
+        (300, 22, "10.48.0.0/15"),
+        (1999, 20, "10.48.0.0/12"),
     ],
 )
 def test_create_config_chooses_address_ranges_large_enough_for_the_node_count(
-    nodes: int, subnet: str, pods: str
+    nodes: int, length: int, pods: str
 ) -> None:
     config = parse_config([("created", run("create-config", "--nodes", str(nodes)).stdout)])
     assert config.p2p is not None
-    assert str(config.p2p.vpn.subnet) == subnet
+    assert config.p2p.vpn.subnet.prefixlen == length
     assert str(kubernetes_ranges(config)[0].network) == pods
     assert not config.warnings
+
+
+def test_a_bridge_with_only_the_token_uses_the_random_pool_of_create_config() -> None:
+    p2p = yaml.safe_load(run("create-config").stdout)["p2p"]
+    assert p2p["vpn"]["subnet"] != "10.1.0.0/24"
+    given = defaultdict(lambda: None, token=p2p["network_token"])
+    assert dict(bridge_settings(given))["vpn"] == {"subnet": p2p["vpn"]["subnet"]}
+    assert "vpn" not in dict(bridge_settings(given | {"paths": ["kairos.yaml"]}))
+
+
+def test_random_pools_differ_and_avoid_well_known_ranges() -> None:
+    known = "10.0.0.0/15 10.42.0.0/15 10.48.0.0/12 10.88.0.0/15 10.96.0.0/12 10.244.0.0/16 100.64.0.0/10 172.17.0.0/16"
+    pools = {random_pool(avoid=()) for _ in range(5)}
+    assert len(pools) > 1
+    assert not any(pool.overlaps(ip_network(each)) for pool in pools for each in known.split())
+
+
+@pytest.mark.parametrize(
+    ("routes", "within"),
+    [
+        ("0.0.0.0/1 128.0.0.0/1 ::/0 10.64.0.0/11", "10.112.0.0/12"),
+        ("10.0.0.0/8", "172.16.0.0/16"),
+        ("10.0.0.0/8 172.16.0.0/12", "198.19.0.0/16"),
+        ("10.0.0.0/8 172.16.0.0/12 198.18.0.0/15 10.64.0.0/11", "10.112.0.0/12"),
+    ],
+)
+def test_a_random_pool_avoids_existing_routes(routes: str, within: str) -> None:
+    assert random_pool(avoid=map(ip_network, routes.split())).subnet_of(ip_network(within))
 
 
 def test_the_help_explains_the_nodes_option() -> None:
