@@ -49,6 +49,7 @@ from kairos_core.runtime.connectivity import publish_reach
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.jobs import JobRunner, NodeJobHost
 from kairos_core.runtime.leases import Leases
+from kairos_core.runtime.master_reports import publish_master_report
 from kairos_core.runtime.nat_traversal import GOSSIP, NatTraversal
 from kairos_core.runtime.networks import NetworkRunner
 from kairos_core.runtime.node_ip import wanted_addresses
@@ -261,6 +262,7 @@ class Node:
             works.append(self.doorkeeper.run())
         if self.kind == "node":
             works.append(publish_reach(self.driver, [each for each, _ in self.parts.networks], self.reconciler.look))
+            works.append(publish_master_report(self.driver, self.reconciler))
         works += [each.run() for each in (self.reconciler.engine, self.reconciler.expeller) if each is not None]
         shared = SharedResources(
             self._host, self.parts.transport.send, sessions.knock, self._state.path, self._set_external_address

@@ -13,6 +13,7 @@ from starlette.responses import Response
 
 from kairos_core.agent.traffic import Traffic
 from kairos_core.control.interface import Control, NodeStatus
+from kairos_core.health.summary import MachineState, current_engine
 
 
 class NodeCollector(Collector):
@@ -59,13 +60,20 @@ def _node(status: NodeStatus) -> Iterator[Metric]:
 
 def _network(status: NodeStatus) -> Iterator[Metric]:
     others = [machine for machine in status.machines if machine.peer != status.me.peer]
+    others = [machine for machine in others if machine.state is not MachineState.REMOVED]
     alive = sum(machine.alive for machine in others)
     yield GaugeMetricFamily("kairos_peers", "Other nodes of the network", value=len(others))
     yield GaugeMetricFamily("kairos_peers_alive", "Other nodes that answer", value=alive)
     engines = GaugeMetricFamily("kairos_engines", "Nodes by the state of their engine", labels=["state"])
-    for state, count in Counter(machine.engine or "none" for machine in status.machines).items():
-        engines.add_metric([state], count)
+    counts = Counter(current_engine(machine.engine, machine.state) or "none" for machine in status.machines)
+    for engine, count in {"ready": 0, **counts}.items():
+        engines.add_metric([engine], count)
     yield engines
+    machines = GaugeMetricFamily("kairos_machines", "Nodes by their state, without bridges", labels=["state"])
+    states = Counter(machine.state for machine in status.machines if machine.kind == "node")
+    for state in MachineState:
+        machines.add_metric([state], states[state])
+    yield machines
     yield GaugeMetricFamily("kairos_ledger_entries", "Entries in the ledger", value=status.entries)
     drops = CounterMetricFamily(
         "kairos_drops", "Packets and messages from peers that were dropped, by reason", labels=["reason"]

@@ -132,7 +132,13 @@ def _condition(machine: dict[str, Any], status: dict[str, Any]) -> tuple[str, st
     """
     engine, message, is_cut_off = machine["engine"], machine["message"], _is_cut_off(status)
     unknown = "unknown" if engine else ""
+    state = machine.get("state", engine)  # older agents do not report it
+    if state == "removed":
+        return "", "no", "removed from the cluster"
+    if state == "no-master":
+        return unknown, "yes", "no master serves the cluster"
     if machine["alive"]:
+        engine = unknown if engine == "ready" and state != "ready" else engine
         return (unknown, "yes", "cut off") if is_cut_off and machine["role"] == "worker" else (engine, "yes", message)
     last = f"last message: {message}" if message else ""
     if is_cut_off:

@@ -25,11 +25,11 @@ from kairos_core.gossip.wire import Life
 from kairos_core.health.cluster_checks import ClusterFacts, examine
 from kairos_core.health.connectivity import examine_reach
 from kairos_core.health.duplicate_nodes import examine_addresses, examine_copies
-from kairos_core.health.etcd_latency import examine_distance
+from kairos_core.health.etcd_latency import examine_distance, examine_etcd_size
 from kairos_core.health.events import Event
 from kairos_core.health.ledger_usage import quota_warning
 from kairos_core.health.peer_paths import examine_paths
-from kairos_core.health.summary import judge
+from kairos_core.health.summary import Situation, judge
 from kairos_core.host.lan_addresses import is_linked
 from kairos_core.interfaces import Discovery, Network, Stream
 from kairos_core.interfaces.job import Job
@@ -39,6 +39,7 @@ from kairos_core.ledger.entry import Entry
 from kairos_core.model import API_PORT, Finding, PeerId, Role, Severity
 from kairos_core.runtime.admin_requests import NEEDS_ORDER, request_adoption, request_generation, request_leave
 from kairos_core.runtime.connectivity import read_reaches
+from kairos_core.runtime.master_reports import read_master_reports
 from kairos_core.runtime.remote_leave import LEAVE_REQUEST, check_leave_request
 
 if TYPE_CHECKING:
@@ -154,6 +155,9 @@ class AgentControl(Control):
         members, decision = self._driver.gossip.membership.members.values(), self._reconciler.actions.decision
         round_trips = {member.peer: member.round_trip for member in members if member.round_trip is not None}
         among = (*examine_copies(view), *examine_addresses(view), *examine_distance(view, decision, round_trips))
+        situation = Situation(view, decision)
+        if not (self._reconciler.spec.datastore or read_master_reports(self._driver, situation).has_external_datastore):
+            among += tuple(examine_etcd_size(situation))
         rotation = node.doorkeeper.examine() if node.doorkeeper else ()
         return (*rotation, *among, *around, *([quota] if quota else ()), *node.leases.examine())
 
@@ -219,6 +223,7 @@ class AgentControl(Control):
             advice=self._node.parts.warnings,
             arriving=frozenset(unheard) - {view.me},
             is_linked=is_linked(),
+            deleted=read_master_reports(self._driver, Situation(view, reconciler.actions.decision)).deleted,
         )
 
     def _findings_of(self, name: str) -> Sequence[Finding]:

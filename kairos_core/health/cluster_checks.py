@@ -7,7 +7,7 @@ two include a command or a step that fixes the problem.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from kairos_core.cluster import master_replacement, node_removal, roles
 from kairos_core.cluster.actions import Actions, Spec
@@ -34,11 +34,12 @@ class ClusterFacts:
     advice: Sequence[str] = ()  # about the configuration and missing plugins
     arriving: frozenset[PeerId] = frozenset()
     is_linked: bool = True
+    deleted: frozenset[PeerId] = field(default=frozenset(), kw_only=True)  # from Kubernetes
 
     @property
     def situation(self) -> Situation:
         """The facts that the status summary needs, such as which machines are responding."""
-        return Situation(self.view, self.actions.decision, self.arriving, self.is_linked)
+        return Situation(self.view, self.actions.decision, self.arriving, self.is_linked, deleted=self.deleted)
 
     def name_of(self, peer: PeerId) -> str:
         return self.situation.name_of(peer)

@@ -1,4 +1,4 @@
-"""Reports high latency between masters, because etcd waits for a majority of the masters on every write."""
+"""Reports two masters, and high latency between masters, because etcd needs a majority of them for every write."""
 
 from __future__ import annotations
 
@@ -6,8 +6,9 @@ from collections.abc import Iterator, Mapping
 
 from kairos_core.cluster import roles
 from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.view import View
-from kairos_core.model import Finding, PeerId, Severity
+from kairos_core.cluster.view import Report, View
+from kairos_core.health.summary import Situation
+from kairos_core.model import Finding, PeerId, Role, Severity
 
 MAX_ROUND_TRIP = 0.05
 """Round-trip time in seconds above which two masters count as far apart. etcd's heartbeat interval should be about one
@@ -32,3 +33,20 @@ def examine_distance(view: View, decision: Decision | None, round_trips: Mapping
             f"to replace {far[0][1]}, run on that machine: kairos leave"
         )
         yield Finding("distance", Severity.NOTE, message, remedy)
+
+
+def examine_etcd_size(it: Situation) -> Iterator[Finding]:
+    """Yield a finding if etcd has two members. Call this only for a cluster without an external datastore."""
+    view, decision, masters = it.view, it.decision, it.masters
+    if len(masters) != 2 or (decision is None and all(view.reports[peer].role != Role.HA for peer in masters)):
+        return
+    message = f"etcd has two members, {it.names_of(masters)}: the Kubernetes API stops if either one fails"
+    workers = [peer for peer in view.candidates() if view.reports.get(peer, Report()).role == Role.WORKER]
+    if decision is None:
+        remedy = f"add a third master: a machine with p2p.role: {Role.HA}"
+    elif workers:
+        where = "with the operator key" if view.mandate else "on a master"
+        remedy = f"add a third master; {where}: kairos role set {min(map(it.name_of, workers))} {Role.HA}"
+    else:
+        remedy = f"add a machine; if it joins as a worker, promote it: kairos role set NODE {Role.HA}"
+    yield Finding("etcd", Severity.NOTE, message, remedy)

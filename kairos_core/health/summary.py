@@ -7,15 +7,15 @@ summary blames no other machine and gives no advice that would create a second c
 from __future__ import annotations
 
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 
 from kairos_core.cluster import roles
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import Report, View
-from kairos_core.model import EngineState, Finding, PeerId, Severity
+from kairos_core.model import EngineState, Finding, PeerId, Role, Severity
 
 NETWORK, CABLE = "network", "cable"
 """The `check` names of the summary. The second is used when this machine itself is disconnected."""
@@ -26,8 +26,8 @@ REVOCATION = "revocation"
 FEW_SILENT = 3
 """With more unresponsive machines than this, the advice is to check shared infrastructure."""
 
-_SETTLED = frozenset(("ready", "stopped", "leaving", "left"))
-"""The phases in which a machine has finished starting."""
+_MASTER_ROLES = frozenset(role for role in Role if role.is_master)
+_NO_MASTER = ", so the cluster has no master: running pods continue, but no new ones can start"
 
 _OF_MASTERS = frozenset(("first master", "further masters"))
 """The checks whose remedy covers an unresponsive master."""
@@ -43,17 +43,19 @@ _HOST_NAME = re.compile(r"\w[\w.-]*")
 
 
 class MachineState(StrEnum):
-    """A one-word description of a machine's state."""
+    """A machine's state. The status, the dashboard, the API and the metrics all take "ready" from here."""
 
     ARRIVING = "arriving"  # in the ledger, but has not had time to answer yet
     WAITING = "waiting"
     STARTING = "starting"
     READY = "ready"
+    NO_MASTER = "no-master"  # a worker that reports ready, while no master serves the Kubernetes API
     IDLE = "idle"  # in the network, and configured without Kubernetes
     STOPPED = "stopped"
     LEAVING = "leaving"
     FAILED = "failed"
     SILENT = "silent"
+    REMOVED = "removed"  # offline, and replaced as a master or deleted from Kubernetes
     UNKNOWN = "unknown"  # this machine is disconnected, so it cannot tell
 
 
@@ -78,6 +80,7 @@ class Situation:
     decision: Decision | None = None
     arriving: frozenset[PeerId] = frozenset()  # nodes in the ledger that have not had time to answer yet
     is_linked: bool = True  # a cable or Wi-Fi is connected
+    deleted: frozenset[PeerId] = field(default=frozenset(), kw_only=True)  # from Kubernetes, according to the masters
 
     def name_of(self, peer: PeerId) -> str:
         """Return a machine's name, or its short peer id if the name is not a valid host name."""
@@ -98,8 +101,37 @@ class Situation:
 
     @property
     def nodes(self) -> frozenset[PeerId]:
-        """The machines of the network, excluding the temporary `kairos bridge` peers."""
-        return frozenset(peer for peer, node in self.view.nodes.items() if node.kind == "node")
+        """The machines of the network, excluding removed ones and the temporary `kairos bridge` peers."""
+        return frozenset(peer for peer, node in self.view.nodes.items() if node.kind == "node") - self.removed
+
+    @property
+    def removed(self) -> frozenset[PeerId]:
+        """The offline machines that the cluster no longer expects. Their ledger entries stay for a day."""
+        view, decision = self.view, self.decision
+        replaced = roles.assigned(view, decision).replaced if decision else frozenset()
+        # A replaced master may have returned as a worker since.
+        gone = {peer for peer in replaced if view.reports.get(peer, Report()).role != Role.WORKER}
+        return ((self.deleted - self.masters if self.deleted else self.deleted) | gone) - view.alive
+
+    @property
+    def masters(self) -> frozenset[PeerId]:
+        """The elected masters. Without an election, the machines that are configured as masters."""
+        if self.decision is not None:
+            return frozenset(roles.masters(self.view, self.decision))
+        reports = self.view.reports
+        return frozenset(peer for peer in self.view.nodes if peer in reports and reports[peer].role in _MASTER_ROLES)
+
+    @property
+    def serving(self) -> frozenset[PeerId]:
+        """The masters that answer and report a ready API server."""
+        reports = self.view.reports
+        alive = self.masters & self.view.alive
+        return frozenset(peer for peer in alive if reports.get(peer, Report()).engine == EngineState.READY)
+
+    @property
+    def lacks_master(self) -> bool:
+        """True if no master serves. False if no master is known, as with workers of a cluster outside Kairos."""
+        return bool(self.decision or self.masters) and not self.serving
 
     @property
     def silent(self) -> frozenset[PeerId]:
@@ -135,29 +167,52 @@ def judge(it: Situation, findings: Sequence[Finding]) -> Finding:
 
 
 def machine_states(it: Situation) -> dict[PeerId, MachineState]:
-    """Return the state of each machine, by the same rules as the summary."""
-    absent = MachineState.UNKNOWN if it.is_cut_off else MachineState.SILENT
-    return {peer: absent if it.is_silent(peer) else _state(it.view, peer) for peer in it.view.nodes}
+    """Return the state of each machine. This is the only definition of "ready"."""
+    is_cut_off = it.is_cut_off
+    absent = MachineState.UNKNOWN if is_cut_off else MachineState.SILENT
+    unserved = MachineState.UNKNOWN if is_cut_off else MachineState.NO_MASTER
+    running = unserved if it.lacks_master else MachineState.READY
+    states = {peer: absent if it.is_silent(peer) else _state(it.view, peer, running) for peer in it.view.nodes}
+    return states | dict.fromkeys(it.removed & states.keys(), MachineState.REMOVED)
 
 
-def _state(view: View, peer: PeerId) -> MachineState:
+def current_engine(reported: str, state: MachineState) -> str:
+    """Return a machine's last reported engine state, or "unknown" if that report is out of date or disproved."""
+    is_offline = state in (MachineState.ARRIVING, MachineState.SILENT, MachineState.REMOVED, MachineState.UNKNOWN)
+    is_disproved = reported == EngineState.READY and state is not MachineState.READY
+    return "unknown" if reported and (is_offline or is_disproved) else reported
+
+
+def _state(view: View, peer: PeerId, running: MachineState) -> MachineState:
+    """Return the state of a machine that is not silent: `running` if it reports that Kubernetes is ready."""
     if peer not in view.alive:
         return MachineState.ARRIVING
     report = view.reports.get(peer, Report())
     if report.phase == "ready" and report.engine == EngineState.READY:
-        return MachineState.READY
+        return running
     return _STATES.get(report.phase, MachineState.WAITING)
+
+
+def _by_state(it: Situation) -> defaultdict[MachineState, set[PeerId]]:
+    """Group the machines by state. A machine that is configured without Kubernetes has nothing to wait for: ready."""
+    states, groups = machine_states(it), defaultdict[MachineState, set[PeerId]](set)
+    for peer in it.nodes:
+        groups[MachineState.READY if states[peer] is MachineState.IDLE else states[peer]].add(peer)
+    return groups
 
 
 def _silence(it: Situation, findings: Sequence[Finding]) -> Finding:
     silent, here = it.silent, it.nodes - it.silent
     message = f"{it.names_of(silent)} {'does' if len(silent) == 1 else 'do'} not answer"
-    if it.decision is not None and all(map(it.is_silent, roles.masters(it.view, it.decision))):
-        message += ", so the cluster has no master: running pods continue, but no new ones can start"
+    if it.lacks_master and (it.masters & silent or not it.masters):
+        message += _NO_MASTER
     elif here:
-        ready = len(here - _unready(it))
+        ready = len(_by_state(it)[MachineState.READY])
         rest = f"the other {len(here)}" if len(here) > 1 else "the other one"
-        message += f"; {f'{ready} of ' if ready < len(here) else ''}{rest} {'is' if ready == 1 else 'are'} ready"
+        if ready:
+            message += f"; {f'{ready} of ' if ready < len(here) else ''}{rest} {'is' if ready == 1 else 'are'} ready"
+        else:
+            message += f"; {rest} {'are' if len(here) > 1 else 'is'} not ready"
     message += "".join(f"; {each.message}" for each in findings if each.check == REVOCATION)
     if len(silent) > FEW_SILENT:
         return Finding(NETWORK, Severity.WRONG, message, "first check what they share: power, a switch, a network")
@@ -181,26 +236,29 @@ def _progress(it: Situation) -> Finding:
         return Finding(
             NETWORK, Severity.NOTE, "no machine has joined yet", "on the machines, with this token: kairos start"
         )
-    unready = _unready(it)
-    if unready:
+    groups = _by_state(it)
+    stopped, leaving, unserved = (groups[MachineState(state)] for state in ("stopped", "leaving", "no-master"))
+    effect = _NO_MASTER if unserved else ""
+    if unready := it.nodes - groups[MachineState.READY] - stopped - leaving - unserved:
         if len(unready) == len(it.nodes) > 1:
             doing = "are waiting for the election" if _awaits_vote(it) else "are starting"
             message = f"{'all ' if it.decision else ''}{len(unready)} machines {doing}"
         else:
             message = f"{it.names_of(unready)} {'is' if len(unready) == 1 else 'are'} not ready yet"
-        return Finding(NETWORK, Severity.NOTE, message, WATCH)
-    stopped = frozenset(p for p in it.nodes if it.view.reports[p].phase == "stopped")
+        if not stopped or not it.masters or not it.masters <= stopped:  # otherwise the others wait for those masters
+            return Finding(NETWORK, Severity.NOTE, message + (effect if it.masters <= unready else ""), WATCH)
     if stopped:
         names = it.names_of(stopped)
-        return Finding(NETWORK, Severity.NOTE, f"Kubernetes was stopped on {names}", f"on {names}: kairos engine start")
+        message = f"Kubernetes was stopped on {names}{_NO_MASTER if it.lacks_master else ''}"
+        return Finding(NETWORK, Severity.NOTE, message, f"on {names}: kairos engine start")
+    if leaving:
+        message = f"{it.names_of(leaving)} {'is' if len(leaving) == 1 else 'are'} leaving{effect}"
+        return Finding(NETWORK, Severity.NOTE, message, WATCH)
+    if unserved:
+        return Finding(NETWORK, Severity.NOTE, f"no master has answered yet{effect}", WATCH)
     message = f"all {len(it.nodes)} machines are ready" if len(it.nodes) > 1 else "the only machine is ready"
     return Finding(NETWORK, Severity.OK, message)
 
 
 def _awaits_vote(it: Situation) -> bool:
     return it.decision is None and not any(it.view.reports.get(peer, Report()).role for peer in it.nodes)
-
-
-def _unready(it: Situation) -> frozenset[PeerId]:
-    reports = it.view.reports
-    return frozenset(p for p in it.nodes - it.silent if p not in reports or reports[p].phase not in _SETTLED)

@@ -35,6 +35,7 @@ class Policy(StrEnum):
 PEERS = "peers"  # each member's addresses and requested role
 REPORTS = "reports"  # each node's progress
 REACH = "reach"  # <peer id>: the machines to which this node has no tunnel, or only a relayed one
+MASTER_REPORTS = "master-reports"  # <peer id>: facts that only a master knows; see `health.master_reports`
 LEASES = "leases"  # <address>/<peer id>: the leases of VPN addresses
 HOLDERS = "holders"  # <peer id>: holders of VPN addresses that this node remembers; see `cluster.address_pool`
 PREPARES = "prepares"  # the election: see kairos_core.cluster.paxos

@@ -112,3 +112,48 @@ def test_deleting_a_dead_worker_is_suggested_only_if_its_name_is_safe_and_unique
 def test_the_summary_says_waiting_before_the_election_and_starting_after_it() -> None:
     assert judge(Situation(replace(VIEW, reports={})), ()).message == "5 machines are waiting for the election"
     assert seen(*NODES, reports={}).message == "all 5 machines are starting"
+
+
+STOPPED = Report(engine="stopped", phase="stopped")
+
+
+def test_stopped_and_leaving_machines_do_not_count_as_ready() -> None:
+    reports = {**READY, C: STOPPED, D: Report(engine="ready", phase="leaving")}
+    assert seen(A, B, C, D, reports=reports).message == "e does not answer; 2 of the other 4 are ready"
+    assert seen(*NODES, reports={**reports, C: READY[C]}).message == "d is leaving"
+    assert seen(A, B, C, D, reports={**READY, A: STOPPED}).message == "e does not answer; the other 4 are not ready"
+
+
+def test_no_worker_is_ready_while_no_master_serves() -> None:
+    views = (
+        replace(VIEW, alive=frozenset((B, C, D, E))),
+        replace(VIEW, reports={**READY, A: STOPPED}),
+        replace(VIEW, reports={**READY, A: Report(engine="starting", phase="starting")}),
+    )
+    for view in views:
+        it = replace(HEALTHY, view=view)
+        assert {state for peer, state in machine_states(it).items() if peer != A} == {"no-master"}
+        assert "so the cluster has no master" in judge(it, ()).message
+
+
+def test_workers_with_manual_roles_depend_on_a_master_only_if_one_is_in_the_network() -> None:
+    view = replace(VIEW, alive=frozenset((B, C, D, E)))
+    assert machine_states(Situation(view))[B] == "ready"
+    assert machine_states(Situation(replace(view, reports={**READY, A: Report(role="master")})))[B] == "no-master"
+
+
+def test_a_replaced_master_is_no_alarm_unless_it_has_returned_as_a_worker() -> None:
+    place = ("kairos-1", B)
+    view = replace(
+        VIEW, alive=frozenset((B, C, D, E)), assignments={place: (B, C, D)}, epochs={place: 1}, expelled={place: (A,)}
+    )
+    it = Situation(view, Decision("kairos-1", A, "1", ha=(B, C), masters=2))
+    assert (judge(it, ()).message, machine_states(it)[A]) == ("all 4 machines are ready", "removed")
+    returned = replace(it, view=replace(view, reports={**READY, A: Report(role="worker")}))
+    assert judge(returned, ()).message.startswith("a does not answer")
+
+
+def test_a_deleted_node_is_no_alarm_only_if_it_is_an_offline_worker() -> None:
+    it = replace(HEALTHY, view=replace(VIEW, alive=frozenset((A, B, C, D))), deleted=frozenset((A, D, E)))
+    assert judge(it, ()).message == "all 4 machines are ready"
+    assert judge(replace(it, view=replace(VIEW, alive=frozenset((B, C, D)))), ()).message.startswith("a does not")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
+import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -19,6 +21,14 @@ FORMED = 60.0
 
 TOLD = 30.0
 """Timeout in seconds for all nodes to report a lost machine. Measured: 2 to 4."""
+
+SCRAPE = f"""
+import socket
+with socket.socket(socket.AF_UNIX) as api:
+    api.connect("{SOCKET}")
+    api.sendall(b"GET /metrics HTTP/1.0\\r\\nHost: localhost\\r\\n\\r\\n")
+    print(api.makefile().read())
+"""
 
 Finding = dict[str, Any]
 
@@ -89,3 +99,31 @@ async def test_kairos_bridge_reports_a_missing_tunnel_between_two_other_machines
     assert "node-1 has no tunnel to node-2" in (await laptop.run("kairos", "doctor", check=False)).stdout
     await nodes[1].run("nft", "delete table inet wall")
     await until([Agent(laptop)], lambda seen: not lacking(seen), 90, "no report")
+
+
+async def test_a_deleted_worker_is_no_alarm_and_no_worker_is_ready_without_a_master(lab: Lab) -> None:
+    install_engine(lab)
+    agents = await launch([await lab.add(f"node-{number}") for number in range(1, 5)], Network.new(4))
+    seen = await until(agents, lambda all: {each["verdict"]["verdict"] for each in all} == {"ok"}, FORMED, "a cluster")
+    master, lost, *workers = sorted(agents, key=lambda agent: seen[agents.index(agent)]["me"]["role"])
+
+    def says(start: str) -> Callable[[list[Any]], bool]:
+        return lambda seen: all(each["verdict"]["message"].startswith(start) for each in seen)
+
+    async def counted_ready() -> list[float]:
+        """Return the number of ready nodes according to the CLI, the API and the metrics."""
+        machine = workers[0].machine
+        table = (await machine.run("kairos", "status")).stdout.partition("\nNODE")[2]
+        metrics = (await machine.run(sys.executable, "-S", "-c", SCRAPE)).stdout
+        machines = json.loads((await machine.run("kairos", "status", "--json")).stdout)["machines"]
+        of_metrics = map(float, re.findall(r'kairos_(?:engines|machines)\{state="ready"\} (\S+)', metrics))
+        return [table.count(" ready "), sum(each["state"] == "ready" for each in machines), *of_metrics]
+
+    await lost.machine.power_off()
+    status, *_ = await until(workers, says(f"{lost.name} does not answer; the other 3 are ready"), TOLD, "an alarm")
+    assert await counted_ready() == [3, 3, 3, 3]
+    await master.machine.run("k3s", *status["verdict"]["remedy"].rpartition(": ")[2].split())
+    await until([master, *workers], says("all 3 machines are ready"), FORMED, "the end of the alarm")
+    await master.machine.power_off()
+    await until(workers, says(f"{master.name} does not answer, so the cluster has no master"), TOLD, "no master")
+    assert await counted_ready() == [0, 0, 0, 0]

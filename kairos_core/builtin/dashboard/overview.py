@@ -100,6 +100,7 @@ def _machine(node: MachineStatus, names: Mapping[str, int], member: Mapping[str,
 
 
 def _counts(status: NodeStatus, nodes: Sequence[MachineStatus], tunnels: Sequence[Document]) -> Document:
+    nodes = [node for node in nodes if node.state != "removed"]
     states, ways = Counter(str(node.state) for node in nodes), Counter(tunnel["way"] for tunnel in tunnels)
     machines = len(nodes) if status.cluster_id else max(len(nodes), status.expected, status.quorum)
     return {
@@ -114,6 +115,7 @@ def _counts(status: NodeStatus, nodes: Sequence[MachineStatus], tunnels: Sequenc
         "engines": machines - states["idle"],
         "ready": states["ready"],
         "failed": states["failed"],
+        "no_master": states["no-master"],
     }
 
 

@@ -2,33 +2,54 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+from kairos_net_vpn.dataplane import messages
 from kairos_net_vpn.dataplane.messages import PeerStats, Stats
-from kairos_net_vpn.members.statistics import IDLE_AFTER, DeadPeerDetection, RecentDrops
-
-KEY = bytes(32)
-
-
-def silence(*looks: tuple[float, int, int]) -> float | None:
-    """Return for how long a peer is silent after these samples: (time, bytes sent, bytes received)."""
-    detection = DeadPeerDetection()
-    for now, sent, received in looks:
-        detection.note(Stats((PeerStats(KEY, None, None, sent, received),), {}), now)
-    return detection.unanswered(looks[-1][0]).get(KEY)
+from kairos_net_vpn.members.checks import UNANSWERED
+from kairos_net_vpn.members.statistics import DeadPeerDetection, RecentDrops
 
 
-def test_an_idle_peer_is_not_reported_as_unresponsive() -> None:
-    assert silence((0, 500, 500), (5, 500, 500), (600, 500, 500)) is None
+def silences(wire: Any, node: Any, seconds: int) -> list[float]:
+    """Let time pass, and return for how long the node's only peer is unresponsive, every five seconds."""
+    detection, found = DeadPeerDetection(), []
+    for _ in range(seconds // 5):
+        (peer,) = node.tunnel.table
+        stats = PeerStats(peer.remote.public, None, None, peer.sent, peer.received, awaits_answer=peer.awaits_answer)
+        detection.note(Stats((stats,), {}), wire.now)
+        found.append(detection.unanswered(wire.now).get(peer.remote.public, 0.0))
+        wire.run(5)
+    return found
 
 
-def test_unresponsive_time_is_counted_from_the_first_unanswered_packet() -> None:
-    assert silence((0, 500, 500), (5, 648, 500), (10, 648, 500), (15, 796, 500)) == 10
-    assert silence((0, 500, 500), (5, 648, 500), (10, 796, 592)) is None, "it has answered"
+def test_the_keepalive_after_a_successful_ping_does_not_count_as_unanswered(wire: Any, pair: Any) -> None:
+    alice, bob = pair
+    alice.say(bob)
+    wire.run(0.1)
+    bob.say(alice)
+    wire.run(0.1)
+    sent = alice.knows(bob).peer.sent
+    assert max(silences(wire, alice, 100)) == 0
+    assert alice.knows(bob).peer.sent > sent, "the keepalive was sent"
 
 
-def test_an_unresponsive_peer_becomes_idle_when_nothing_more_is_sent_to_it() -> None:
-    asked = (0, 500, 500), (5, 648, 500)
-    assert silence(*asked, (5 + IDLE_AFTER - 1, 648, 500)) == IDLE_AFTER - 1
-    assert silence(*asked, (5 + IDLE_AFTER, 648, 500)) is None
+def test_a_peer_is_unresponsive_from_one_lost_packet_until_it_answers_again(wire: Any, pair: Any) -> None:
+    alice, bob = pair
+    wire.lose = lambda sender, datagram: True
+    alice.say(bob)
+    found = silences(wire, alice, 200)
+    assert found == sorted(found)
+    assert found[8] > UNANSWERED
+    wire.lose = lambda sender, datagram: False
+    assert silences(wire, alice, 60)[-1] == 0
+
+
+def test_the_statistics_of_a_healthy_peer_have_no_field_that_an_older_agent_rejects() -> None:
+    healthy, silent = (
+        Stats((PeerStats(bytes(32), None, None, 1, 2, awaits_answer=each),), {}) for each in (False, True)
+    )
+    assert b"awaits_answer" not in messages.encode(healthy)
+    assert messages.decode(messages.encode(silent)) == silent
 
 
 def test_only_drops_within_the_time_window_are_counted() -> None:

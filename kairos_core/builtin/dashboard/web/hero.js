@@ -14,7 +14,7 @@ const LONG = 48; // a headline with more characters gets a smaller font
 export function showVerdict({ mood, headline, detail }, todo, seen) {
   const machines = [...(seen?.machines.values() ?? [])], network = seen?.facts.network_id ?? "kairos";
   const write = (text) => sentence(text, machines);
-  const masters = machines.filter(isMaster).map((machine) => machine.label);
+  const masters = machines.filter((machine) => isMaster(machine) && machine.alive).map((machine) => machine.label);
   const text = write(headline).replace(/\.$/, ""), title = `${SIGNS[mood]} ${text} · ${network}`;
   document.documentElement.dataset.mood = mood;
   $("headline").classList.toggle("long", text.length > LONG);
@@ -31,12 +31,12 @@ export function showVerdict({ mood, headline, detail }, todo, seen) {
 }
 
 export function showLayers({ counts, facts }) {
-  const { machines, here, silent, votes, quorum, tunnels, tunnels_up, relayed, engines, ready, failed } = counts;
+  const { machines, here, silent, votes, quorum, tunnels, tunnels_up, relayed, engines, ready, failed, no_master } = counts;
   const layers = [
     { name: "Machines", done: here, total: machines, note: silent ? `${silent} unreachable` : "online", tone: silent && "wrong" },
     facts.cluster_id ? { name: "Election", done: 1, total: 1, figure: "✓", note: "decided" } : { name: "Election", done: votes, total: quorum, note: "not decided" },
     { name: "Tunnels", done: tunnels_up, total: tunnels, note: relayed ? `${relayed} relayed` : tunnels_up < tunnels ? "connecting" : "encrypted", tone: relayed && "note" },
-    { name: "Kubernetes", done: ready, total: engines, note: failed ? `${failed} failed` : "ready", tone: silent + failed && "wrong" },
+    { name: "Kubernetes", done: ready, total: engines, note: failed ? `${failed} failed` : no_master ? "no master" : "ready", tone: silent + failed && "wrong" },
   ];
   fill($("layers"), layers, () => layers.map((each) => layer(each.total ? each : { ...each, figure: "–", note: "none", tone: "plain" })));
 }

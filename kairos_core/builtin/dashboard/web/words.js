@@ -1,7 +1,7 @@
 // Turns the agent's values into the dashboard's text and colours.
 import { clock } from "./dom.js";
 
-const TONES = { ready: "well", idle: "plain", unknown: "plain", stopped: "note", leaving: "note", failed: "wrong", silent: "wrong" };
+const TONES = { ready: "well", idle: "plain", unknown: "plain", removed: "plain", "no-master": "note", stopped: "note", leaving: "note", failed: "wrong", silent: "wrong" };
 const collator = new Intl.Collator(undefined, { numeric: true }), joiner = new Intl.ListFormat("en-GB");
 
 export const toneOf = (machine) => TONES[machine.state] ?? "forming";
@@ -22,7 +22,8 @@ export function sentence(text, machines = []) {
 }
 
 export function doing({ alive, state, message, silent_since }) {
-  if (alive) return message;
+  if (state === "removed") return "removed from the cluster";
+  if (alive) return state === "no-master" ? "no master serves the cluster" : message;
   return state === "arriving" ? "no contact yet" : `unreachable${silent_since ? ` since ${clock(silent_since)}` : ""}`;
 }
 

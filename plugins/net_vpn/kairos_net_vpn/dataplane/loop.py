@@ -230,6 +230,7 @@ class DataPlane:
                 peer.received,
                 peer.refused,
                 *self._path(peer),
+                awaits_answer=peer.awaits_answer,
             )
             for peer in self._tunnel.table
         )

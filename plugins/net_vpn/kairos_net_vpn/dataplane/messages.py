@@ -17,6 +17,8 @@ from kairos_net_vpn.host.offloads import Offloads
 from kairos_net_vpn.wireguard.spec import Timing
 
 VERSION = 1
+_OPTIONAL = {"optional": True}
+"""Marks a field that is sent only if it differs from its default, because an older agent rejects unknown fields."""
 MAX_LINE = 4 << 20
 """Maximum bytes in one line; enough for the statistics of 4096 peers."""
 
@@ -127,7 +129,7 @@ class PeerStats:
     `handshake` is the age of the newest session in seconds (None: none yet). `sent` and `received` are bytes. `refused`
     counts datagrams and packets under the peer's sessions that were dropped. `path` is `direct`, `relay` with the
     public key of the peer that relays, or `detour` (None: not reached yet). `mtu` is the path MTU, including the IP
-    header (None: unknown).
+    header (None: unknown). `awaits_answer`: the peer has not yet answered data or a handshake.
     """
 
     key: bytes
@@ -138,6 +140,7 @@ class PeerStats:
     refused: int = 0
     path: str | None = None
     mtu: int | None = None
+    awaits_answer: bool = field(default=False, kw_only=True, metadata=_OPTIONAL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,7 +207,8 @@ def _plain(value: object) -> Any:
     if isinstance(value, tuple):
         return [_plain(item) for item in value]
     if hasattr(value, "__dataclass_fields__"):
-        return {f.name: _plain(getattr(value, f.name)) for f in fields(value)}  # type: ignore[arg-type]
+        items = ((f, getattr(value, f.name)) for f in fields(value))  # type: ignore[arg-type]
+        return {f.name: _plain(item) for f, item in items if not (f.metadata.get("optional") and item == f.default)}
     return value
 
 

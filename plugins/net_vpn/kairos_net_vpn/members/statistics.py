@@ -4,47 +4,29 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Mapping
-from dataclasses import dataclass
 
-from kairos_net_vpn.dataplane.messages import PeerStats, Stats
-
-IDLE_AFTER = 60.0
-"""Seconds without a packet to a peer after which it counts as idle, not dead. Must exceed 30 s, the longest interval
-between handshake retries, or a dead peer would look idle."""
-
-
-@dataclass(slots=True)
-class _Silence:
-    since: float
-    sent_at: float
+from kairos_net_vpn.dataplane.messages import Stats
 
 
 class DeadPeerDetection:
-    """Finds peers that do not answer the packets sent to them (like RFC 3706 for IKE). Times are monotonic seconds.
+    """Finds peers that do not answer data or handshakes (like RFC 3706 for IKE). Times are monotonic seconds.
 
-    A peer to which nothing is sent is idle, not dead.
+    The count of sent bytes cannot show this: every exchange ends with a keepalive, which a healthy peer never answers.
     """
 
     def __init__(self) -> None:
-        self._before: dict[bytes, PeerStats] = {}
-        self._silent: dict[bytes, _Silence] = {}
+        self._received: dict[bytes, int] = {}
+        self._since: dict[bytes, float] = {}
 
     def note(self, stats: Stats, now: float) -> None:
         """Update the list of unresponsive peers from the data plane's latest statistics."""
-        before, self._before = self._before, {peer.key: peer for peer in stats.peers}
-        silent, self._silent = self._silent, {}
-        for key, peer in self._before.items():
-            last, silence = before.get(key), silent.get(key)
-            if last is None or peer.received != last.received:
-                continue
-            if peer.sent > last.sent:
-                self._silent[key] = _Silence(silence.since if silence else now, now)
-            elif silence is not None and now < silence.sent_at + IDLE_AFTER:
-                self._silent[key] = silence
+        silent = (peer for peer in stats.peers if peer.awaits_answer and peer.received == self._received.get(peer.key))
+        self._since = {peer.key: self._since.get(peer.key, now) for peer in silent}
+        self._received = {peer.key: peer.received for peer in stats.peers}
 
     def unanswered(self, now: float) -> Mapping[bytes, float]:
         """Return the seconds since the first unanswered packet, for each unresponsive peer."""
-        return {key: now - silence.since for key, silence in self._silent.items()}
+        return {key: now - since for key, since in self._since.items()}
 
 
 class RecentDrops:

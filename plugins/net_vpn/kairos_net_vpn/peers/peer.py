@@ -182,6 +182,11 @@ class Peer:
         """The public key of the relay through which this peer is reached; None when it is reached directly."""
         return self.endpoint.relay if isinstance(self.endpoint, Via) else None
 
+    @property
+    def awaits_answer(self) -> bool:
+        """Whether the peer has not yet answered data or a handshake. Keepalives and probes require no answer."""
+        return self.awaits_answer_since is not None or self.trying_since != NEVER
+
     def sessions(self) -> tuple[Session, ...]:
         return tuple(s for s in (self.current, self.previous, self.next) if s is not None)
 

@@ -1,0 +1,51 @@
+"""Publishes what this node knows as a master, such as deleted Nodes, and reads the same from the other masters."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from kairos_core.health.master_reports import DeletedNodes, MasterReport
+from kairos_core.health.summary import Situation
+from kairos_core.ledger.buckets import MASTER_REPORTS
+from kairos_core.model import EngineState, PeerId
+from kairos_core.runtime.gossip_driver import GossipDriver
+from kairos_core.runtime.reconciler_driver import ReconcilerDriver
+
+logger = logging.getLogger(__name__)
+
+REPORT_INTERVAL = 5.0
+"""Seconds between updates. They use the Node names from the engine's last health check, and send no request."""
+
+
+async def publish_master_report(driver: GossipDriver, reconciler: ReconcilerDriver) -> None:
+    """Keep this node's entry in the ledger bucket `master-reports` up to date while it is a ready master."""
+    deleted: DeletedNodes | None = None
+    while True:
+        await asyncio.sleep(REPORT_INTERVAL)
+        status = reconciler.actions.local.engine
+        if status.state is not EngineState.READY or not status.nodes:
+            continue
+        deleted = deleted or DeletedNodes(_report_of(driver, driver.me).deleted)
+        report = MasterReport(
+            deleted=deleted.find(reconciler.look(), status.nodes),
+            has_external_datastore=reconciler.spec.datastore is not None,
+        )
+        try:
+            driver.publish(MASTER_REPORTS, str(driver.me), report.encode())
+        except ValueError:  # a full ledger, which the status shows
+            logger.debug("cannot publish this master's report", exc_info=True)
+
+
+def read_master_reports(driver: GossipDriver, it: Situation) -> MasterReport:
+    """Merge the reports of the ready masters, or of all masters while none is ready. Other authors are ignored."""
+    reports = [_report_of(driver, peer) for peer in it.serving or it.masters]
+    return MasterReport(
+        deleted=frozenset().union(*(each.deleted for each in reports)),
+        has_external_datastore=any(each.has_external_datastore for each in reports),
+    )
+
+
+def _report_of(driver: GossipDriver, master: PeerId) -> MasterReport:
+    entry = driver.get(MASTER_REPORTS, str(master))
+    return MasterReport.decode(entry.content if entry else None)
