@@ -71,7 +71,7 @@ def plan_of(config: Config, role: Role, attachment: Attachment) -> NodePlan:
     server = f"https://{attachment.endpoint or '<the address of a master>'}:{API_PORT}"
     return NodePlan(
         role=role,
-        node_name=kubernetes_name(host_name(config)),
+        node_name=kubernetes_name(host_name(config)).lower(),
         attachment=attachment if role.is_master else replace(attachment, manifests=()),
         cluster_token=None if joins or not p2p.auto.enabled else _SECRET,
         join=Join(server, _SECRET) if joins else None,

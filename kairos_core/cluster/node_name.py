@@ -17,12 +17,13 @@ def kubernetes_name(host_name: str) -> str:
 
 
 def own_name(host_name: str, view: View) -> str:
-    """Return the node name for this machine, with a suffix if another machine may have the same name."""
-    name = kubernetes_name(host_name)
-    others = [
-        peer
-        for peer, node in view.nodes.items()
-        if peer != view.me and node.kind == "node" and kubernetes_name(node.name) == name
-    ]
-    is_first = not others or (name == host_name and min((*others, view.me)) == view.me)
-    return name if is_first else f"{name}-{view.me.short.lower()}"
+    """Return this machine's node name in lower case, with a suffix if another machine has or may choose that name."""
+    name = kubernetes_name(host_name).lower()
+    others = [node for peer, node in view.nodes.items() if peer != view.me and node.kind == "node"]
+    rivals = [node for node in others if kubernetes_name(node.name).lower() == name]
+    # A rival with another spelling may run an older version, which does not notice the conflict and takes the name.
+    is_first = all(node.name == host_name == kubernetes_name(host_name) and view.me < node.peer for node in rivals)
+    if is_first and not any(node.node.lower() == name for node in others):
+        return name
+    suffix = f"-{view.me.short.lower()}"
+    return name[: _LONGEST_LABEL - len(suffix)].rstrip("-.") + suffix  # the name is also the value of a label

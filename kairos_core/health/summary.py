@@ -224,9 +224,9 @@ def _silence(it: Situation, findings: Sequence[Finding]) -> Finding:
 def _if_gone(it: Situation) -> str:
     """Return advice on how to delete the one unresponsive worker, or "" if its node name is ambiguous or unsafe."""
     peer, *others = it.silent
-    name = it.view.nodes[peer].node
+    name = it.view.nodes[peer].node.lower()
     is_worker = it.view.reports.get(peer, Report()).role == "worker"
-    is_own = sum(node.node == name for node in it.view.nodes.values()) == 1 and _HOST_NAME.fullmatch(name)
+    is_own = sum(node.node.lower() == name for node in it.view.nodes.values()) == 1 and _HOST_NAME.fullmatch(name)
     return f"; if it is permanently lost: kubectl delete node {name}" if is_worker and is_own and not others else ""
 
 

@@ -33,3 +33,22 @@ def test_host_names_that_convert_to_the_same_node_name_get_a_suffix() -> None:
     nodes = {ME: NodeEntry(ME, "rpi_1"), OTHER: NodeEntry(OTHER, "rpi-1")}
     assert own_name("rpi_1", View(ME, nodes=nodes)) == f"rpi-1-{ME.short.lower()}"
     assert own_name("rpi_1", View(ME, nodes={ME: nodes[ME]})) == "rpi-1"
+
+
+@pytest.mark.parametrize(
+    "hosts", [("Pi", "pi"), ("pi", "Pi"), ("PI", "Pi"), ("pi", "pi"), ("Pi_1", "pi-1"), ("pi.", "pi"), ("x" * 63,) * 2]
+)
+def test_host_names_that_kubernetes_treats_as_equal_give_distinct_valid_node_names(hosts: tuple[str, str]) -> None:
+    nodes = {peer: NodeEntry(peer, host) for peer, host in zip((ME, OTHER), hosts, strict=True)}
+    names = {own_name(node.name, View(peer, nodes=nodes)) for peer, node in nodes.items()}
+    assert len(names) == 2
+    assert all(name == kubernetes_name(name).lower() and len(name) <= 63 for name in names)
+
+
+@pytest.mark.parametrize("holder", [NodeEntry(OTHER, "pi", node="pi"), NodeEntry(OTHER, "renamed", node="Pi")])
+def test_a_new_machine_never_takes_a_node_name_that_is_in_use(holder: NodeEntry) -> None:
+    assert own_name("pi", View(ME, nodes={OTHER: holder})) == f"pi-{ME.short.lower()}"
+
+
+def test_a_bridge_does_not_affect_a_node_name() -> None:
+    assert own_name("Pi", View(OTHER, nodes={ME: NodeEntry(ME, "Pi", kind="operator")})) == "pi"

@@ -104,9 +104,10 @@ def test_deleting_a_dead_worker_is_suggested_only_if_its_name_is_safe_and_unique
         return seen(A, B, C, D, nodes=nodes, reports={**READY, E: Report(role="worker")})
 
     assert named("e.example.org").remedy.endswith(": kubectl delete node e.example.org")
+    assert named("Pi").remedy.endswith(": kubectl delete node pi")
     assert named("a").message.startswith(f"a ({E.short}) does not answer")
     assert named("e; reboot").message.startswith(f"{E.short} does not answer")
-    assert not any("kubectl" in named(name).remedy for name in ("a", "--all", "e; reboot", ""))
+    assert not any("kubectl" in named(name).remedy for name in ("a", "A", "--all", "e; reboot", ""))
 
 
 def test_the_summary_says_waiting_before_the_election_and_starting_after_it() -> None:
