@@ -81,6 +81,7 @@ class StatusShape:
     quorum: int
     expected: int
     nat: str
+    network_hash: str
 
 
 @shape(title="Entry")

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from kairos_core.cli.ignored_flags import GoFlags, pass_over
+from kairos_core.cli.local_agent import BRIDGE_RUN, LocalAgent, without_tunnel
 from kairos_core.cli.options import config_option
 from kairos_core.cli.rootless import make_run_directory, needs_root, unprivileged
 from kairos_core.cli.start import DEFAULT_RUN, Documents, Listening, read_config, run_node
@@ -87,9 +88,16 @@ def bridge(run_dir: Path | None, api: str, lease_dir: Path | None, **given: Any)
     if ignored:
         click.echo(f"Warning: ignoring these EdgeVPN flags: {', '.join(dict.fromkeys(ignored))}", err=True)
     plugins = load_plugins()
-    config = read_operator_config("bridge", given, {"p2p": dict(_p2p(given))}, plugins)
-    run_dir = make_run_directory(run_dir)
-    if needs_root(config):
+    agent, p2p = LocalAgent.find(), dict(_p2p(given))
+    flags = agent.bridge_flags(p2p, plugins.sections()) if agent else {"p2p": p2p}
+    config = read_operator_config("bridge", given, flags, plugins)
+    run_dir = make_run_directory(run_dir or (BRIDGE_RUN if agent and agent.status else None))
+    if agent and agent.status:
+        click.echo(f"An agent runs here too. To use this bridge, add: --api unix://{run_dir}/api.sock", err=True)
+    if agent and agent.is_in_network_of(config):  # the kernel can route the VPN's addresses into only one tunnel
+        click.echo("This machine reaches the nodes through that agent's tunnel.", err=True)
+        config = without_tunnel(config)
+    elif needs_root(config):
         click.echo(_WITHOUT_ROOT, err=True)
         config = unprivileged(config)
     with ExitStack() as stack:

@@ -81,6 +81,7 @@ class AgentControl(Control):
             digest=self._driver.ledger.digest.hex(),
             networks={name: figures(state) for name, state in states.items()},
             verdict=self._pending_approval or judge(facts.situation, self._findings(facts, of_machines)),
+            network_hash=self._driver.ledger.network.hex(),
             quorum=self._reconciler.spec.rules.quorum,
             expected=self._reconciler.spec.rules.expected or 0,
             nat=next((finding.message for finding in self._of_discoveries() if finding.check == _NAT), ""),

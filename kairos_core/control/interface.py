@@ -78,6 +78,7 @@ class NodeStatus:
     quorum: int = 0  # votes needed to elect a cluster
     expected: int = 0  # the node count in the token; 0 if it has none
     nat: str = ""  # one sentence: how peers in other networks reach this node; empty if unknown
+    network_hash: str = field(default="", kw_only=True)  # public, in hexadecimal: equal on all members of one network
 
 
 class Control(ABC):

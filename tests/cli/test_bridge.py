@@ -10,6 +10,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from kairos_core.cli import bridge as module
+from kairos_core.cli import local_agent
 from kairos_core.cli.start import Listening
 from kairos_core.config import Config
 from kairos_core.crypto.token import format_token, new_token, parse_token
@@ -28,6 +29,12 @@ class Run:
     def __call__(self, config: Config, _plugins: object, state: Path, kind: str, listening: Listening) -> None:
         assert kind == "operator"
         self.config, self.state, self.listening = config, state, listening
+
+
+@pytest.fixture(autouse=True)
+def no_local_agent(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setattr(local_agent, "AGENT_SOCKET", tmp_path / "agent.sock")
+    monkeypatch.setattr(local_agent, "AGENT_IDENTITY", tmp_path / "identity")
 
 
 @pytest.fixture
@@ -151,3 +158,12 @@ def test_the_edgevpn_dht_variable_turns_off_the_dht_of_a_bridge(tmp_path: Path, 
     bridge(tmp_path, EDGEVPNTOKEN=TOKEN, EDGEVPNDHT="false")
     assert run.config.p2p is not None
     assert run.config.p2p.disable_dht
+
+
+def test_a_bridge_takes_neither_the_name_nor_the_ports_of_a_stopped_agent(tmp_path: Path, run: Run) -> None:
+    (tmp_path / "identity").touch()
+    file = tmp_path / "node.yaml"
+    file.write_text(f"hostname: edge\np2p: {{network_token: {TOKEN}, transport: {{port: 7373}}, vpn: {{port: 7400}}}}")
+    bridge(tmp_path, "--config", str(file))
+    assert str(run.config.hostname).startswith("bridge-")
+    assert run.config.settings["p2p.transport"].port == run.config.settings["p2p.vpn"].port == 0
