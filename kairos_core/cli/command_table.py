@@ -52,7 +52,8 @@ COMMANDS: dict[str, Builtin] = {
     "uuid": Builtin("kairos_core.cli.status:uuid", "Print the peer id of this machine."),
     "engine": Builtin("kairos_core.cli.engine:engine", "Manage the Kubernetes service on this machine."),
     "ledger": Builtin("kairos_core.cli.ledger:ledger", "Read, write and watch the ledger."),
-    "plugins": Builtin("kairos_core.cli.plugins:plugins", "List the installed plugins, or create a new one."),
+    "plugins": Builtin("kairos_core.cli.plugins:plugins", "List, install, remove or create plugins."),
+    "self": Builtin("kairos_core.cli.self_commands:self_group", "Test this installation, or switch versions."),
     "demo": Builtin("kairos_core.cli.demo:demo", "Run a demo cluster in namespaces on this machine."),
     "version": Builtin(
         "kairos_core.cli.version:version", "Print the versions of Kairos, its plugins and the platform."

@@ -80,7 +80,7 @@ def _program(root: Path) -> tuple[str, ...]:
     running = running_program(os.path.abspath(sys.argv[0]), sys.executable)
     program = program_in(root, running)
     if owned := foreign_owner(running[0]):
-        _warn(f"{owned} is writable by non-root users, who could use it to become root. Use a venv in /opt instead.")
+        _warn(f"{owned} is writable by non-root users, who could use it to become root. Install it in /opt as root.")
     return program
 
 

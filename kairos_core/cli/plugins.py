@@ -1,4 +1,4 @@
-"""The commands `kairos plugins list` and `kairos plugins new`."""
+"""The commands `kairos plugins list`, `install`, `remove` and `new`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ KINDS = ("discovery", "transport", "ledger_store", "network", "engine", "job", "
 
 @click.group()
 def plugins() -> None:
-    """List the installed plugins, or create a new one."""
+    """List, install, remove or create plugins."""
 
 
 @plugins.command("list")
@@ -97,6 +97,29 @@ def _row(record: Record, is_used: bool) -> dict[str, str | bool]:
 
 def _rank(kind: str) -> int:
     return KINDS.index(kind) if kind in KINDS else len(KINDS)
+
+
+@plugins.command("install")
+@click.argument("sources", nargs=-1, required=True, metavar="SOURCE...")
+def install_plugins(sources: tuple[str, ...]) -> None:
+    """Install third-party plugins beside the archive, where upgrades keep them.
+
+    SOURCE is what pip accepts: a name, a wheel, a directory or a URL. pip's configuration and variables apply.
+    """
+    from kairos_core.install.third_party import PluginDirectory
+
+    names = PluginDirectory.of_this_archive("install").install(sources)
+    click.echo(f"installed {', '.join(names)}. Restart the agent to use the change.")
+
+
+@plugins.command("remove")
+@click.argument("distributions", nargs=-1, required=True, metavar="DISTRIBUTION...")
+def remove_plugins(distributions: tuple[str, ...]) -> None:
+    """Remove third-party plugins that were installed beside the archive."""
+    from kairos_core.install.third_party import PluginDirectory
+
+    PluginDirectory.of_this_archive("uninstall").remove(distributions)
+    click.echo(f"removed {', '.join(distributions)}. Restart the agent to use the change.")
 
 
 @plugins.command("new")

@@ -98,7 +98,7 @@ def _filled(template: str, words: dict[str, str]) -> str:
 def _words(kind: str, name: str, pattern: Pattern | None) -> dict[str, str]:
     package = f"kairos_{pattern.prefix if pattern else _WITHOUT_CLASS[kind]}_{name}"
     major, minor, *_ = __version__.split(".")
-    versions = f">={major}.{minor},<{major}.{int(minor) + 1}"
+    versions = f">={major}.{minor},<{int(major) + 1}"
     for_tests = [f"kairos-testing{versions}"] if kind != "commands" else []
     for_tests += ["pytest-asyncio>=1"] if pattern and pattern.is_async else []
     words = {

@@ -8,9 +8,13 @@ import sys
 from importlib.metadata import distributions
 from importlib.util import find_spec
 
+from kairos_core.install.versions import running_tree
+
 
 def missing_kit(needed_by: str) -> str:
     """Return the error message for a missing kairos-testing package, with the command that installs it."""
+    if running_tree():
+        return f"{needed_by} needs kairos-testing, which is not part of a release. In a clone, use: ./run demo"
     installer = [sys.executable, "-m", "pip", "install"]
     if find_spec("pip") is None:  # uv creates environments without pip; --no-sources keeps it from replacing the core
         installer = ["uv", "pip", "install", "--no-sources", "--python", sys.executable]

@@ -80,6 +80,12 @@ def has_record(text: str) -> bool:
     return any(line.startswith(_RECORD) for line in text.splitlines())
 
 
+def records_program(text: str, executable: str) -> bool:
+    """Return True if Kairos wrote this service file, of an agent or a relay, for this executable."""
+    start = _RECORD + json.dumps({"program": [executable]}).removesuffix("}")
+    return any(line.startswith(start) for line in text.splitlines())
+
+
 def read_record(text: str) -> AgentService | None:
     """Read the agent's options from a service file. None if they are damaged or Kairos did not write the file."""
     for line in text.splitlines():

@@ -16,8 +16,13 @@ def running_program(called: str, interpreter: str) -> tuple[str, ...]:
 
     `called` is sys.argv[0] and `interpreter` is sys.executable. A symlink to the script is resolved into its venv, so
     that the service is not affected if another installation takes over the link. Symlinked directories are not
-    resolved, because some users switch versions with them.
+    resolved, because some users switch versions with them. The current version of an archive is run through the link
+    `current`, so that the service follows upgrades.
     """
+    tree = Path(interpreter).parent.parent
+    if (tree / "BUILD").is_file():
+        current = tree.with_name("current")
+        return (str((current if current.resolve() == tree.resolve() else tree) / "bin" / NAME),)
     for script in (Path(called), Path(interpreter).with_name(NAME)):
         if script.is_absolute() and script.name == NAME and os.access(script, os.X_OK) and script.is_file():
             return (str(_followed(script)),)

@@ -6,7 +6,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kairos_core.errors import ServiceError
-from kairos_core.install.definition import AgentService, Part, RelayService, ServiceFile, has_record, read_record
+from kairos_core.install.definition import (
+    AgentService,
+    Part,
+    RelayService,
+    ServiceFile,
+    has_record,
+    read_record,
+    records_program,
+)
 from kairos_core.install.init_system import Init
 from kairos_core.install.installed_files import ServiceFiles
 
@@ -39,11 +47,29 @@ class Installation:
         """Return True if a service that Kairos wrote is installed. Raises ServiceError."""
         return has_record(self._disk.read(self._init.definition))
 
+    @property
+    def program(self) -> str:
+        """What the service runs, for messages: "agent" or "relay"."""
+        return self._init.program
+
+    def runs(self, executable: Path) -> bool:
+        """Return True if the installed service starts this executable. Raises ServiceError."""
+        return records_program(self._disk.read(self._init.definition), str(executable))
+
+    def require_restart(self) -> None:
+        """If the service is running, record that it needs a restart. Raises ServiceError."""
+        if self._is_live and self._init.is_running():
+            self._mark_restart()
+
+    def restart_if_required(self) -> bool:
+        """Restart a running service that needs a restart, and return whether it did. Raises ServiceError."""
+        return self._is_live and self._is_restart_pending() and self._init.is_running() and bool(self._start())
+
     def install(self, service: AgentService | RelayService, *, now: bool) -> Outcome:
         """Write the service files. If `now` is set, also (re)start the service. Idempotent. Raises ServiceError."""
         stale = self._disk.differing(self._init.parts(service))
-        if any(map(_needs_restart, stale)) and self._is_live and self._init.is_running():
-            self._mark_restart()
+        if any(map(_needs_restart, stale)):
+            self.require_restart()
         for part in stale:
             self._disk.write(part)
         if stale and self._is_live:

@@ -34,8 +34,8 @@ class Machine:
 
     Its disk, which survives a power cut, holds /etc/kairos, /etc/rancher, /var/lib/kairos, /var/lib/rancher and
     /var/log. The rest of /etc and /var/lib, and /run, /proc and /sys, are private but lost at a power cut. Everything
-    else, including /tmp, is the host's. A machine for containers also has its own cgroups, /opt, /usr/libexec and
-    /usr/local/bin, and keeps these directories and all of /etc and /var/lib over a power cut.
+    else, including /tmp, is the host's. A machine for containers also has its own cgroups, /opt, /usr/libexec,
+    /usr/local/bin and /usr/local/share, and keeps these directories and all of /etc and /var/lib over a power cut.
 
     `power_on` calls the functions in `on_boot`, which start services in place of an init system.
     """

@@ -51,7 +51,7 @@ mount -t tmpfs -o mode=0755 tmpfs "$scratch"
 changes=$scratch trees="/etc /var/lib"
 disk="/etc/kairos /etc/rancher /var/lib/kairos /var/lib/rancher /var/lib/kubelet /var/lib/cni /var/log"
 if [ "$kind" != plain ]; then
-    changes=$directory/overlays trees="$trees /opt /usr/libexec /usr/local/bin"
+    changes=$directory/overlays trees="$trees /opt /usr/libexec /usr/local/bin /usr/local/share"
     disk="$disk /var/lib/containerd" # containerd's overlays cannot be stored on an overlay
     disk="$disk /var/lib/home"       # $HOME
     # kube-proxy's pod creates /lib/modules if it is missing.

@@ -1,0 +1,52 @@
+"""Generates the man page and the shell completions from the command line's own definitions."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterator
+from pathlib import Path
+
+import click
+from click.shell_completion import get_completion_class
+
+from kairos_core.cli import kairos
+from kairos_core.install.versions import COMPLETIONS, MAN_PAGE
+from kairos_core.version import __version__
+
+_HEAD = f""".TH KAIROS 1 "" "Kairos {__version__}" "User Commands"
+.ad l
+.SH NAME
+kairos \\- form a Kubernetes cluster from machines that share one token
+.SH COMMANDS
+"""
+
+
+def write_manuals(share: Path) -> None:
+    texts = {MAN_PAGE: _HEAD + "".join(f"{line}\n" for line in _section(click.Context(kairos, info_name="kairos")))}
+    for shell, name in COMPLETIONS.items():
+        texts[name] = get_completion_class(shell)(kairos, {}, "kairos", "_KAIROS_COMPLETE").source()
+    for name, text in texts.items():
+        (share / name).parent.mkdir(parents=True, exist_ok=True)
+        (share / name).write_text(text)
+
+
+def _section(context: click.Context) -> Iterator[str]:
+    """Yield the lines for a command and its subcommands, in the format of man(7)."""
+    command = context.command
+    yield f'.SS "{_escaped(" ".join((context.command_path, *command.collect_usage_pieces(context))))}"'
+    for paragraph in inspect.cleandoc(command.help or "").partition("\f")[0].split("\n\n"):
+        is_verbatim = paragraph.startswith("\b")  # click's mark for a paragraph that must not be rewrapped
+        lines = map(_escaped, paragraph.lstrip("\b\n").splitlines())
+        yield from (".PP", ".nf", *lines, ".fi") if is_verbatim else (".PP", *lines)
+    options = (parameter for parameter in command.params if isinstance(parameter, click.Option))
+    for record in filter(None, (option.get_help_record(context) for option in options)):
+        yield from (".TP", f"\\fB{_escaped(record[0])}\\fR", _escaped(" ".join(record[1].split())))
+    if isinstance(command, click.Group):
+        for name in command.list_commands(context):
+            if (child := command.get_command(context, name)) and not child.hidden:
+                yield from _section(click.Context(child, info_name=name, parent=context))
+
+
+def _escaped(line: str) -> str:
+    text = line.replace("\\", "\\e").replace("-", "\\-").replace('"', "\\(dq").replace("'", "\\(aq")
+    return "\\&" + "".join(each if each.isascii() else f"\\[u{ord(each):04X}]" for each in text)
