@@ -13,6 +13,7 @@ from kairos_core.api.schema import machine_document as machine_document
 from kairos_core.api.sse import EventStream as EventStream
 from kairos_core.api.sse import encode_event as encode_event
 from kairos_core.cli.bridge import joining_options as joining_options
+from kairos_core.cli.operator_key import read_operator_keys as read_operator_keys
 from kairos_core.cli.options import api_option as api_option
 from kairos_core.cli.options import json_option as json_option
 from kairos_core.cli.output import format_columns as format_columns
@@ -24,7 +25,10 @@ from kairos_core.control.interface import Control as Control
 from kairos_core.control.interface import MachineStatus as MachineStatus
 from kairos_core.control.interface import NodeStatus as NodeStatus
 from kairos_core.crypto.identity import Identity as Identity
+from kairos_core.crypto.identity import is_signed_by as is_signed_by
 from kairos_core.crypto.keyring import NetworkKey as NetworkKey
+from kairos_core.crypto.seal import seal_for as seal_for
+from kairos_core.crypto.seal import unseal as unseal
 from kairos_core.deprecation import keep_old_names as keep_old_names
 from kairos_core.drops import Drop as Drop
 from kairos_core.errors import ConfigError as ConfigError
@@ -68,9 +72,11 @@ from kairos_core.interfaces import Transport as Transport
 from kairos_core.interfaces import TransportHost as TransportHost
 from kairos_core.interfaces.datastore import Datastore as Datastore
 from kairos_core.interfaces.datastore import Snapshot as Snapshot
+from kairos_core.interfaces.job import ClusterInfo as ClusterInfo
 from kairos_core.interfaces.job import Job as Job
 from kairos_core.interfaces.job import JobHost as JobHost
 from kairos_core.interfaces.job import Member as Member
+from kairos_core.interfaces.job import Metric as Metric
 from kairos_core.interfaces.peer_service import PeerService as PeerService
 from kairos_core.kubernetes.credentials import with_server as with_server
 from kairos_core.kubernetes.drain import ClusterNode as ClusterNode

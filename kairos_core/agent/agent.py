@@ -125,16 +125,7 @@ class Node:
             self.driver, self._pure.steering, election.save, self._networks.attachments, self.parts.engine
         )
         self.twins = CloneDetection(self.driver, FingerprintFile(state), self._introduce)
-        book = self.trust.book if self.trust else None
-        self.job_host = NodeJobHost(
-            self.driver,
-            self.reconciler,
-            self._state.path,
-            self._kubernetes_keeps_running,
-            book=book,
-            leases=self.leases,
-            sessions=self.sessions,
-        )
+        self.job_host = self._make_job_host()
         self._services = PeerServices(self.parts.peer_services, self.job_host)
         self.jobs = JobRunner(self.parts.jobs, self.job_host)
         self.failover = Failover(
@@ -169,6 +160,20 @@ class Node:
 
         trust = SignedOrdersDriver(governance, orders, self.driver, guards_routes=guards_routes)
         return trust, EnrollmentDriver(gate, self.driver, self._state.path)
+
+    def _make_job_host(self) -> NodeJobHost:
+        return NodeJobHost(
+            self.driver,
+            self.reconciler,
+            self._state.path,
+            self._kubernetes_keeps_running,
+            book=self.trust.book if self.trust else None,
+            leases=self.leases,
+            sessions=self.sessions,
+            keyring=self._keyring,
+            engine=self.parts.engine,
+            jobs=self.parts.jobs,
+        )
 
     def _make_leases(self) -> Leases:
         is_bridge = self.kind == "operator"

@@ -92,6 +92,18 @@ class ApiClient:
         """Delete the resource at a path. Raises ControlError."""
         self._request("DELETE", segments)
 
+    def download(self, *segments: str) -> Generator[bytes, None, None]:
+        """Send a GET request, and yield the response in pieces; the caller checks its length. Raises ControlError."""
+        connection, endpoint = self._open(ANSWER_TIMEOUT)
+        with closing(connection):
+            try:
+                response = self._send(connection, endpoint, "GET", _path(segments))
+                self._expect_success(response, endpoint)
+                while piece := response.read(1 << 18):
+                    yield piece
+            except (OSError, HTTPException) as error:
+                raise ControlError(f"the agent at {endpoint} stopped sending: {_reason(error)}. Try again.") from None
+
     def changes(self, bucket: str | None = None) -> Generator[dict[str, Any], None, None]:
         """Yield each change of the ledger, `{"bucket", "key", "value"}`, until closed. Raises ControlError."""
         path = _path(("events",)) + (f"?bucket={quote(bucket, safe='')}" if bucket else "")

@@ -27,6 +27,8 @@ class NodeCollector(Collector):
         status = self._control.status()
         yield from _network(status)
         yield from _node(status)
+        for metric in self._control.metrics():
+            yield GaugeMetricFamily(f"kairos_{metric.name}", metric.description, value=metric.value)
         traffic = self._control.traffic()
         if traffic is not None:
             yield _traffic(traffic)

@@ -82,6 +82,7 @@ class StatusShape:
     expected: int
     nat: str
     network_hash: str
+    facts: dict[str, str]
 
 
 @shape(title="Entry")

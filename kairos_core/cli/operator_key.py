@@ -67,6 +67,11 @@ def read_keys() -> dict[Path, Identity]:
     return {file: _read(file) for file in key_files() if os.path.exists(file)}
 
 
+def read_operator_keys() -> list[Identity]:
+    """Return the private operator keys on this machine, for a plugin's command. Raises ConfigError."""
+    return list(read_keys().values())
+
+
 def _read(file: Path) -> Identity:
     try:
         with file.open(errors="replace") as stream:

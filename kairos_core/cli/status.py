@@ -69,6 +69,7 @@ def format_status(status: dict[str, Any]) -> str:
         ("network", status["network_id"]),
         ("phase", _phase(status)),
         ("cluster", _cluster(status)),
+        *status.get("facts", {}).items(),  # older agents do not report them
         ("guarantee", status["guarantee"]),
         ("ledger", f"{status['entries']} entries, digest {status['digest']}"),
         ("NAT", status.get("nat", "")),  # older agents do not report it

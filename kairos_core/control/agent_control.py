@@ -5,8 +5,8 @@ from __future__ import annotations
 import base64
 import logging
 import time
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from kairos_core.agent.agent import Node
 from kairos_core.agent.traffic import Traffic, TunnelMeter, total
@@ -32,7 +32,7 @@ from kairos_core.health.peer_paths import examine_paths
 from kairos_core.health.summary import Situation, judge
 from kairos_core.host.lan_addresses import is_linked
 from kairos_core.interfaces import Discovery, Network, Stream
-from kairos_core.interfaces.job import Job
+from kairos_core.interfaces.job import Job, Metric
 from kairos_core.kubernetes.kubeconfig import rewrite_kubeconfig, server_address
 from kairos_core.ledger.buckets import CARRIED, ROLES, Policy, policy_of
 from kairos_core.ledger.entry import Entry
@@ -47,6 +47,8 @@ if TYPE_CHECKING:
     from kairos_core.trust.signed_orders import OrderBook
 
 logger = logging.getLogger(__name__)
+
+_T = TypeVar("_T")
 
 _NAT = "NAT"
 """The name of the discovery check whose message appears in the status."""
@@ -85,6 +87,7 @@ class AgentControl(Control):
             quorum=self._reconciler.spec.rules.quorum,
             expected=self._reconciler.spec.rules.expected or 0,
             nat=next((finding.message for finding in self._of_discoveries() if finding.check == _NAT), ""),
+            facts={label: text for each in self._ask_jobs(lambda job: job.facts()) for label, text in each.items()},
         )
 
     @property
@@ -125,6 +128,19 @@ class AgentControl(Control):
 
     async def open_stream(self, peer: PeerId, service: str) -> Stream:
         return await self._node.job_host.open_stream(peer, service)
+
+    def job(self, name: str) -> Job | None:
+        return self._node.parts.jobs.get(name)
+
+    def metrics(self) -> Sequence[Metric]:
+        return [metric for each in self._ask_jobs(lambda job: job.metrics()) for metric in each]
+
+    def _ask_jobs(self, ask: Callable[[Job], _T]) -> Iterator[_T]:
+        for name, job in self._node.parts.jobs.items():
+            try:
+                yield ask(job)
+            except Exception:  # a bug in a plugin must not hide the rest of the status
+                logger.exception("the job %s failed to report its state", name)
 
     def history(self) -> Sequence[Event]:
         return tuple(self._reconciler.history.events)

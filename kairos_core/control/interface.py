@@ -13,6 +13,7 @@ from kairos_core.health.connectivity import Connectivity
 from kairos_core.health.events import Event
 from kairos_core.health.summary import MachineState
 from kairos_core.interfaces import Stream
+from kairos_core.interfaces.job import Job, Metric
 from kairos_core.ledger import buckets
 from kairos_core.model import Finding, PeerId, Role, Severity
 
@@ -79,6 +80,7 @@ class NodeStatus:
     expected: int = 0  # the node count in the token; 0 if it has none
     nat: str = ""  # one sentence: how peers in other networks reach this node; empty if unknown
     network_hash: str = field(default="", kw_only=True)  # public, in hexadecimal: equal on all members of one network
+    facts: Mapping[str, str] = field(default_factory=dict, kw_only=True)  # the lines of `Job.facts`, by label
 
 
 class Control(ABC):
@@ -149,6 +151,14 @@ class Control(ABC):
     async def open_stream(self, peer: PeerId, service: str) -> Stream:
         """Open a stream to a service of another member; see `JobHost.open_stream`. Raises KairosError."""
         raise ControlError(f"this node cannot open streams, so it cannot reach the service {service!r}")
+
+    def job(self, name: str) -> Job | None:
+        """Return one of this node's jobs, or None. A plugin's routes use this to reach the plugin's job."""
+        return None
+
+    def metrics(self) -> Sequence[Metric]:
+        """Return the gauges of this node's jobs."""
+        return ()
 
     def history(self) -> Sequence[Event]:
         """Return the recent events of the cluster, oldest first."""

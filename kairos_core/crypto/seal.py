@@ -17,9 +17,11 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+from kairos_core.crypto.identity import Identity, recipient_key_of
 from kairos_core.crypto.keyring import NetworkKey, hkdf
 from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
+from kairos_core.model import PeerId
 
 VERSION = 1
 _HEAD = struct.Struct("!BI")
@@ -127,6 +129,27 @@ def open_sealed(name: str, key: X25519PrivateKey, sealed: Mapping[str, object], 
         own = key.public_key().public_bytes_raw()
         content_key = _wrapping(key, public, public, own, context).decrypt(bytes(12), wrapped, None)
         return AESGCM(content_key).decrypt(bytes(12), text, context)
+    except (InvalidTag, ValueError):
+        raise ProtocolError(Drop.UNSEAL, "sealed secret") from None
+
+
+def seal_for(peer: PeerId, plaintext: bytes, context: bytes, random: bytes) -> bytes:
+    """Encrypt a secret for one node or for the operator key. The result does not prove who wrote it.
+
+    `context` says what the secret is for, and `unseal` needs the same. `random` is 32 fresh random bytes. Raises
+    ValueError if the peer ID is not a usable key.
+    """
+    ephemeral, recipient = X25519PrivateKey.from_private_bytes(random[:32]), recipient_key_of(peer)
+    public = ephemeral.public_key().public_bytes_raw()
+    return public + _wrapping(ephemeral, recipient, public, recipient, context).encrypt(bytes(12), plaintext, context)
+
+
+def unseal(identity: Identity, sealed: bytes, context: bytes) -> bytes:
+    """Decrypt the result of `seal_for`. Raises ProtocolError (unseal) for another key, or for altered data."""
+    key, public = identity.recipient_key(), sealed[:32]
+    try:
+        cipher = _wrapping(key, public, public, key.public_key().public_bytes_raw(), context)
+        return cipher.decrypt(bytes(12), sealed[32:], context)
     except (InvalidTag, ValueError):
         raise ProtocolError(Drop.UNSEAL, "sealed secret") from None
 

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from kairos_core.errors import TransportError
+from kairos_core.errors import PluginError, TransportError
 from kairos_core.interfaces.transport import Stream
-from kairos_core.model import Finding, PeerId, Role
+from kairos_core.model import EngineState, Finding, PeerId, Role
 from kairos_core.settings import SecretStr
+
+if TYPE_CHECKING:
+    from kairos_core.crypto.identity import Identity
+    from kairos_core.interfaces import Engine
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,6 +24,7 @@ class Member:
 
     `name`, `cluster` (its `p2p.network_id`) and `role` are self-reported; the first two may be any text of up to 253
     characters. `address` is a valid IP address: its VPN lease if `is_in_vpn`, otherwise its self-reported LAN address.
+    `site` is its self-reported `p2p.site`, or empty.
     """
 
     peer: PeerId
@@ -29,6 +34,29 @@ class Member:
     role: Role | None = None
     alive: bool = True
     is_in_vpn: bool = False
+    site: str = field(default="", kw_only=True)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterInfo:
+    """The cluster that this node belongs to. Unlike `Member.role`, no worker can add itself to these lists of masters.
+
+    `former_masters` were removed from the cluster or revoked during this generation.
+    """
+
+    id: str
+    generation: int
+    masters: frozenset[PeerId]
+    former_masters: frozenset[PeerId] = frozenset()
+
+
+@dataclass(frozen=True, slots=True)
+class Metric:
+    """A gauge that /metrics exports as `kairos_NAME`. The name has only lower-case letters, digits and underscores."""
+
+    name: str
+    description: str
+    value: float
 
 
 class JobHost(ABC):
@@ -50,6 +78,39 @@ class JobHost(ABC):
     @abstractmethod
     def is_needed(self) -> bool:
         """True if Kubernetes keeps running after the agent exits. A cancelled job then need not undo its changes."""
+
+    @property
+    def cluster(self) -> ClusterInfo | None:
+        """This node's cluster; None before the election, and while it is disputed."""
+        return None
+
+    @property
+    def engine(self) -> Engine | None:
+        """This node's Kubernetes engine, if it has one. Only the node may call its `apply` and `remove`."""
+        return None
+
+    @property
+    def engine_state(self) -> EngineState:
+        """The state of Kubernetes on this node. `changes` yields when it changes."""
+        return EngineState.ABSENT
+
+    @property
+    def identity(self) -> Identity:
+        """This node's private key. Start each message that you sign with a text that is unique to your plugin."""
+        raise PluginError("this host gives jobs no access to the node's identity")
+
+    @property
+    def operator(self) -> PeerId | None:
+        """The public operator key, or None if the network has none."""
+        return None
+
+    def network_secret(self, purpose: str) -> bytes:
+        """Derive 32 bytes from the network token. They never change, so revoked machines know them too."""
+        raise PluginError(f"this host cannot derive the secret {purpose!r}")
+
+    def job(self, name: str) -> Job | None:
+        """Return one of this node's jobs, or None. A plugin's peer service uses this to reach the plugin's job."""
+        return None
 
     @abstractmethod
     def members(self) -> Sequence[Member]:
@@ -106,6 +167,14 @@ class Job(ABC):
 
     def examine(self) -> Sequence[Finding]:
         """Return the running job's health findings for `kairos doctor`. Must be cheap and send nothing."""
+        return ()
+
+    def facts(self) -> Mapping[str, str]:
+        """Return lines for `kairos status` and the dashboard, by label (one lower-case word). Must be cheap."""
+        return {}
+
+    def metrics(self) -> Sequence[Metric]:
+        """Return gauges for /metrics. Must be cheap."""
         return ()
 
     def remove(self) -> Sequence[str]:

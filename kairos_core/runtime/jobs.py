@@ -10,10 +10,14 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
+from kairos_core.cluster import roles
+from kairos_core.cluster.fencing import is_disputed
 from kairos_core.cluster.view_builder import MAX_NAME
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.keyring import Keyring
 from kairos_core.errors import KairosError
-from kairos_core.interfaces import Stream
-from kairos_core.interfaces.job import Job, JobHost, Member
+from kairos_core.interfaces import Engine, Stream
+from kairos_core.interfaces.job import ClusterInfo, Job, JobHost, Member
 from kairos_core.ledger.buckets import LEASES, PEERS, REPORTS, VALUES
 from kairos_core.model import EngineState, PeerId, Role
 from kairos_core.node.reconciler import RESTS
@@ -40,7 +44,7 @@ _ROLES = {role.value: role for role in Role}
 class NodeJobHost(JobHost):
     """The `JobHost` of a running node."""
 
-    def __init__(  # noqa: PLR0913 - the last three are optional
+    def __init__(  # noqa: PLR0913 - the keyword arguments are optional
         self,
         driver: GossipDriver,
         reconciler: ReconcilerDriver,
@@ -50,7 +54,11 @@ class NodeJobHost(JobHost):
         book: OrderBook | None = None,
         leases: Leases | None = None,
         sessions: Sessions | None = None,
+        keyring: Keyring | None = None,
+        engine: Engine | None = None,
+        jobs: Mapping[str, Job] | None = None,
     ) -> None:
+        self._keyring, self._engine, self._jobs = keyring, engine, jobs or {}
         self._leases, self._sessions = leases or Leases(driver), sessions
         self.state_directory, self._book = state, book
         self._driver, self._reconciler, self._kubernetes_keeps_running = driver, reconciler, goes_on
@@ -60,7 +68,7 @@ class NodeJobHost(JobHost):
         peer, spec, address = self._driver.me, self._reconciler.spec, self._reconciler.attachments.address
         is_leased = self._driver.get(LEASES, f"{address}/{peer}") is not None
         role = self._reconciler.actions.role
-        return Member(peer, spec.name, spec.rules.network_id, address, role, is_in_vpn=is_leased)
+        return Member(peer, spec.name, spec.rules.network_id, address, role, is_in_vpn=is_leased, site=spec.site)
 
     @property
     def kubeconfig(self) -> SecretStr | None:
@@ -70,6 +78,41 @@ class NodeJobHost(JobHost):
     @property
     def is_needed(self) -> bool:
         return self._kubernetes_keeps_running()
+
+    @property
+    def cluster(self) -> ClusterInfo | None:
+        view, actions = self._reconciler.view, self._reconciler.actions
+        decision = actions.fenced_by or actions.decision
+        if decision is None or (not actions.local.durable.served and is_disputed(view, decision)):
+            return None
+        masters, last = frozenset(roles.masters(view, decision)), roles.assigned(view, decision)
+        former = frozenset((decision.init, *decision.ha, *last.ha, *last.expelled)) - masters
+        return ClusterInfo(
+            id=decision.cluster_id, generation=decision.generation, masters=masters, former_masters=former
+        )
+
+    @property
+    def engine(self) -> Engine | None:
+        return self._engine
+
+    @property
+    def engine_state(self) -> EngineState:
+        return self._reconciler.engine.status.state if self._reconciler.engine else EngineState.ABSENT
+
+    @property
+    def identity(self) -> Identity:
+        return self._driver.gossip.identity
+
+    @property
+    def operator(self) -> PeerId | None:
+        return self._book.operator if self._book is not None else None
+
+    def network_secret(self, purpose: str) -> bytes:
+        # The prefix keeps a job's secrets apart from the core's.
+        return self._keyring.secret(f"job {purpose}") if self._keyring else super().network_secret(purpose)
+
+    def job(self, name: str) -> Job | None:
+        return self._jobs.get(name)
 
     def members(self) -> Sequence[Member]:
         held = self._leases.node_addresses()
@@ -119,6 +162,7 @@ class NodeJobHost(JobHost):
             role=_ROLES.get(self._text(REPORTS, peer, "role")),
             alive=self.is_alive(peer),
             is_in_vpn=lease is not None,
+            site=self._text(PEERS, peer, "site"),
         )
 
     def _text(self, bucket: str, peer: PeerId, field: str) -> str:

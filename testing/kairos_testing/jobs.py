@@ -9,8 +9,11 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from kairos_core.interfaces.job import Job, JobHost, Member
-from kairos_core.model import Finding, PeerId
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.keyring import hkdf
+from kairos_core.interfaces import Engine
+from kairos_core.interfaces.job import ClusterInfo, Job, JobHost, Member
+from kairos_core.model import EngineState, Finding, PeerId
 from kairos_core.settings import SecretStr
 
 END_TIMEOUT = 30.0
@@ -23,18 +26,30 @@ class FakeJobHost(JobHost):
     me: Member = Member(PeerId(bytes(32)), "node-1", "kairos")
     kubeconfig: SecretStr | None = None
     is_needed: bool = False
+    cluster: ClusterInfo | None = None
+    engine: Engine | None = None
+    engine_state: EngineState = EngineState.ABSENT
+    identity: Identity = Identity(bytes(32))
+    operator: PeerId | None = None
 
     def __init__(self, state_directory: Path) -> None:
         self.state_directory = state_directory
         self.others: list[Member] = []
         self.topics: dict[str, dict[PeerId, Mapping[str, Any]]] = {}
         self.stored: dict[str, Any] = {}
+        self.jobs: dict[str, Job] = {}
         self._changed = asyncio.Event()
 
     def wake(self) -> None:
         """Notify the job of a change, so that its `changes` iterator yields."""
         self._changed.set()
         self._changed = asyncio.Event()
+
+    def network_secret(self, purpose: str) -> bytes:
+        return hkdf(b"fake network", b"", purpose)
+
+    def job(self, name: str) -> Job | None:
+        return self.jobs.get(name)
 
     def members(self) -> Sequence[Member]:
         return sorted((self.me, *self.others), key=lambda member: member.peer)

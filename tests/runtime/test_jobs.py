@@ -7,9 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core import Job, JobHost, NetworkError
+from kairos_core import Job, JobHost, Metric, NetworkError, ProtocolError, seal_for, unseal
 from kairos_core.agent.agent import Node
+from kairos_core.api.metrics import scrape
+from kairos_core.api.schema import status_document
+from kairos_core.builtin.dashboard.overview import overview
+from kairos_core.cli.status import format_status
 from kairos_core.config import parse_config
+from kairos_core.control.agent_control import AgentControl
 from kairos_core.registry.registry import load_plugins
 from kairos_core.runtime import jobs
 from kairos_testing.agents import Network
@@ -62,3 +67,39 @@ async def test_members_of_other_clusters_are_shown_with_only_valid_addresses_and
     assert told("reports", str(peer), {"role": [], "address": "fe80::1%\nbank.test"})[2:] == (None, "fe80::1")
     assert told("leases", f"10.1.0.2/{peer}", {"renewals": 0, "guest": "phone"})[3] == "fe80::1"
     assert told("leases", f"10.1.0.3/{peer}", {"renewals": 0})[3] == "10.1.0.3"
+
+
+async def test_the_facts_and_metrics_of_a_job_are_shown_even_if_another_job_is_broken(tmp_path: Path) -> None:
+    class Weather(Job):
+        async def run(self, host: JobHost) -> None: ...
+
+        def facts(self) -> dict[str, str]:
+            return {"weather": "sunny"}
+
+        def metrics(self) -> list[Metric]:
+            return [Metric("weather_celsius", "Temperature", 21)]
+
+    class Broken(Weather):
+        facts = metrics = None
+
+    plugins = load_plugins(["store_sqlite", "store_files"])
+    node = Node(parse_config([("test", Network.new(2).cloud_config())], plugins.sections()), plugins, tmp_path)
+    node.parts.jobs.update(broken=Broken(), weather=Weather())
+    node.driver.publish("peers", str(node.driver.me), {"name": "a"})
+    control = AgentControl(node)
+    assert control.job("weather") is node.job_host.job("weather") is node.parts.jobs["weather"]
+    assert "\nweather     sunny\n" in format_status(status_document(control.status()))
+    assert ["Weather", "sunny"] in overview(control)["job_facts"]
+    assert b"\nkairos_weather_celsius 21.0\n" in scrape(control).body
+
+
+async def test_only_the_addressed_node_unseals_a_secret_and_only_in_its_context(tmp_path: Path) -> None:
+    plugins = load_plugins(["store_sqlite", "store_files"])
+    config = parse_config([("test", Network.new(2).cloud_config())], plugins.sections())
+    ours, theirs = (Node(config, plugins, tmp_path / name).job_host for name in "ab")
+    assert ours.network_secret("a") == theirs.network_secret("a") != ours.network_secret("b")
+    sealed = seal_for(ours.me.peer, b"secret", b"context", bytes(range(32)))
+    assert unseal(ours.identity, sealed, b"context") == b"secret"
+    for host, data, context in ((theirs, sealed, b"context"), (ours, sealed, b"other"), (ours, sealed[:9], b"context")):
+        with pytest.raises(ProtocolError, match="unseal"):
+            unseal(host.identity, data, context)

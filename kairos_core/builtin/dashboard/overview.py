@@ -39,6 +39,7 @@ def overview(control: Control) -> Document:
         "guests": list(_guests(members)),
         "history": [asdict(event) for event in control.history()],
         "facts": {name: getattr(status, name) for name in ("network_id", "cluster_id", "guarantee", "nat")},
+        "job_facts": [[label.capitalize(), text] for label, text in status.facts.items()],
         "figures": {
             "entries": status.entries,
             "drops": dict(status.drops),

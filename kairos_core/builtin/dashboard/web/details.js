@@ -16,12 +16,12 @@ export function showDetails(seen, openGuest) {
 
 const event = ({ at, verdict, message }) => h("li", { "data-tone": verdict }, h("time", null, clock(at)), message);
 
-function facts({ facts: { guarantee, cluster_id, nat }, figures: { entries, drops, networks }, machines }) {
+function facts({ facts: { guarantee, cluster_id, nat }, figures: { entries, drops, networks }, machines, job_facts }) {
   const versions = new Set([...machines.values()].map((each) => each.version).filter(Boolean));
   const dropped = Object.entries(drops).filter(([, count]) => count).map((pair) => pair.join(" "));
   const vpn = Object.values(networks).find((figures) => "bytes_sent" in figures);
   return [
-    ["Cluster", cluster_id ?? "not decided"], ["Guarantee", guarantee], ["Ledger", `${entries} entries`], ["Version", list([...versions])],
+    ["Cluster", cluster_id ?? "not decided"], ...job_facts, ["Guarantee", guarantee], ["Ledger", `${entries} entries`], ["Version", list([...versions])],
     ["Local VPN", vpn && `${bytes(vpn.bytes_received)} in, ${bytes(vpn.bytes_sent)} out, UDP port ${vpn.port}`],
     ["NAT", nat], ["Dropped", dropped.join(", ") || "nothing"],
   ];
