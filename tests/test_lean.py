@@ -53,7 +53,7 @@ def test_a_configured_agent_has_not_imported_pydantic(
     modules = loaded(AGENT.format(file=str(file), state=str(tmp_path / "state"), token=TOKEN))
     assert {"kairos_core.agent.agent", "kairos_transport_tls", "kairos_engine_k3s", "uvicorn"} <= modules
     assert not modules & set(NOT_IMPORTED)
-    assert not modules & {"kairos_core.builtin.forward.server", "kairos_shares.sync"}
+    assert not modules & {"kairos_core.builtin.forward.server", "kairos_shares.sync", "kairos_fleet.fleet", "pyrage"}
     assert not modules & {"kairos_net_vpn.records.sealing", "kairos_net_wireguard.node", "kairos_engine_k0s.engine"}
 
 

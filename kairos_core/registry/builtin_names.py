@@ -36,7 +36,7 @@ Among the networks of one feature these names are preferred, for the reason give
 IMAGE_SERVICES = ("k3s", "k3s-agent", "k0scontroller", "k0sworker", "kubelet")
 """The Kubernetes services of the built-in engines. Their logs matter even if the plugin cannot be loaded."""
 
-STATE_FILES = ("dht-nodes*", "kubevip-manifest-*", "names-used", "shares-in-use", "vpn-exit*", "vpn-*.sock")
+STATE_FILES = ("dht-nodes*", "fleet", "kubevip-manifest-*", "names-used", "shares-in-use", "vpn-exit*", "vpn-*.sock")
 """The files of built-in plugins in a state directory. A purge removes them also after the plugin is uninstalled."""
 
 RELAY_COMMAND, RELAY_DISTRIBUTION = "relay", "kairos-discovery-relay"

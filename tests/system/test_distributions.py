@@ -22,6 +22,7 @@ BUNDLE = {
     "kairos-discovery-portmap",
     "kairos-discovery-relay",
     "kairos-engine-k3s",
+    "kairos-fleet",
     "kairos-names",
     "kairos-net-kubevip",
     "kairos-net-vpn",

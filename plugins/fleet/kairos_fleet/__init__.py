@@ -1,0 +1,34 @@
+"""Runs a fleet without a server: an inventory of the machines, files between peers, and encrypted backups."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from kairos_core import Job, PeerService, Register, hookimpl
+from kairos_fleet.job import FleetJob, FleetService
+from kairos_fleet.settings import NAME, BackupSettings, FleetSettings
+
+if TYPE_CHECKING:
+    import click
+
+
+@hookimpl
+def register_job(register: Register[Job]) -> None:
+    register(NAME, FleetJob, settings={"p2p.fleet": FleetSettings, "p2p.backup": BackupSettings})
+
+
+@hookimpl
+def register_peer_service(register: Register[PeerService]) -> None:
+    register(NAME, FleetService)
+
+
+@hookimpl
+def register_routes(register: Register[Sequence[object]]) -> None:
+    register(NAME, lambda: import_module("kairos_fleet.routes").ROUTES)
+
+
+@hookimpl
+def register_commands(register: Register[click.Command]) -> None:
+    register("backup", lambda: import_module("kairos_fleet.backup.commands").group)

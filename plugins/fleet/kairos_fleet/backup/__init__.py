@@ -1,0 +1,1 @@
+"""Encrypted backups of the datastore, which the machines keep for each other."""

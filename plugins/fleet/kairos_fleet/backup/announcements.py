@@ -1,0 +1,75 @@
+"""The ledger topic `backups`, in which each master and each holder announces the newest backup that it has.
+
+    {"newest": signed record}
+    a master adds: "interval" (if it takes backups), "earlier" (masters of earlier generations), "error", "copy_error"
+
+The whole catalogue is not in the ledger: `Backups.listing` asks the announcing machines for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+from kairos_core import ClusterInfo, JobHost, PeerId, ProtocolError
+from kairos_fleet.backup.masters import KnownMasters
+from kairos_fleet.backup.record import Record
+
+TOPIC = "backups"
+
+
+class Announcements:
+    """The valid announcements in the ledger. Call `update` before reading the attributes."""
+
+    def __init__(self, host: JobHost, masters: KnownMasters, scope: str) -> None:
+        self.cluster: ClusterInfo | None = None
+        self.newest: dict[PeerId, Record] = {}
+        """The newest backup of each announcing machine."""
+        self.of_masters: dict[PeerId, Mapping[str, Any]] = {}
+        """The entries of the current masters."""
+        self.version = 0
+        """Increases with each change."""
+        self._host, self._masters, self._scope = host, masters, scope
+        self._entries: Mapping[PeerId, Mapping[str, Any]] = {}
+
+    def update(self) -> None:
+        """Read the ledger again. Fast if nothing has changed."""
+        cluster, entries = self._host.cluster, self._host.published(TOPIC)
+        if (cluster, entries) == (self.cluster, self._entries):
+            return
+        self.cluster, self._entries, self.version = cluster, entries, self.version + 1
+        self.of_masters = {peer: entry for peer, entry in entries.items() if cluster and peer in cluster.masters}
+        if cluster is not None:
+            self._masters.observe(cluster)
+        for entry in self.of_masters.values():
+            self._masters.learn(entry.get("earlier"))
+        self.newest = {peer: record for peer, entry in entries.items() if (record := self.valid(entry.get("newest")))}
+
+    def valid(self, value: object) -> Record | None:
+        """Return a peer's signed record if a present or past master of this cluster has signed it, otherwise None."""
+        with suppress(ProtocolError):
+            record = Record.from_json(value)
+            if record.scope == self._scope and self._masters.trusts(record):
+                return record
+        return None
+
+    def is_master(self, peer: PeerId) -> bool:
+        """Return True if the peer is a master now."""
+        return self.cluster is not None and peer in self.cluster.masters
+
+    def holders(self, record: Record) -> list[PeerId]:
+        """Return the machines that announce a backup, if its master has confirmed that it gave them a copy."""
+        versions = {peer: each for peer, each in self.newest.items() if each.blob == record.blob}
+        latest = versions.get(record.master)
+        return [peer for peer, each in versions.items() if peer in (each.master, *(latest or each).holders)]
+
+    def best(self) -> Record | None:
+        """Return the newest backup that a live machine holds or, if there is none, the newest announced one."""
+        ranked = sorted(set(self.newest.values()), key=lambda record: record.rank, reverse=True)
+        reachable = (record for record in ranked if any(map(self.is_reachable, self.holders(record))))
+        return next(reachable, ranked[0] if ranked else None)
+
+    def is_reachable(self, peer: PeerId) -> bool:
+        """Return True for this machine, and for a member that answers."""
+        return peer == self._host.identity.peer_id or (self._host.is_alive(peer) and self._host.is_member(peer))

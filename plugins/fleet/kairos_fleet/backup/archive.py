@@ -1,0 +1,200 @@
+"""The file format of a backup: a gzipped tar archive, encrypted with age (https://age-encryption.org/v1).
+
+    backup.json      {"format": 1, "time", "snapshot", "size" of the other files, "key"}
+    snapshot/NAME    the files of the engine's snapshot
+
+The file has two recipients: an Ed25519 key (as an SSH key), and a key that opens only this backup. That key is in
+backup.json too, so a downloaded file is enough to pass it to the machine that restores it.
+
+These functions block, hold the GIL, and need constant memory. The agent runs them in a process: see `packing`.
+"""
+
+from __future__ import annotations
+
+import gzip
+import io
+import json
+import os
+import re
+import shutil
+import sys
+import tarfile
+import zlib
+from base64 import b64encode
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import IO, Any
+
+import pyrage
+
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.files import commit, file_digest, make_directory, private, sync
+
+MANIFEST, MAX_MANIFEST, MAX_FILES = "backup.json", 16384, 4096
+
+COMPRESSION = 1
+"""The gzip level. Higher levels take several times as long on the master, and save little."""
+
+_BUFFER = 1 << 16
+_MEMBER = re.compile(r"snapshot/(?!\.\.?$)([\w.-]{1,200})", re.ASCII)
+_DAMAGED = "the backup is truncated or damaged. Use another copy or another backup: kairos backup list"
+
+
+def pack(directory: Path, output: Path, public_key: bytes, manifest: dict[str, Any]) -> str:
+    """Encrypt the files of a directory for an Ed25519 key, and return the backup's own key. Raises FleetError."""
+    key = pyrage.x25519.Identity.generate()
+    ssh_key = b64encode(b"\0\0\0\x0bssh-ed25519\0\0\0\x20" + public_key).decode()  # RFC 8709, section 4
+    recipients = [pyrage.ssh.Recipient.from_str(f"ssh-ed25519 {ssh_key}"), key.to_public()]
+
+    def produce(pipe: IO[bytes]) -> None:
+        files = {f"snapshot/{path.name}": path for path in sorted(directory.iterdir())}
+        size = sum(path.stat().st_size for path in files.values())
+        text = json.dumps({"format": 1, **manifest, "size": size, "key": str(key)}, indent=2).encode()
+        with gzip.open(pipe, "wb", COMPRESSION) as packed, tarfile.open(fileobj=packed, mode="w|") as tar:
+            tar.addfile(_header(MANIFEST, len(text), manifest["time"]), io.BytesIO(text))
+            for name, path in files.items():
+                with path.open("rb") as file:
+                    tar.addfile(_header(name, path.stat().st_size, manifest["time"]), file)
+
+    with disk_errors(f"write {output}"), open(output, "wb", opener=private) as file, _produced(produce) as pipe:
+        try:
+            pyrage.encrypt_io(pipe, file, recipients)
+        except pyrage.EncryptError as error:
+            raise FleetError(f"cannot write {output}: {error}") from None
+    return str(key)
+
+
+def read(path: Path, keys: Sequence[str], directory: Path | None = None) -> dict[str, Any]:
+    """Decrypt and check a whole backup, and return its manifest. `keys` are age keys or OpenSSH private keys.
+
+    With `directory`, which must not exist or be empty, also unpack the snapshot. The files appear there only if the
+    whole backup is intact. Raises FleetError.
+    """
+    if directory is None:
+        return _read(path, keys, None)
+    draft = directory.with_name(f".{directory.name}.draft")
+    try:
+        with disk_errors(f"unpack the backup into {directory}"):
+            shutil.rmtree(draft, ignore_errors=True)
+            make_directory(draft)
+            manifest = _read(path, keys, draft)
+            commit(draft, directory)
+        return manifest
+    finally:
+        shutil.rmtree(draft, ignore_errors=True)
+
+
+def _read(path: Path, keys: Sequence[str], directory: Path | None) -> dict[str, Any]:
+    try:
+        identities = [
+            pyrage.x25519.Identity.from_str(key)
+            if key.startswith("AGE-")
+            else pyrage.ssh.Identity.from_buffer(key.encode())
+            for key in keys
+        ]
+    except pyrage.IdentityError:
+        raise FleetError("the key of the backup is not a valid age key") from None
+
+    def produce(pipe: IO[bytes]) -> None:
+        with disk_errors(f"read {path}"):
+            file = path.open("rb")
+        with file:
+            try:
+                pyrage.decrypt_io(file, pipe, identities)
+            except (pyrage.DecryptError, OSError) as error:
+                raise FleetError(_explain(str(error))) from None
+
+    with _produced(produce) as pipe:
+        try:
+            with gzip.open(pipe) as unpacked, tarfile.open(fileobj=unpacked, mode="r|") as tar:
+                manifest = _extract(tar, directory)
+                unpacked.read(1 << 20)  # gzip verifies its checksum at the end
+        except (tarfile.TarError, gzip.BadGzipFile, zlib.error, EOFError, ValueError, RecursionError):
+            pipe.read(1 << 20)
+            raise FleetError(_DAMAGED) from None
+    return manifest
+
+
+def _explain(reason: str) -> str:
+    if "no matching keys" in reason.lower():
+        return "the backup was encrypted for another key. It belongs to another network, or to another operator key"
+    return _DAMAGED
+
+
+def _extract(tar: tarfile.TarFile, directory: Path | None) -> dict[str, Any]:
+    """Read all members of the archive, and return the manifest. Raises ValueError for anything unexpected."""
+    first = tar.next()
+    if first is None or first.name != MANIFEST or not first.isreg() or first.size > MAX_MANIFEST:
+        raise ValueError("no manifest")
+    manifest: dict[str, Any] = json.load(tar.extractfile(first) or io.BytesIO())
+    if not isinstance(manifest, dict) or any(type(manifest.get(name)) is not int for name in ("size", "time")):
+        raise ValueError("invalid manifest")
+    if manifest.get("format") != 1:
+        raise FleetError("a newer version of Kairos wrote this backup. Upgrade Kairos")
+    left, names = manifest["size"], set[str]()
+    if directory is not None and left > shutil.disk_usage(directory).free:
+        raise FleetError(f"the backup needs {left // 1_000_000 + 1} MB in {directory.parent}. Free some space there")
+    while (member := tar.next()) is not None:
+        name, left = _MEMBER.fullmatch(member.name), left - member.size
+        if name is None or name[1] in names or not member.isreg() or left < 0 or len(names) >= MAX_FILES:
+            raise ValueError("invalid member")
+        names.add(name[1])
+        if directory is not None:
+            with open(directory / name[1], "xb", opener=private) as file:
+                shutil.copyfileobj(tar.extractfile(member) or io.BytesIO(), file, _BUFFER)
+            sync(directory / name[1])
+    if left or not names:
+        raise ValueError("missing members")
+    return manifest
+
+
+def _header(name: str, size: int, time: int) -> tarfile.TarInfo:
+    header = tarfile.TarInfo(name)
+    header.size, header.mode, header.mtime = size, 0o600, time
+    return header
+
+
+@contextmanager
+def _produced(produce: Callable[[IO[bytes]], None]) -> Iterator[IO[bytes]]:
+    """Run `produce` in a thread, and provide a pipe with its output. Raises the error of the side that failed first."""
+    reading, writing = os.pipe()
+
+    def run() -> None:
+        with suppress(BrokenPipeError), open(writing, "wb", _BUFFER) as pipe:
+            try:
+                produce(pipe)
+            except Exception as error:
+                errors.append(error)
+
+    errors: list[Exception] = []
+    with ThreadPoolExecutor(1) as pool, open(reading, "rb", _BUFFER) as pipe:
+        pool.submit(run)
+        try:
+            yield pipe
+        except Exception as error:
+            errors.append(error)
+    if errors:
+        raise errors[0]
+
+
+def main() -> None:
+    """Carry out one JSON request from standard input, which keeps keys out of the process list."""
+    request = json.load(sys.stdin)
+    path = Path(request["path"])
+    try:
+        if "recipient" in request:
+            os.nice(10)  # the API server goes first
+            key = pack(Path(request["directory"]), path, bytes.fromhex(request["recipient"]), request["manifest"])
+            read(path, [key])
+            result = {"key": key, "digest": file_digest(path), "size": path.stat().st_size}
+        else:
+            result = {"snapshot": read(path, [request["key"]], Path(request["directory"])).get("snapshot")}
+    except (FleetError, OSError) as error:
+        result = {"error": str(error)}
+    json.dump(result, sys.stdout)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,220 @@
+"""The backups as one node sees them: lists and fetches them, holds copies, and runs a master's duties."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from kairos_core import KairosError, PeerId, Stream, is_signed_by
+from kairos_fleet.backup.health import GRACE, Health
+from kairos_fleet.backup.holdings import Holdings
+from kairos_fleet.backup.record import Listed, Record, request_to_sign
+from kairos_fleet.blobs.store import Blob
+from kairos_fleet.errors import FleetError
+from kairos_fleet.inventory.publisher import Inventory
+from kairos_fleet.messages import Message, ask, number
+from kairos_fleet.settings import BackupSettings
+from kairos_fleet.text import clean, safe_name
+
+if TYPE_CHECKING:
+    from kairos_fleet.backup.master import MasterDuties
+
+logger = logging.getLogger(__name__)
+
+LIST_TIMEOUT, MAX_ASKED, MAX_RECORDS = 6.0, 16, 64
+"""A listing waits this many seconds for this many machines, and reads this many records from each."""
+
+COPY_TIMEOUT = 30.0
+"""Seconds for which the answer to a request for a backup waits for its copies."""
+
+CREATE_TIMEOUT = 1900.0
+"""Seconds to wait for a master's answer to such a request: longer than the master's own limit."""
+
+
+class Backups:
+    """The backups of this node's cluster. `handlers` answer the requests of peers."""
+
+    def __init__(self, holdings: Holdings, inventory: Inventory, settings: BackupSettings) -> None:
+        self.holdings, self.inventory, self.settings = holdings, inventory, settings
+        self.host, self.blobs = holdings.host, holdings.blobs
+        self.catalogue, self.announcements = holdings.catalogue, holdings.announcements
+        self.handlers = {"records": self._serve_records, "hold": self._serve_hold, "create": self._serve_create}
+        self._duties: MasterDuties | None = None
+        self._started = time.monotonic()
+
+    async def run(self) -> None:
+        """Follow the announcements, and run a master's duties while this node is one. Runs until cancelled."""
+        seen, version = self.announcements, -1
+        duties: asyncio.Task[None] | None = None
+        async with asyncio.TaskGroup() as tasks:
+            async for _ in self.host.changes():
+                seen.update()
+                if seen.version == version:
+                    continue
+                version, is_master = seen.version, seen.is_master(self.host.identity.peer_id)
+                if is_master and duties is None:
+                    duties = tasks.create_task(self._master_duties().run())
+                elif duties is not None and not is_master:
+                    duties.cancel()
+                    duties = None
+                await self.holdings.follow()
+
+    async def create(self, *, final: bool = False) -> tuple[Record, str]:
+        """Take a backup on this master, and return its record and its own key. Raises KairosError.
+
+        With `final`, the API server stops first (`Datastore.final_snapshot`). The copies follow in the background.
+        """
+        return await self._master_duties().create(final=final)
+
+    async def request(self, after: int, signature: str = "") -> Record:
+        """Ask a master for a backup, and wait for its copies; see `record.request_to_sign`. Raises FleetError."""
+        seen, me = self.announcements, self.host.me.peer
+        seen.update()
+        request, problems = {"request": "create", "after": after, "signature": signature}, []
+        masters = filter(seen.is_reachable, seen.cluster.masters if seen.cluster else ())
+        for peer in sorted(masters, key=lambda peer: (peer != me, peer not in seen.newest, peer)):
+            try:
+                answer = self._create_for(me, request) if peer == me else ask(self.host, peer, request, CREATE_TIMEOUT)
+                return Record.from_json((await answer).get("record"))
+            except KairosError as error:
+                problems.append(f"{self._names([peer])[0]}: {error}")
+        raise FleetError(f"cannot take a backup: {'; '.join(problems) or 'no master answers. See: kairos status'}")
+
+    async def listing(self) -> list[Listed]:
+        """Ask the masters and holders for their records, and return the valid ones, newest first."""
+        seen, me = self.announcements, self.host.me.peer
+        seen.update()
+        # Any member can repeat a master's announcement, so the machines that a master has named go first.
+        named = {peer for record in seen.newest.values() for peer in (record.master, *record.holders)}
+        others = [peer for peer in named | seen.newest.keys() if peer != me and seen.is_reachable(peer)]
+        asked = sorted(others, key=lambda peer: (peer not in named, not seen.is_master(peer), peer))[:MAX_ASKED]
+        held = dict(zip(asked, await asyncio.gather(*map(self._records_of, asked)), strict=True))
+        held[me] = self.catalogue.held()
+        copies: dict[Blob, dict[PeerId, Record]] = {record.blob: {} for record in seen.newest.values()}
+        records = {record.blob: record for record in seen.newest.values()}
+        for peer, record in ((peer, record) for peer, found in held.items() for record in found):
+            copies.setdefault(record.blob, {})[peer] = record
+            if record.blob not in records or peer == record.master:
+                records[record.blob] = record
+        names, listed = self._member_names(), []
+        for blob, record in sorted(records.items(), key=lambda item: item[1].rank, reverse=True):
+            confirmed = {peer for each in (record, *copies[blob].values()) for peer in (each.master, *each.holders)}
+            peers = tuple(sorted(confirmed & copies[blob].keys(), key=lambda peer: names.get(peer, "")))
+            listed.append(Listed(record, peers, tuple(names.get(peer, peer.short) for peer in peers)))
+        return listed
+
+    async def fetch(self, blob: Blob, sources: Iterable[PeerId] = ()) -> Path:
+        """Return the path of a verified backup; fetch it from `sources` or any holder if needed. Raises FleetError."""
+        self.announcements.update()
+        announcers = sorted(filter(self.announcements.is_reachable, self.announcements.newest))[:MAX_ASKED]
+        return await self.blobs.fetch(blob, [*sources, *announcers])
+
+    async def check_copies(self, listed: Listed) -> list[tuple[str, str]]:
+        """Read each copy of a backup, and return the name of each holder with its problem, or with ""."""
+        record, problems = listed.record, []
+        peers = list(dict.fromkeys((*listed.copies, record.master, *record.holders)))
+        for peer in peers:
+            try:
+                if not self.announcements.is_reachable(peer):
+                    raise FleetError("it does not answer")
+                if peer != self.host.me.peer:
+                    await self.blobs.check_copy(record.blob, peer)
+                elif not await self.blobs.store.is_intact(record.blob):
+                    raise FleetError("its copy is missing or does not match the hash")
+                problems.append("")
+            except KairosError as error:
+                problems.append(str(error))
+        return list(zip(self._names(peers), problems, strict=True))
+
+    def health(self) -> Health:
+        """Return the state of the backups, from the ledger alone."""
+        seen = self.announcements
+        seen.update()
+        entries = {peer: entry for peer, entry in seen.of_masters.items() if seen.is_reachable(peer)}
+        if not entries and not seen.newest:
+            return Health(now=time.time())
+        newest, machines = seen.best(), self.inventory.machines()
+        holders = list(filter(seen.is_reachable, seen.holders(newest))) if newest else []
+        master = newest.master if newest else None
+
+        def name(peer: PeerId) -> str:
+            return machines[peer].name if peer in machines else peer.short
+
+        errors = (f"{name(peer)}: {text}" for peer, each in entries.items() if (text := clean(each.get("error"), 400)))
+        return Health(
+            now=time.time(),
+            newest=newest,
+            copies=sorted(name(peer) for peer in holders if peer != master),
+            error=next(errors, ""),
+            copy_error=clean(entries.get(master, {}).get("copy_error"), 400) if master else "",
+            is_reachable=bool(holders),
+            is_expected=any(entry.get("interval") for entry in entries.values()),
+            is_enabled=self.settings.enable and not (entries and not any(e.get("interval") for e in entries.values())),
+            is_starting=self.host.engine is not None and time.monotonic() < self._started + GRACE,
+            has_other_machines=any(each.holds_backups for peer, each in machines.items() if peer != master),
+        )
+
+    def _master_duties(self) -> MasterDuties:
+        if self._duties is None:
+            from kairos_fleet.backup.master import MasterDuties  # noqa: PLC0415 - only masters need it
+
+            self._duties = MasterDuties(self.holdings, self.inventory, self.settings)
+        return self._duties
+
+    async def _records_of(self, peer: PeerId) -> list[Record]:
+        with suppress(KairosError, TimeoutError):
+            async with asyncio.timeout(LIST_TIMEOUT):
+                values = (await ask(self.host, peer, {"request": "records"})).get("records")
+            if isinstance(values, list):
+                return [record for value in values[:MAX_RECORDS] if (record := self.announcements.valid(value))]
+        return []
+
+    async def _serve_records(self, stream: Stream, request: Message) -> Message:
+        return {"records": [record.to_json() for record in self.catalogue.held()[:MAX_RECORDS]]}
+
+    async def _serve_hold(self, stream: Stream, request: Message) -> Message:
+        seen = self.announcements
+        seen.update()
+        if not seen.is_master(stream.peer):
+            raise FleetError("only a master can store a backup here")
+        if not self.settings.hold:
+            raise FleetError("p2p.backup.hold is false there")
+        record = seen.valid(request.get("record"))
+        if record is None or record.master != stream.peer:
+            raise FleetError("the record of the backup is not valid")
+        self.catalogue.make_room(record)
+        await self.blobs.fetch(record.blob, (record.master, *record.holders), is_temporary=False)
+        await self.holdings.save(record)
+        return {}
+
+    async def _serve_create(self, stream: Stream, request: Message) -> Message:
+        return await self._create_for(stream.peer, request)
+
+    async def _create_for(self, caller: PeerId, request: Message) -> Message:
+        """Take a requested backup. New backups make old ones expire, so a worker must not be able to request them."""
+        after, operator = number(request, "after"), self.host.operator
+        self.announcements.update()
+        if operator is not None and not self.announcements.is_master(caller):
+            signature = b""
+            with suppress(ValueError, TypeError):
+                signature = bytes.fromhex(request.get("signature", ""))
+            if not is_signed_by(operator, request_to_sign(self.holdings.scope, after), signature):
+                raise FleetError(
+                    "the request needs the operator key. Run the command where that key is, or on a master"
+                )
+        duties = self._master_duties()
+        record, _ = await duties.create(after=after)
+        await duties.wait_for_copies(COPY_TIMEOUT)
+        return {"record": record.to_json()}
+
+    def _member_names(self) -> dict[PeerId, str]:
+        return {member.peer: safe_name(member.name, member.peer) for member in self.host.members()}
+
+    def _names(self, peers: Iterable[PeerId]) -> list[str]:
+        names = self._member_names()
+        return [names.get(peer, peer.short) for peer in peers]

@@ -1,0 +1,87 @@
+"""The records on this machine's disk, and the backups that they keep in the blob store.
+
+Each machine applies the retention rules itself, to records that a current master has signed. No message deletes a
+backup, so a worker cannot make one expire.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from contextlib import suppress
+from pathlib import Path
+
+from kairos_core import ProtocolError
+from kairos_fleet.backup.policy import retained
+from kairos_fleet.backup.record import Record
+from kairos_fleet.blobs.store import BlobStore
+from kairos_fleet.errors import disk_errors
+from kairos_fleet.files import write_file
+
+logger = logging.getLogger(__name__)
+
+
+class Catalogue:
+    """A directory with one file for each record. It includes newer backups that only other machines hold."""
+
+    def __init__(self, directory: Path, store: BlobStore) -> None:
+        self._directory, self._store = directory, store
+        self._records: dict[str, Record] = {}
+        self._lock = asyncio.Lock()
+        for file in directory.glob("[0-9a-f]*.json"):
+            try:
+                record = Record.from_json(json.loads(file.read_bytes()))
+                self._records[record.blob.digest] = record
+            except (OSError, ValueError, ProtocolError):
+                logger.warning("ignoring the damaged backup record %s", file)
+        store.pins.append(self._records.keys)
+
+    def __bool__(self) -> bool:
+        return bool(self._records)
+
+    def records(self) -> list[Record]:
+        """Return all records, newest first."""
+        return sorted(self._records.values(), key=lambda record: record.rank, reverse=True)
+
+    def held(self) -> list[Record]:
+        """Return the records of the backups that this machine holds, newest first."""
+        return [record for record in self.records() if self._store.has(record.blob)]
+
+    async def add(self, record: Record) -> None:
+        """Save a record or its new version, then delete the backups that have expired. Raises FleetError."""
+        async with self._lock:
+            if self._records.get(record.blob.digest) == record:
+                return
+            with disk_errors(f"write to {self._directory}"):
+                await asyncio.to_thread(write_file, self._file(record), json.dumps(record.to_json()).encode())
+            self._records[record.blob.digest] = record
+            for expired in set(self._records.values()).difference(self._retained()):
+                self._remove(expired)
+
+    def make_room(self, record: Record) -> None:
+        """Delete older backups if a new one needs their room, but never the newest one here. Raises FleetError.
+
+        Nothing is deleted unless the new backup then fits.
+        """
+        missing, spare = self._store.shortage(record.blob), self.held()[1:]
+        victims = []
+        for each in reversed(self._retained()):
+            if missing > 0 and each in spare and each.rank < record.rank:
+                victims.append(each)
+                missing -= each.blob.size
+        for each in victims if missing <= 0 else ():
+            self._remove(each)
+        self._store.require_room(record.blob)
+
+    def _retained(self) -> list[Record]:
+        return retained(self._records.values(), lambda record: self._store.has(record.blob))
+
+    def _remove(self, record: Record) -> None:
+        del self._records[record.blob.digest]
+        with suppress(OSError):
+            self._file(record).unlink()
+        self._store.remove(record.blob)
+
+    def _file(self, record: Record) -> Path:
+        return self._directory / f"{record.blob.digest}.json"

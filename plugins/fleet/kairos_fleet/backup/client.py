@@ -1,0 +1,157 @@
+"""Works with backups from a command, through an agent or a bridge. The operator key never leaves this process."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import secrets
+from base64 import b64encode
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+from kairos_core import ApiClient, ControlError, Identity, PeerId, ProtocolError, Snapshot, read_operator_keys, unseal
+from kairos_fleet.backup import archive
+from kairos_fleet.backup.record import KEY_CONTEXT, Listed, Record, request_to_sign
+from kairos_fleet.blobs.store import Blob
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.files import commit, file_digest, private
+
+PIECE = 45_000
+"""Bytes per upload request. In base64, they must fit into the 64 KiB of a request body."""
+
+_FIND_KEY = "Name the key's file in $KAIROS_OPERATOR_KEY, or type its recovery phrase into: kairos operator recover"
+
+
+class MissingKeyError(FleetError):
+    """The key that opens a backup is not on this machine."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupFile:
+    """A backup file that was read completely. `key` is its own age key, and `time` the Unix time of its snapshot."""
+
+    blob: Blob
+    key: str = field(repr=False)
+    time: int
+    snapshot: Snapshot
+
+
+class BackupClient:
+    """Lists, creates, transfers and opens backups. All methods raise KairosError."""
+
+    def __init__(self, client: ApiClient) -> None:
+        self._client = client
+
+    def listing(self) -> list[Listed]:
+        """Return the backups, newest first."""
+        return [_listed(each) for each in self.documents()]
+
+    def documents(self) -> list[dict[str, Any]]:
+        """Return the backups as the API describes them."""
+        return list(self._client.get("backups")["backups"])
+
+    def find(self, name: str | None = None) -> Listed:
+        """Return the backup whose ID starts with `name`. Without a name, return the newest one that has a copy."""
+        listing = self.listing()
+        if name is None:
+            if not listing:
+                raise FleetError("there is no backup. If a master is ready, take one: kairos backup create")
+            return next((each for each in listing if each.copies), listing[0])
+        found = [each for each in listing if name and each.record.blob.digest.startswith(name)]
+        if len(found) != 1:
+            problem = "several backups start with" if found else "there is no backup or file"
+            raise FleetError(f"{problem} {name!a}. See: kairos backup list")
+        return found[0]
+
+    def create(self) -> Listed:
+        """Have a master take a backup, and wait for it and its copies."""
+        answer = self._client.get("backups")
+        after = max((_listed(each).record.serial for each in answer["backups"]), default=0)
+        operator = self._client.get("orders")["operator"]
+        keys = [key for key in read_operator_keys() if str(key.peer_id) == operator] if operator else []
+        signature = keys[0].sign(request_to_sign(answer["scope"], after)).hex() if keys else ""
+        return self.find(self._wait({"after": after, "signature": signature}, "backups"))
+
+    def check_copies(self, record: Record) -> list[tuple[str, str]]:
+        """Read every copy of a backup, and return the name of each holder with its problem, or with ""."""
+        return [(name, problem) for name, problem in self._wait({}, "backups", record.id, "verify")]
+
+    def download(self, record: Record, path: Path) -> None:
+        """Save a backup as a file, which appears only if it matches the hash that its master has signed."""
+        self._wait({}, "backups", record.id, "fetch")
+        draft, digest = path.with_name(f".{path.name}.{secrets.token_hex(4)}"), hashlib.sha256()
+        try:
+            with disk_errors(f"write {path}"):
+                with open(draft, "xb", opener=private) as file:
+                    for piece in self._client.download("blobs", record.blob.digest):
+                        digest.update(piece)
+                        file.write(piece)
+                if digest.hexdigest() != record.blob.digest:
+                    raise FleetError(f"the download of the backup {record.id} does not match its hash. Try again")
+                commit(draft, path)
+        finally:
+            with suppress(OSError):
+                draft.unlink()
+
+    def upload(self, path: Path, blob: Blob) -> PeerId:
+        """Store a file in the agent for a day, and return the agent's peer ID, from which other nodes can fetch it."""
+        offset, data = 0, b""
+        with disk_errors(f"read {path}"), path.open("rb") as file:
+            while True:
+                piece = {"size": blob.size, "offset": offset, "data": b64encode(data).decode()}
+                answer = self._client.put(piece, "blobs", blob.digest)
+                if (offset := answer["offset"]) >= blob.size:
+                    return PeerId.parse(answer["peer"])
+                if not (data := os.pread(file.fileno(), PIECE, offset)):
+                    raise FleetError(f"{path} has changed during the upload. Try again")
+
+    def key(self, record: Record) -> str:
+        """Return the age key that opens only this backup. Raises MissingKeyError without the operator key."""
+        for identity in self._identities():
+            if identity.peer_id == record.recipient:
+                with suppress(ProtocolError):
+                    return unseal(identity, record.sealed_key, KEY_CONTEXT).decode()
+        problem = f"the backup {record.id} is encrypted for the operator key {record.recipient.short}"
+        raise MissingKeyError(f"{problem}, which is not on this machine. {_FIND_KEY}")
+
+    def inspect(self, path: Path, key: str | None = None) -> BackupFile:
+        """Decrypt and check a whole file, with its own key or the keys on this machine. Needs no running cluster."""
+        keys = [key] if key else [_as_ssh_key(identity) for identity in self._identities()]
+        if not keys:
+            raise MissingKeyError(
+                f"no operator key is on this machine. {_FIND_KEY}. If the network has none, run: kairos bridge"
+            )
+        manifest = archive.read(path, keys)
+        with disk_errors(f"read {path}"):
+            blob = Blob(file_digest(path), path.stat().st_size)
+        snapshot, time = Snapshot.from_json(manifest.get("snapshot")), min(max(manifest["time"], 0), 1 << 35)
+        own_key = manifest.get("key")
+        if not (isinstance(own_key, str) and own_key.startswith("AGE-SECRET-KEY-") and own_key.isprintable()):
+            raise FleetError(f"{path} does not contain its own key, so Kairos did not write it")
+        return BackupFile(blob=blob, key=own_key, time=time, snapshot=snapshot)
+
+    def _identities(self) -> Iterator[Identity]:
+        yield from read_operator_keys()
+        with suppress(ControlError):  # a file can be opened without an agent
+            yield Identity(bytes.fromhex(self._client.get("backup-key")["seed"]))
+
+    def _wait(self, body: dict[str, Any], *segments: str) -> Any:
+        body = {**body, "operation": secrets.token_hex(8)}
+        while not (answer := self._client.post(body, *segments))["done"]:
+            pass  # the agent waits some seconds before it answers
+        return answer["result"]
+
+
+def _listed(document: dict[str, Any]) -> Listed:
+    copies = document["copies"]
+    peers, names = tuple(PeerId.parse(each["peer"]) for each in copies), tuple(each["name"] for each in copies)
+    return Listed(Record.from_json(document["record"]), peers, names)
+
+
+def _as_ssh_key(identity: Identity) -> str:
+    return identity.private_key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()).decode()

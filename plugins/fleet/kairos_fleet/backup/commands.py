@@ -1,0 +1,127 @@
+"""The command `kairos backup`."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+import time
+from pathlib import Path
+
+import click
+
+from kairos_core import ApiClient, api_option, format_columns, json_option, print_json
+from kairos_fleet.backup.client import BackupClient, BackupFile, MissingKeyError
+from kairos_fleet.backup.record import Record
+from kairos_fleet.errors import FleetError
+from kairos_fleet.text import format_age, format_size
+
+VOLUMES = "Backups contain the cluster's objects and keys. Volumes are not included."
+
+
+@click.group("backup", epilog=VOLUMES)
+def group() -> None:
+    """List, create, verify and download backups of the cluster."""
+
+
+@group.command("list")
+@api_option
+@json_option
+def list_backups(api: str | None, as_json: bool) -> None:
+    """List the backups, newest first, and the machines that hold them."""
+    backups = BackupClient(ApiClient(api))
+    if as_json:
+        print_json([{name: value for name, value in each.items() if name != "record"} for each in backups.documents()])
+        return
+    rows = [
+        (
+            each.record.id,
+            _format_time(each.record.time),
+            format_age(time.time() - each.record.time),
+            format_size(each.record.blob.size),
+            each.record.snapshot.version,
+            ", ".join(each.names) or "no holder answers",
+        )
+        for each in backups.listing()
+    ]
+    headings = ("BACKUP", "TIME", "AGE", "SIZE", "KUBERNETES", "COPIES")
+    click.echo(format_columns(headings, rows) if rows else "There is no backup yet. Take one: kairos backup create")
+    click.echo(VOLUMES, err=True)
+
+
+@group.command("create")
+@api_option
+def create(api: str | None) -> None:
+    """Take a backup now. Needs the operator key, except on a master."""
+    listed = BackupClient(ApiClient(api)).create()
+    record = listed.record
+    click.echo(f"Backup {record.id}: {format_size(record.blob.size)}, on {', '.join(listed.names)}. {VOLUMES}")
+    if not set(listed.copies) - {record.master}:
+        click.echo("Warning: it has no copy off the master yet. Save one with: kairos backup download", err=True)
+
+
+@group.command("verify")
+@click.argument("backup", required=False)
+@api_option
+def verify(backup: str | None, api: str | None) -> None:
+    """Check every copy of BACKUP (an ID; default: the newest), and decrypt it. BACKUP may also be a file."""
+    backups = BackupClient(ApiClient(api))
+    if backup and os.path.isfile(backup):
+        click.echo(_describe(backups.inspect(Path(backup))))
+        return
+    record = backups.find(backup).record
+    results = backups.check_copies(record)
+    click.echo(format_columns(("HOLDER", "COPY"), [(name, problem or "intact") for name, problem in results]))
+    bad = sum(bool(problem) for _, problem in results)
+    if bad < len(results):
+        _decrypt(backups, record)
+    if bad:
+        advice = "Take a new backup with: kairos backup create"
+        raise FleetError(f"{bad} of {len(results)} copies of the backup {record.id} failed the check. {advice}")
+
+
+def _decrypt(backups: BackupClient, record: Record) -> None:
+    try:
+        key = backups.key(record)
+    except MissingKeyError as error:
+        click.echo(f"Note: the content was not checked, because {error}", err=True)
+        return
+    with tempfile.TemporaryDirectory(prefix="kairos-backup-") as directory:
+        backups.download(record, Path(directory, "backup.age"))
+        click.echo(_describe(backups.inspect(Path(directory, "backup.age"), key)))
+
+
+@group.command("download")
+@click.argument("backup", required=False)
+@click.option("--output", "-o", type=click.Path(path_type=Path, dir_okay=False), help="[default: kairos-TIME-ID.age]")
+@api_option
+def download(backup: str | None, output: Path | None, api: str | None) -> None:
+    """Save BACKUP (an ID; default: the newest) as an encrypted file, and print the file's name."""
+    backups = BackupClient(ApiClient(api))
+    record = backups.find(backup).record
+    path = output or Path(f"kairos-{time.strftime('%Y%m%d-%H%M%S', time.gmtime(record.time))}-{record.id}.age")
+    if path.exists() and not path.is_file():
+        raise FleetError(f"{path} is not a regular file. Give --output the name of a file")
+    backups.download(record, path)
+    click.echo(path)
+
+
+@group.command("key")
+@click.argument("backup", required=False)
+@api_option
+def key(backup: str | None, api: str | None) -> None:
+    """Print the secret age key that opens only BACKUP (an ID or a file; default: the newest)."""
+    backups = BackupClient(ApiClient(api))
+    is_file = backup is not None and os.path.isfile(backup)
+    click.echo(backups.inspect(Path(backup or "")).key if is_file else backups.key(backups.find(backup).record))
+
+
+def _describe(file: BackupFile) -> str:
+    snapshot = file.snapshot
+    return (
+        f"The backup {file.blob.digest[:8]} is intact: taken {_format_time(file.time)} on {snapshot.node_name}, "
+        f"{snapshot.engine} {snapshot.version} ({snapshot.kind}), cluster UID {snapshot.cluster_uid}."
+    )
+
+
+def _format_time(unix: int) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(unix))

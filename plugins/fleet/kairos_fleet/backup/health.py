@@ -1,0 +1,90 @@
+"""Describes how well the cluster is backed up, for the status, the doctor, the dashboard and the metrics. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from kairos_core import Finding, Metric, Severity
+from kairos_fleet.backup.record import Record
+from kairos_fleet.text import format_age
+
+CHECK = "backup"
+
+GRACE = 120.0
+"""Seconds that a new backup may lack a copy, and that a starting node tolerates an old backup, without a warning."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Health:
+    """The state of the backups at the Unix time `now`.
+
+    `newest` is the newest good backup, and `copies` names the live machines other than its master that hold it.
+    `error` says why a master cannot take backups, and `copy_error` why it cannot pass them on.
+    """
+
+    now: float
+    newest: Record | None = None
+    copies: Sequence[str] = ()
+    error: str = ""
+    copy_error: str = ""
+    is_reachable: bool = True  # a machine that holds `newest` answers
+    is_expected: bool = False  # a master takes backups
+    is_enabled: bool = True
+    is_starting: bool = False
+    has_other_machines: bool = True  # that could hold a copy
+
+    @property
+    def is_old(self) -> bool:
+        """True if two backups in a row are missing. A backup from the far future means that a clock is wrong."""
+        return self.newest is not None and abs(self.now - self.newest.time) > 2 * self.newest.interval + GRACE
+
+    def facts(self) -> Mapping[str, str]:
+        """Return the line of the status."""
+        if self.newest is None:
+            return {CHECK: "none yet"} if self.is_expected else {}
+        age = self._age(self.newest) + (" (too old)" if self.is_old and self.is_enabled else "")
+        where = f"copies on {', '.join(self.copies)}" if self.copies else "no copy off the master"
+        return {CHECK: f"{age}, {where if self.is_reachable else 'no holder answers'}; volumes are not included"}
+
+    def metrics(self) -> Sequence[Metric]:
+        """Return the gauges. Before the first backup there is only the number of copies."""
+        copies = Metric("backup_copies", "Copies of the newest backup off its master", len(self.copies))
+        if self.newest is None:
+            return (copies,) if self.is_expected else ()
+        return (
+            copies,
+            Metric("backup_age_seconds", "Age of the newest good backup", max(0.0, self.now - self.newest.time)),
+            Metric("backup_size_bytes", "Size of the newest good backup", self.newest.blob.size),
+        )
+
+    def findings(self) -> Sequence[Finding]:
+        """Return the warnings or, if there are none, the age of the newest backup."""
+        warnings = tuple(self._warnings()) if self.is_enabled else ()
+        return warnings or tuple(Finding(CHECK, Severity.OK, text) for text in self.facts().values())
+
+    def _warnings(self) -> Iterator[Finding]:
+        newest = self.newest
+        if self.error:
+            severity = Severity.WRONG if newest is None or self.is_old else Severity.NOTE
+            yield Finding(CHECK, severity, f"backups fail on {self.error}", "fix that, then run: kairos backup create")
+        if newest is None:
+            return
+        if self.is_old and not self.is_starting:
+            message = f"the newest backup is too old: it was taken {self._age(newest)}"
+            yield Finding(CHECK, Severity.WRONG, message, "kairos backup create")
+        if self.copies or self.is_starting or (abs(self.now - newest.time) < GRACE and not self.copy_error):
+            return
+        message = "the newest backup has no copy off the master"
+        if not self.has_other_machines:
+            remedy = "add a machine, or regularly save a copy elsewhere: kairos backup download"
+            yield Finding(CHECK, Severity.NOTE, f"{message}, and no other machine can hold one", remedy)
+        else:
+            message += f": {self.copy_error}" if self.copy_error else ""
+            yield Finding(
+                CHECK, Severity.WRONG, message, "check the other machines. Until then: kairos backup download"
+            )
+
+    def _age(self, record: Record) -> str:
+        is_future = record.time > self.now + GRACE
+        return "in the future by this machine's clock" if is_future else format_age(self.now - record.time)

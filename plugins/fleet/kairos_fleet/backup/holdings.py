@@ -1,0 +1,72 @@
+"""The backups on this machine's disk, and its announcement of them. Masters and holders both build on this."""
+
+from __future__ import annotations
+
+import logging
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+
+from kairos_core import Identity, JobHost, PeerId
+from kairos_fleet.backup.announcements import TOPIC, Announcements
+from kairos_fleet.backup.catalogue import Catalogue
+from kairos_fleet.backup.masters import KnownMasters
+from kairos_fleet.backup.record import Record
+from kairos_fleet.blobs.transfer import Blobs
+from kairos_fleet.errors import FleetError
+
+logger = logging.getLogger(__name__)
+
+
+class Holdings:
+    """The catalogue of this machine, and the announcements of all. The name of `directory` is the records' scope."""
+
+    def __init__(self, host: JobHost, blobs: Blobs, directory: Path) -> None:
+        self.host, self.blobs = host, blobs
+        self.scope, self.work_directory = directory.name, directory / "work"
+        shutil.rmtree(self.work_directory, ignore_errors=True)  # a power cut may have left an unencrypted snapshot
+        self.catalogue = Catalogue(directory / "records", blobs.store)
+        self._masters = KnownMasters(directory / "masters.json")
+        self.announcements = Announcements(host, self._masters, self.scope)
+        self.announcements.update()
+        self.master_report: Mapping[str, object] = {}
+        """The fields that this machine adds to its announcement while it is a master."""
+
+    @property
+    def network_seed(self) -> bytes:
+        """The seed of the key that backups are encrypted for if the network has no operator key."""
+        return self.host.network_secret("backup")
+
+    @property
+    def recipient(self) -> PeerId:
+        """The public key that new backups are encrypted for."""
+        return self.host.operator or Identity(self.network_seed).peer_id
+
+    async def save(self, record: Record) -> None:
+        """Add a record to this machine's catalogue, and announce the newest backup here. Raises FleetError."""
+        await self.catalogue.add(record)
+        self.announce()
+
+    def announce(self) -> None:
+        """Publish this machine's announcement, if it has changed."""
+        seen, me = self.announcements, self.host.identity.peer_id
+        seen.update()
+        newest = next((record for record in self.catalogue.held() if me in (record.master, *record.holders)), None)
+        entry: dict[str, object] = {"newest": newest.to_json()} if newest else {}
+        if seen.cluster is not None and seen.is_master(me) and self.master_report:
+            entry |= {**self.master_report, "earlier": self._masters.earlier(seen.cluster)}
+        if (entry or None) != self.host.published(TOPIC).get(me):
+            self.host.publish(TOPIC, entry or None)
+
+    async def follow(self) -> None:
+        """Save the new records of the current masters, which lets the older backups on this machine expire."""
+        seen, me = self.announcements, self.host.identity.peer_id
+        try:
+            if seen.newest or seen.of_masters:
+                await self._masters.save()
+            for peer, record in list(seen.newest.items()) if self.catalogue else ():
+                if peer == record.master != me and seen.is_master(peer) and record.holders:
+                    await self.catalogue.add(record)
+        except FleetError as error:  # a full disk must not stop this machine from serving its backups
+            logger.warning("%s", error)
+        self.announce()

@@ -1,0 +1,191 @@
+"""The duties of a master: takes backups on schedule and on request, and has them copied."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import shutil
+import time
+from contextlib import suppress
+
+from kairos_core import ClusterInfo, Datastore, EngineState, KairosError, seal_for
+from kairos_fleet.backup import packing
+from kairos_fleet.backup.copying import Copier
+from kairos_fleet.backup.holdings import Holdings
+from kairos_fleet.backup.record import KEY_CONTEXT, Record
+from kairos_fleet.blobs.store import spare_space
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.files import make_directory
+from kairos_fleet.inventory.publisher import Inventory
+from kairos_fleet.settings import BackupSettings
+from kairos_fleet.text import format_size
+
+logger = logging.getLogger(__name__)
+
+FIRST_DELAY = 15.0
+"""Seconds between Kubernetes becoming ready and a backup. Workers join in this time."""
+
+TURN = 60.0
+"""Seconds by which each further master lags behind the schedule, so that it takes a backup only if the others fail."""
+
+LOOK = 5.0
+"""Seconds between two checks whether a backup or a copy is due."""
+
+RETRY, LAST_RETRY, TOLERATED_FAILURES = 60.0, 900.0, 2
+"""Seconds until a failed backup is retried, growing with each failure; and the failures that cause no warning yet."""
+
+LONGEST_BACKUP = 1800.0
+"""Seconds after which a backup is abandoned, so that a hanging snapshot does not block all later ones."""
+
+
+class MasterDuties:
+    """Takes and copies this master's backups."""
+
+    def __init__(self, holdings: Holdings, inventory: Inventory, settings: BackupSettings) -> None:
+        self._holdings, self._host, self._settings = holdings, holdings.host, settings
+        self._copier = Copier(holdings, inventory)
+        self._is_scheduled = settings.enable
+        self._lock, self._created, self._copied = asyncio.Lock(), asyncio.Event(), asyncio.Event()
+        self._failures, self._error, self._retry_at = 0, "", 0.0
+        self._ready_since: float | None = None
+
+    async def run(self) -> None:
+        """Take and copy backups until cancelled. Returns if the engine has no datastore."""
+        if self._datastore() is not None:
+            self._announce()
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._schedule())
+                tasks.create_task(self._copy())
+
+    def _announce(self) -> None:
+        report = {
+            "interval": self._settings.interval if self._is_scheduled else 0,
+            "error": self._error[:400] if self._failures > TOLERATED_FAILURES else "",
+            "copy_error": self._copier.error[:400],
+        }
+        self._holdings.master_report = report
+        self._holdings.announce()
+
+    async def _schedule(self) -> None:
+        while self._is_scheduled:
+            if self._is_due():
+                try:
+                    await self.create()
+                except KairosError as error:
+                    logger.warning("the backup failed: %s", error)
+                    self._failures, self._error = self._failures + 1, str(error)
+                    self._retry_at = time.monotonic() + min(RETRY * self._failures, LAST_RETRY)
+                    self._announce()
+            await asyncio.sleep(LOOK)
+
+    async def _copy(self) -> None:
+        while True:
+            self._created.clear()
+            try:
+                while await self._copier.step():
+                    self._announce()
+            except FleetError as error:
+                logger.warning("%s", error)
+            if not self._created.is_set():
+                self._copied.set()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LOOK):
+                    await self._created.wait()
+
+    async def wait_for_copies(self, timeout: float) -> None:
+        """Wait until all copies that are possible now exist, or until the timeout."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                await self._copied.wait()
+
+    async def create(self, *, final: bool = False, after: int | None = None) -> tuple[Record, str]:
+        """Take a backup, and return its record and its own key. Raises KairosError.
+
+        `final` stops the API server first. With `after`, refuse if a backup with a higher serial exists.
+        """
+        async with self._lock:
+            datastore, cluster = self._datastore(), self._host.cluster
+            if datastore is None:
+                raise FleetError("the Kubernetes engine cannot back up its datastore. Use the datastore's own tools")
+            if cluster is None or self._host.me.peer not in cluster.masters:
+                raise FleetError("this machine is not a master. See: kairos status")
+            if not final and self._host.engine_state is not EngineState.READY:
+                raise FleetError("Kubernetes is not ready on the master. See: kairos status")
+            if after is not None and after < self._last_serial():
+                raise FleetError("another backup was taken in the meantime. See: kairos backup list")
+            try:
+                async with asyncio.timeout(LONGEST_BACKUP):
+                    serial = max(int(time.time()), self._last_serial() + 1, (after or 0) + 1)
+                    record, key = await self._take(datastore, cluster, serial, final=final)
+            except TimeoutError:
+                raise FleetError(f"the backup did not finish within {LONGEST_BACKUP / 60:.0f} minutes") from None
+            finally:
+                await asyncio.to_thread(shutil.rmtree, self._holdings.work_directory, ignore_errors=True)
+            self._failures = 0
+            self._announce()
+            self._copied.clear()
+            self._created.set()
+            logger.info("backup %s taken: %s", record.id, format_size(record.blob.size))
+            return record, key
+
+    async def _take(
+        self, datastore: Datastore, cluster: ClusterInfo, serial: int, *, final: bool
+    ) -> tuple[Record, str]:
+        holdings, work, now = self._holdings, self._holdings.work_directory, int(time.time())
+        files, packed, recipient = work / "snapshot", work / "backup.age", holdings.recipient
+        with disk_errors(f"use {work}"):
+            shutil.rmtree(work, ignore_errors=True)
+            make_directory(files)
+            if (spare := spare_space(work)) < 0:
+                raise FleetError(f"the disk of {work.parent} is almost full. Free more than {format_size(-spare)}")
+        snapshot = await (datastore.final_snapshot(files) if final else datastore.snapshot(files))
+        blob, key = await packing.pack(files, snapshot, now, recipient, packed)
+        await asyncio.to_thread(shutil.rmtree, files, ignore_errors=True)
+        record = Record(
+            blob=blob,
+            scope=holdings.scope,
+            generation=cluster.generation,
+            serial=serial,
+            time=now,
+            interval=self._settings.interval,
+            master=self._host.me.peer,
+            snapshot=snapshot,
+            recipient=recipient,
+            sealed_key=seal_for(recipient, key.encode(), KEY_CONTEXT, os.urandom(32)),
+        ).sign(self._host.identity)
+        holdings.catalogue.make_room(record)
+        await holdings.blobs.store.add(blob, packed)
+        await holdings.catalogue.add(record)
+        return record, key
+
+    def _datastore(self) -> Datastore | None:
+        return self._host.engine.datastore() if self._host.engine else None
+
+    def _last_serial(self) -> int:
+        """Return the highest serial of the current masters' backups."""
+        seen = self._holdings.announcements
+        seen.update()
+        records = (*seen.newest.values(), *self._holdings.catalogue.records())
+        return max((record.serial for record in records if seen.is_master(record.master)), default=0)
+
+    def _is_due(self) -> bool:
+        now, seen = time.monotonic(), self._holdings.announcements
+        seen.update()
+        if self._host.engine_state is not EngineState.READY or seen.cluster is None:
+            self._ready_since = None
+            return False
+        self._ready_since = now if self._ready_since is None else self._ready_since
+        me, newest = self._host.identity.peer_id, seen.best()
+        able = {me, *(peer for peer, entry in seen.of_masters.items() if entry.get("interval"))}
+        # The master of the newest backup goes first, so the holders stay the same.
+        turns = sorted(filter(seen.is_reachable, able), key=lambda peer: (not newest or peer != newest.master, peer))
+        lag = TURN * turns.index(me)
+        if now < max(self._ready_since + FIRST_DELAY + lag, self._retry_at) or self._lock.locked():
+            return False
+        if newest is None or not seen.is_master(newest.master) or newest.generation != seen.cluster.generation:
+            return True
+        if newest.master == me and newest.recipient != self._holdings.recipient:  # the operator key has changed
+            return True
+        is_lost = not any(map(seen.is_reachable, seen.holders(newest)))
+        return is_lost or abs(time.time() - newest.time) >= self._settings.interval + lag

@@ -1,0 +1,53 @@
+"""Packs and unpacks backups in a child process, so that the agent stays responsive and its memory does not grow."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from kairos_core import PeerId, Snapshot
+from kairos_fleet.blobs.store import Blob
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.text import clean
+
+
+async def pack(directory: Path, snapshot: Snapshot, time: int, recipient: PeerId, path: Path) -> tuple[Blob, str]:
+    """Encrypt a snapshot into the file `path`, and read it back. Return its hash and own key. Raises FleetError."""
+    manifest = {"time": time, "snapshot": snapshot.to_json()}
+    result = await _run(path, directory, recipient=recipient.public_key.hex(), manifest=manifest)
+    return Blob(result["digest"], result["size"]), result["key"]
+
+
+async def unpack(path: Path, key: str, directory: Path) -> Snapshot:
+    """Decrypt a backup with its own key into a new or empty directory. Raises KairosError.
+
+    The files appear in `directory` only if the whole backup is intact.
+    """
+    return Snapshot.from_json((await _run(path, directory, key=key))["snapshot"])
+
+
+async def _run(path: Path, directory: Path, **arguments: object) -> Mapping[str, Any]:
+    pipe, request = asyncio.subprocess.PIPE, {"path": str(path), "directory": str(directory), **arguments}
+    with disk_errors("start Python"):
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-P", "-m", "kairos_fleet.backup.archive", stdin=pipe, stdout=pipe, stderr=pipe
+        )
+    try:
+        output, errors = await process.communicate(json.dumps(request).encode())
+    finally:
+        if process.returncode is None:
+            with suppress(ProcessLookupError):
+                process.kill()
+            await process.communicate()
+    if process.returncode:
+        reason = clean(errors.decode(errors="replace").strip().rpartition("\n")[2], 200) or "it was killed"
+        raise FleetError(f"the process that reads and writes backups exited with {process.returncode}: {reason}")
+    result: Mapping[str, Any] = json.loads(output)
+    if "error" in result:
+        raise FleetError(result["error"])
+    return result

@@ -1,0 +1,54 @@
+"""Decides which backups a machine keeps, and which machines get a copy. No I/O."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Collection, Iterable, Sequence
+
+from kairos_core import Member, PeerId
+from kairos_fleet.backup.record import Record
+
+COPIES = 2
+"""Members that hold each backup, besides its master."""
+
+RECENT, DAILY, WEEKLY = 24, 7, 4
+"""A machine keeps this many of the newest backups, and one for each of this many days and weeks that have one."""
+
+DAY, WEEK = 86400, 7 * 86400
+
+
+def retained(records: Iterable[Record], is_held: Callable[[Record], bool]) -> list[Record]:
+    """Return the records to keep, the most valuable first: the newest, then the daily and weekly ones, then the rest.
+
+    Only newer backups make a backup expire, never the passing of time. For a day or a week, a machine prefers a backup
+    that it holds. The last backup of the previous cluster is kept too, in case that cluster was replaced by mistake.
+    """
+    newest_first = sorted(records, key=lambda record: record.rank, reverse=True)
+    preferred = sorted(newest_first, key=lambda record: not is_held(record))
+    kept = newest_first[:1]
+    kept += [each for each in preferred if each.snapshot.cluster_uid != newest_first[0].snapshot.cluster_uid][:1]
+    for length, count in ((DAY, DAILY), (WEEK, WEEKLY)):
+        periods = list(dict.fromkeys(record.time // length for record in newest_first))[:count]
+        kept += [next(each for each in preferred if each.time // length == period) for period in periods]
+    return list(dict.fromkeys([*kept, *newest_first[:RECENT]]))
+
+
+def rank_holders(
+    me: Member, candidates: Iterable[Member], previous: Collection[PeerId], masters: Collection[PeerId]
+) -> list[Member]:
+    """Sort the members that could hold a backup: this site first, then previous holders, then workers.
+
+    Holders rarely change, so a hostile member cannot take the place of a good holder by choosing its peer ID.
+    """
+
+    def rank(member: Member) -> tuple[bool, bool, bool, bytes]:
+        lot = hashlib.sha256(me.peer.public_key + member.peer.public_key).digest()
+        return member.site != me.site, member.peer not in previous, member.peer in masters, lot
+
+    return sorted(candidates, key=rank)
+
+
+def needs_offsite_copy(newest: Record, records: Sequence[Record], offsite: Collection[PeerId]) -> bool:
+    """Return True if no backup of the newest backup's day has a holder at another site."""
+    today = (record for record in records if record.time // DAY == newest.time // DAY)
+    return bool(offsite) and not any(peer in offsite for record in today for peer in record.holders)

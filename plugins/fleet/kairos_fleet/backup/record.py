@@ -1,0 +1,126 @@
+"""The record of a backup: its entry in the catalogue, signed by the master that took it. No I/O.
+
+    signed record = {"text": JSON text, "signature": Ed25519("kairos backup record 1" | text), in hexadecimal}
+
+Any member may pass a record on, so it stays valid after its master and the master's ledger entries are gone.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from functools import lru_cache
+
+from kairos_core import Drop, EngineError, Identity, PeerId, ProtocolError, Snapshot, is_signed_by
+from kairos_fleet.blobs.store import Blob
+from kairos_fleet.messages import number
+
+MAX_TEXT, MAX_HOLDERS = 4096, 8
+
+KEY_CONTEXT = b"kairos backup key 1"
+"""The context with which a record's `sealed_key` is sealed."""
+
+_RECORD_CONTEXT = b"kairos backup record 1"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Record:
+    """Describes one backup. Contains no secret that a member could read.
+
+    `time` is the Unix time on the master, and `interval` the seconds until the next backup. `serial` increases with
+    each backup, even if a clock goes back. `scope` identifies the network and its network ID. `sealed_key` is the
+    backup's own age key, sealed for `recipient`. `holders` are the members that the master has given a copy.
+    """
+
+    blob: Blob
+    scope: str
+    generation: int
+    serial: int
+    time: int
+    interval: int
+    master: PeerId
+    snapshot: Snapshot
+    recipient: PeerId
+    sealed_key: bytes = field(repr=False)
+    holders: tuple[PeerId, ...] = ()
+    text: str = field(default="", repr=False)
+    signature: str = field(default="", repr=False)
+
+    @property
+    def id(self) -> str:
+        """The name of the backup in commands: the start of its SHA-256."""
+        return self.blob.digest[:8]
+
+    @property
+    def rank(self) -> tuple[int, int, str]:
+        """The sort key, oldest first. A replaced master that still runs somewhere never has the newest backup."""
+        return self.generation, self.serial, self.blob.digest
+
+    def sign(self, identity: Identity) -> Record:
+        """Return the record with the signature of its master."""
+        content = {
+            "digest": self.blob.digest,
+            "size": self.blob.size,
+            **{name: getattr(self, name) for name in ("scope", "generation", "serial", "time", "interval")},
+            "master": str(self.master),
+            "snapshot": self.snapshot.to_json(),
+            "recipient": str(self.recipient),
+            "sealed_key": self.sealed_key.hex(),
+            "holders": [str(peer) for peer in self.holders],
+        }
+        text = json.dumps(content, separators=(",", ":"))
+        return replace(self, text=text, signature=identity.sign(_RECORD_CONTEXT + text.encode()).hex())
+
+    def to_json(self) -> dict[str, str]:
+        """Return the signed record in JSON types."""
+        return {"text": self.text, "signature": self.signature}
+
+    @staticmethod
+    def from_json(value: object) -> Record:
+        """Parse a signed record and verify its signature, but not that the signer is a master. Raises ProtocolError."""
+        text, signature = (value.get("text"), value.get("signature")) if isinstance(value, Mapping) else (None, None)
+        is_text = isinstance(text, str) and isinstance(signature, str) and len(text) + len(signature) <= MAX_TEXT
+        record = _verified(text, signature) if is_text else None
+        if record is None:
+            raise ProtocolError(Drop.MALFORMED, "backup record")
+        return record
+
+
+@dataclass(frozen=True, slots=True)
+class Listed:
+    """A backup in the catalogue. `copies` are the members that have just reported a copy, and `names` their names."""
+
+    record: Record
+    copies: tuple[PeerId, ...]
+    names: tuple[str, ...] = ()
+
+
+@lru_cache(maxsize=128)
+def _verified(text: str, signature: str) -> Record | None:
+    try:
+        content = json.loads(text)
+        record = Record(
+            blob=Blob(content["digest"], content["size"]),
+            scope=str(content["scope"]),
+            generation=number(content, "generation"),
+            serial=number(content, "serial"),
+            time=min(number(content, "time"), 1 << 35),
+            interval=number(content, "interval"),
+            master=PeerId.parse(content["master"]),
+            snapshot=Snapshot.from_json(content["snapshot"]),
+            recipient=PeerId.parse(content["recipient"]),
+            sealed_key=bytes.fromhex(content["sealed_key"]),
+            holders=tuple(map(PeerId.parse, content["holders"][:MAX_HOLDERS])),
+            text=text,
+            signature=signature,
+        )
+        is_valid = is_signed_by(record.master, _RECORD_CONTEXT + text.encode(), bytes.fromhex(signature))
+    except (ValueError, LookupError, TypeError, AttributeError, RecursionError, EngineError, ProtocolError):
+        return None
+    return record if is_valid else None
+
+
+def request_to_sign(scope: str, after: int) -> bytes:
+    """Return the text that the operator key signs to request a backup. It expires when a later serial exists."""
+    return f"kairos backup request 1 {scope} {after}".encode()

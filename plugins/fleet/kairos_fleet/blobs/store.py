@@ -1,0 +1,179 @@
+"""Stores files by their SHA-256 within a quota. A file has its final name only after its content was verified."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import shutil
+import time
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from kairos_core import Drop, ProtocolError
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.files import commit, file_digest, make_directory, private
+from kairos_fleet.text import format_size
+
+KEEP_UNPINNED = 86400.0
+"""Seconds for which a file that no part has pinned, or a partial file, is kept."""
+
+IN_USE = 600.0
+"""Seconds after its arrival in which a complete file is not deleted to make room: its user may not have read it yet."""
+
+FREE_SHARE, MAX_FREE = 0.1, 5_000_000_000
+"""The share of the disk that must stay free, and its limit in bytes. Below 10 %, a kubelet evicts pods by default."""
+
+_DIGEST = re.compile(r"[0-9a-f]{64}")
+
+
+@dataclass(frozen=True, slots=True)
+class Blob:
+    """Names a file by its SHA-256 (in hexadecimal) and its size. Raises ProtocolError for invalid values."""
+
+    digest: str
+    size: int
+
+    def __post_init__(self) -> None:
+        is_digest = isinstance(self.digest, str) and _DIGEST.fullmatch(self.digest)
+        if not (is_digest and type(self.size) is int and 0 < self.size < 1 << 40):
+            raise ProtocolError(Drop.MALFORMED, "hash or size of a file")
+
+
+def spare_space(directory: Path) -> int:
+    """Return the bytes that may be written in a directory while Kubernetes keeps its room. May be negative."""
+    make_directory(directory)
+    usage = shutil.disk_usage(directory)
+    return usage.free - min(int(usage.total * FREE_SHARE), MAX_FREE)
+
+
+class BlobStore:
+    """A directory of blobs. Each function in `pins` returns the digests that one part of the plugin wants to keep."""
+
+    def __init__(self, directory: Path, quota: int) -> None:
+        self.directory, self.quota = directory, quota
+        self.pins: list[Callable[[], Collection[str]]] = []
+        self._arriving: dict[str, int] = {}
+
+    def path(self, blob: Blob) -> Path:
+        """Return the place of the complete file."""
+        return self.directory / blob.digest
+
+    def has(self, blob: Blob) -> bool:
+        """Return True if the complete file is here. Does not read it."""
+        return _size(self.path(blob)) == blob.size
+
+    def received(self, blob: Blob) -> int:
+        """Return the bytes of the partial file, after which a transfer resumes."""
+        return _size(self._partial(blob))
+
+    def is_arriving(self, blob: Blob) -> bool:
+        """Return True while this node is fetching the file."""
+        return blob.digest in self._arriving
+
+    async def is_intact(self, blob: Blob) -> bool:
+        """Read the complete file, and return True if it matches its hash. A damaged file is deleted."""
+        with suppress(OSError):
+            if await asyncio.to_thread(file_digest, self.path(blob)) == blob.digest:
+                with suppress(OSError):
+                    os.utime(self.path(blob))
+                return self.has(blob)
+            self.path(blob).unlink()
+        return False
+
+    def shortage(self, blob: Blob, *, is_temporary: bool = False) -> int:
+        """Delete unused files if a blob needs room, and return how many bytes are still missing. Raises FleetError.
+
+        A temporary file, which an administrator has asked for, may exceed the quota. It never fills the disk.
+        """
+        with disk_errors(f"use {self.directory}"):
+            unused = sorted(self._unused(IN_USE, 0), reverse=True)
+            while max(over := self._excess(blob)) > 0 and unused:
+                path = unused.pop()[1]
+                if path.stem != blob.digest:
+                    path.unlink(missing_ok=True)
+        return max(0, over[1] if is_temporary else max(over))
+
+    def require_room(self, blob: Blob, *, is_temporary: bool = False) -> None:
+        """Make room for a blob. Raises FleetError with advice if there is not enough."""
+        if not self.shortage(blob, is_temporary=is_temporary):
+            return
+        problem, missing = f"there is no room for {format_size(blob.size)}", self._excess(blob)[1]
+        if missing > 0:
+            raise FleetError(f"{problem} in {self.directory}: the disk is almost full. Free {format_size(missing)}")
+        raise FleetError(f"{problem} within the quota of {format_size(self.quota)}. Raise p2p.fleet.quota_mb")
+
+    @contextmanager
+    def reserve(self, blob: Blob, *, is_temporary: bool = False) -> Iterator[None]:
+        """Count the whole size of a blob as used while it arrives. Raises FleetError if there is no room."""
+        self.require_room(blob, is_temporary=is_temporary)
+        self._arriving[blob.digest] = blob.size
+        try:
+            yield
+        finally:
+            del self._arriving[blob.digest]
+
+    async def append(self, blob: Blob, data: bytes) -> None:
+        """Append bytes to the partial file. Raises FleetError."""
+
+        def write() -> None:
+            with open(self._partial(blob), "ab", opener=private) as file:
+                file.write(data)
+
+        with disk_errors(f"write to {self.directory}"):
+            await asyncio.to_thread(write)
+
+    async def finish(self, blob: Blob) -> bool:
+        """Verify the partial file and store it. If it does not match, delete it and return False. Raises FleetError."""
+        partial = self._partial(blob)
+        with disk_errors(f"write to {self.directory}"):
+            if await asyncio.to_thread(file_digest, partial) != blob.digest:
+                partial.unlink()
+                return False
+        await self.add(blob, partial)
+        return True
+
+    async def add(self, blob: Blob, file: Path) -> None:
+        """Move a verified file of the same file system into the store. Raises FleetError."""
+        with disk_errors(f"write to {self.directory}"):
+            make_directory(self.directory)
+            await asyncio.to_thread(commit, file, self.path(blob))
+
+    def remove(self, blob: Blob) -> None:
+        """Delete a file, if possible."""
+        with suppress(OSError):
+            self.path(blob).unlink()
+
+    def sweep(self) -> None:
+        """Delete the files that have been unused for a day."""
+        with suppress(OSError):
+            for _, path in list(self._unused(KEEP_UNPINNED, KEEP_UNPINNED)):
+                path.unlink()
+
+    def _partial(self, blob: Blob) -> Path:
+        return self.directory / f"{blob.digest}.part"
+
+    def _excess(self, blob: Blob) -> tuple[int, int]:
+        """Return the bytes by which a new blob would exceed the quota, and the spare space of the disk."""
+        spare, arriving = spare_space(self.directory), {**self._arriving, blob.digest: blob.size}
+        sizes = {path.stem: _size(path) for path in self.directory.iterdir()}
+        unwritten = sum(max(0, size - sizes.get(digest, 0)) for digest, size in arriving.items())
+        return sum(sizes.values()) + unwritten - self.quota, unwritten - spare
+
+    def _unused(self, complete_age: float, partial_age: float) -> Iterator[tuple[float, Path]]:
+        """Yield the unpinned files that are at least this old, each with the time of its last use."""
+        pinned = {digest for pin in self.pins for digest in pin()}
+        for path in self.directory.iterdir() if self.directory.is_dir() else ():
+            if path.name not in pinned and path.stem not in self._arriving:
+                used = path.stat().st_mtime
+                if abs(time.time() - used) >= (partial_age if path.suffix else complete_age):
+                    yield used, path
+
+
+def _size(path: Path) -> int:
+    try:
+        return path.stat().st_size
+    except OSError:
+        return 0

@@ -1,0 +1,196 @@
+"""Fetches blobs from peers, and serves them to any member. A node only pulls, so no peer can make it store a file.
+
+{"request": "blob", digest, size, offset, length}
+{"state": "complete"}, then the bytes in messages of CHUNK; or {"state": "arriving", received}; or "missing"
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+import secrets
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from weakref import WeakValueDictionary
+
+from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError, Stream, TransportError
+from kairos_fleet.blobs.store import Blob, BlobStore
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.messages import Message, exchange, number, receive_bytes, send
+from kairos_fleet.text import safe_name
+
+CHUNK = 1 << 17
+"""Bytes per message. Each must arrive within `messages.TIMEOUT`, so a larger value needs a faster link."""
+
+SITE_PATIENCE, SITE_POLL = 30.0, 0.5
+"""Seconds to wait for progress of the node that fetches for this site, and between two requests to that node."""
+
+SWEEP_INTERVAL = 3600.0
+
+MISMATCH = "its copy does not match the hash"
+
+
+class MissingError(FleetError):
+    """A peer does not have the complete file. `received` is how many bytes it has fetched so far."""
+
+    def __init__(self, received: int) -> None:
+        super().__init__("it does not have the file")
+        self.received = received
+
+
+class LocalError(FleetError):
+    """This machine cannot store the file, so another source would not help."""
+
+
+class Blobs:
+    """Moves blobs between this node's store and its peers."""
+
+    def __init__(self, host: JobHost, store: BlobStore) -> None:
+        self.store, self._host = store, host
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    async def run(self) -> None:
+        """Delete unused files regularly, until cancelled."""
+        while True:
+            await asyncio.sleep(SWEEP_INTERVAL)
+            self.store.sweep()
+
+    async def fetch(
+        self, blob: Blob, sources: Iterable[PeerId], *, others: Iterable[PeerId] = (), is_temporary: bool = True
+    ) -> Path:
+        """Return the path of a verified blob, and fetch it first if needed. Raises FleetError.
+
+        `sources` are the members that should have it; those at this site are asked first. `others` are members that
+        fetch it at the same time: only one of them per site fetches from another site, and the rest fetch from that
+        one. A blob that is not temporary must fit within the quota. Pin it, or it is deleted after a day.
+        """
+        async with self._lock(blob):
+            if not await self.store.is_intact(blob):
+                with self.store.reserve(blob, is_temporary=is_temporary):
+                    await self._fetch(blob, list(sources), set(others))
+        return self.store.path(blob)
+
+    async def upload(self, blob: Blob, offset: int, data: bytes) -> int:
+        """Store a piece of a file from an API client, and return the next offset to send. Raises FleetError."""
+        async with self._lock(blob):
+            if await self.store.is_intact(blob):
+                return blob.size
+            with self.store.reserve(blob, is_temporary=True):
+                if offset == self.store.received(blob):
+                    await self.store.append(blob, data)
+                received = self.store.received(blob)
+                if received >= blob.size and not await self.store.finish(blob):
+                    raise FleetError("the uploaded file does not match its hash. Try again")
+                return min(received, blob.size)
+
+    async def check_copy(self, blob: Blob, peer: PeerId) -> None:
+        """Read a peer's whole copy without storing it. Raises KairosError unless it matches the hash."""
+        digest = hashlib.sha256()
+
+        async def consume(data: bytes) -> None:
+            digest.update(data)
+
+        await self._read(blob, peer, range(blob.size), consume)
+        if digest.hexdigest() != blob.digest:
+            raise FleetError(MISMATCH)
+
+    async def check_sample(self, blob: Blob, peer: PeerId) -> None:
+        """Compare a random part of a peer's copy with this node's. Raises FleetError, or TransportError."""
+        length = min(blob.size, CHUNK)
+        offset = secrets.randbelow(blob.size - length + 1)
+
+        async def consume(data: bytes) -> None:
+            async with self._opened(blob) as read:
+                if data != await read(offset, length):
+                    raise FleetError(MISMATCH)
+
+        await self._read(blob, peer, range(offset, offset + length), consume)
+
+    async def serve(self, stream: Stream, request: Message) -> Message | None:
+        """Send a part of a blob to a peer. Raises KairosError."""
+        blob = Blob(request.get("digest", ""), number(request, "size"))
+        start = number(request, "offset")
+        end = start + number(request, "length")
+        if end > blob.size:
+            raise ProtocolError(Drop.MALFORMED, "range")
+        if not self.store.has(blob):
+            is_arriving = self.store.is_arriving(blob)
+            return {"state": "arriving", "received": self.store.received(blob)} if is_arriving else {"state": "missing"}
+        async with self._opened(blob) as read:
+            await send(stream, {"state": "complete"})
+            for offset in range(start, end, CHUNK):
+                await send(stream, await read(offset, min(CHUNK, end - offset)))
+        return None
+
+    def _lock(self, blob: Blob) -> asyncio.Lock:
+        return self._locks.setdefault(blob.digest, asyncio.Lock())
+
+    @asynccontextmanager
+    async def _opened(self, blob: Blob) -> AsyncIterator[Callable[[int, int], Awaitable[bytes]]]:
+        with disk_errors("read the file"), self.store.path(blob).open("rb") as file:
+            yield lambda offset, length: asyncio.to_thread(os.pread, file.fileno(), length, offset)
+
+    async def _fetch(self, blob: Blob, sources: list[PeerId], others: set[PeerId]) -> None:
+        me, members = self._host.me, {each.peer: each for each in self._host.members()}
+        near = {peer for peer, each in members.items() if each.site == me.site and each.alive}
+        known = [peer for peer in dict.fromkeys(sources) if peer in members and peer != me.peer]
+        if near.isdisjoint(known):
+            first = min(
+                (others & near) | {me.peer}, key=lambda peer: hashlib.sha256(f"{blob.digest}{peer}".encode()).digest()
+            )
+            if first != me.peer and await self._fetch_through(blob, first):
+                return
+        problems = []
+        for peer in sorted(known, key=lambda peer: (not members[peer].alive, peer not in near)):
+            try:
+                await self._fetch_from(blob, peer)
+                return
+            except LocalError:
+                raise
+            except KairosError as error:
+                problems.append(f"{safe_name(members[peer].name, peer)}: {error}")
+        raise FleetError(f"cannot fetch the file {blob.digest[:8]}: {'; '.join(problems) or 'no member has it'}")
+
+    async def _fetch_through(self, blob: Blob, peer: PeerId) -> bool:
+        """Wait until a neighbour has fetched the blob, and fetch it from there. Return False if that fails."""
+        progress, deadline = 0, time.monotonic() + SITE_PATIENCE
+        with suppress(KairosError):
+            while time.monotonic() < deadline:
+                try:
+                    await self._fetch_from(blob, peer)
+                    return True
+                except MissingError as missing:
+                    if progress + CHUNK <= missing.received <= blob.size:
+                        progress, deadline = missing.received, time.monotonic() + SITE_PATIENCE
+                await asyncio.sleep(SITE_POLL)
+        return False
+
+    async def _fetch_from(self, blob: Blob, peer: PeerId) -> None:
+        async def consume(data: bytes) -> None:
+            try:
+                await self.store.append(blob, data)
+            except FleetError as error:
+                raise LocalError(str(error)) from None
+
+        while True:
+            start = self.store.received(blob)
+            if start < blob.size:
+                await self._read(blob, peer, range(start, blob.size), consume)
+            if await self.store.finish(blob):
+                return
+            if start == 0:  # otherwise the wrong bytes may have come from an earlier source
+                raise FleetError(MISMATCH)
+
+    async def _read(self, blob: Blob, peer: PeerId, part: range, consume: Callable[[bytes], Awaitable[None]]) -> None:
+        request = {"digest": blob.digest, "size": blob.size, "offset": part.start, "length": len(part)}
+        async with exchange(self._host, peer, {"request": "blob", **request}) as (reply, stream):
+            if reply.get("state") != "complete":
+                raise MissingError(number(reply, "received") if "received" in reply else 0)
+            for offset in part[::CHUNK]:
+                data = await receive_bytes(stream)
+                if len(data) != min(CHUNK, part.stop - offset):  # so a peer cannot keep us waiting with single bytes
+                    raise TransportError("it sent a piece of the wrong size")
+                await consume(data)

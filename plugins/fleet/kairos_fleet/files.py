@@ -1,0 +1,51 @@
+"""Writes files so that they survive a power cut. These functions block, and raise OSError."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from pathlib import Path
+
+
+def make_directory(path: Path) -> None:
+    """Create a directory and its missing parents, for the owner only."""
+    if not path.is_dir():
+        make_directory(path.parent)
+        path.mkdir(0o700, exist_ok=True)
+        sync(path.parent)
+
+
+def private(path: str, flags: int) -> int:
+    """Open a file, and create it for the owner only. This is an `opener` for the built-in `open`."""
+    return os.open(path, flags, 0o600)
+
+
+def sync(path: Path) -> None:
+    """Wait until a file, or the list of a directory's entries, is on the disk."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def commit(draft: Path, path: Path) -> None:
+    """Give a complete file or directory its final name."""
+    sync(draft)
+    draft.replace(path)
+    sync(path.parent)
+
+
+def write_file(path: Path, data: bytes) -> None:
+    """Replace a file atomically."""
+    make_directory(path.parent)
+    draft = path.with_name(f".{path.name}.draft")
+    with open(draft, "wb", opener=private) as file:
+        file.write(data)
+    commit(draft, path)
+
+
+def file_digest(path: Path) -> str:
+    """Return the SHA-256 of a file, in hexadecimal."""
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()

@@ -1,0 +1,84 @@
+"""Builds the parts of the plugin on one node, and runs them."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any
+
+from kairos_core import JobHost, Stream
+from kairos_fleet.backup.backups import Backups
+from kairos_fleet.backup.holdings import Holdings
+from kairos_fleet.blobs.store import BlobStore
+from kairos_fleet.blobs.transfer import Blobs
+from kairos_fleet.errors import FleetError
+from kairos_fleet.inventory.publisher import Inventory
+from kairos_fleet.messages import Message
+from kairos_fleet.settings import BackupSettings, FleetSettings
+
+POLL_TIME = 5.0
+"""Seconds that an API request waits for a long operation. It must be below the timeout of the API client."""
+
+MAX_OPERATIONS = 16
+"""Long operations that API clients may have started, and whose results they have not read."""
+
+
+class Fleet:
+    """The inventory, the files and the backups of one node. `handlers` answer the requests of peers, by name."""
+
+    def __init__(self, host: JobHost, settings: FleetSettings, backup: BackupSettings) -> None:
+        # A machine that is moved to another cluster, even by mistake, keeps the backups of the previous one.
+        scope = hashlib.sha256(host.network_secret("fleet scope") + host.me.cluster.encode()).hexdigest()[:16]
+        self.host, self.directory = host, host.state_directory / "fleet" / scope
+        self.inventory = Inventory(host, holds_backups=backup.hold)
+        self.blobs = Blobs(host, BlobStore(self.directory / "blobs", settings.quota_mb * 1_000_000))
+        self.backups = Backups(Holdings(host, self.blobs, self.directory), self.inventory, backup)
+        self.handlers: dict[str, Callable[[Stream, Message], Awaitable[Message | None]]] = {
+            "blob": self.blobs.serve,
+            **self.backups.handlers,
+        }
+        self._operations: dict[str, asyncio.Task[Any]] = {}
+
+    async def run(self) -> None:
+        """Run all parts until cancelled."""
+        tasks = [asyncio.create_task(part.run()) for part in (self.inventory, self.blobs, self.backups)]
+        try:
+            await asyncio.gather(*tasks)
+        finally:
+            tasks += self._operations.values()
+            self._operations.clear()
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def handle(self, stream: Stream, request: Message) -> Message | None:
+        """Answer the request of a peer. Raises KairosError."""
+        handler = self.handlers.get(str(request.get("request")))
+        if handler is None:
+            raise FleetError("this version of Kairos does not know the request. Upgrade it")
+        return await handler(stream, request)
+
+    async def poll(self, name: str, start: Callable[[], Coroutine[Any, Any, Any]]) -> Message:
+        """Start a long operation unless it runs already, and wait a few seconds for it. Raises its error.
+
+        Returns `{"done": False}`, after which the client asks again, or `{"done": True, "result": …}`.
+        """
+        if name not in self._operations:
+            self._forget_one()
+            self._operations[name] = asyncio.create_task(start())
+        task = self._operations[name]
+        await asyncio.wait({task}, timeout=POLL_TIME)
+        if not task.done():
+            return {"done": False}
+        self._operations.pop(name, None)
+        if task.cancelled():
+            raise FleetError("the agent has stopped the operation. Try again")
+        return {"done": True, "result": task.result()}
+
+    def _forget_one(self) -> None:
+        if len(self._operations) >= MAX_OPERATIONS:
+            name = next((name for name, task in self._operations.items() if task.done()), None)
+            if name is None:
+                raise FleetError(f"{MAX_OPERATIONS} operations are already running. Try again later")
+            self._operations.pop(name).exception()  # its client is gone

@@ -1,0 +1,1 @@
+"""The versions, operating system and resources of each machine."""

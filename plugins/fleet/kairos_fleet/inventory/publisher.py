@@ -1,0 +1,111 @@
+"""Publishes this machine's inventory in the ledger, and reads those of the others.
+
+An inventory has only values that rarely change, so an idle cluster sends nothing for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import platform
+import random
+import shutil
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, __version__
+from kairos_fleet.inventory.versions import Machine, examine_skew, summarize
+from kairos_fleet.text import clean, safe_name
+
+TOPIC = "inventory"
+
+SPREAD, SMALL_NETWORK = 0.5, 5
+"""In a larger network than this, each further member adds up to this many seconds before an inventory is published.
+Machines that start together then finish joining first."""
+
+LONGEST_START = 30.0
+"""Seconds after which a machine publishes its inventory although Kubernetes is not ready on it."""
+
+
+class Inventory:
+    """The inventories of the machines in this node's cluster. An agent without this plugin has none."""
+
+    def __init__(self, host: JobHost, *, holds_backups: bool) -> None:
+        self._host, self._holds_backups = host, holds_backups
+        self._entries: Mapping[PeerId, Mapping[str, Any]] = {}
+        self._machines: dict[PeerId, Machine] = {}
+
+    async def run(self) -> None:
+        """Publish the inventory, and again whenever Kubernetes becomes ready, since it may have been upgraded."""
+        if self._host.engine is None:  # such as a bridge
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LONGEST_START):
+                await self._wait_until(is_ready=True)
+        await asyncio.sleep(random.uniform(0, SPREAD * max(0, len(self._host.members()) - SMALL_NETWORK)))  # noqa: S311
+        while True:
+            is_ready = self._host.engine_state is EngineState.READY
+            await self._publish(is_ready=is_ready)
+            if is_ready:
+                await self._wait_until(is_ready=False)
+            await self._wait_until(is_ready=True)
+
+    def machines(self) -> Mapping[PeerId, Machine]:
+        """Return the members of this cluster that have published an inventory."""
+        entries = self._host.published(TOPIC)
+        if entries != self._entries:
+            cluster = self._host.me.cluster
+            self._entries = entries
+            self._machines = {
+                peer: _read(peer, each) for peer, each in entries.items() if each.get("cluster") == cluster
+            }
+        return {peer: each for peer, each in self._machines.items() if self._host.is_member(peer)}
+
+    def facts(self) -> Mapping[str, str]:
+        """Return the line of the status that shows the versions."""
+        machines = self.machines()
+        return {"versions": summarize(machines.values())} if machines else {}
+
+    def examine(self) -> Sequence[Finding]:
+        """Return a finding for each unsupported version skew."""
+        cluster = self._host.cluster
+        return tuple(examine_skew(self.machines(), cluster.masters)) if cluster else ()
+
+    async def _wait_until(self, *, is_ready: bool) -> None:
+        async for _ in self._host.changes():
+            if (self._host.engine_state is EngineState.READY) == is_ready:
+                return
+
+    async def _publish(self, *, is_ready: bool) -> None:
+        host, me = self._host, self._host.me
+        version = host.published(TOPIC).get(me.peer, {}).get("kubernetes", "")
+        if is_ready and host.engine is not None:
+            with suppress(KairosError):
+                version = await host.engine.installed() or ""
+        entry = {
+            "name": me.name,
+            "cluster": me.cluster,
+            "agent": __version__,
+            "kubernetes": version,
+            "holds_backups": self._holds_backups,
+            "os": _system_name(),
+            "kernel": platform.release(),
+            "arch": platform.machine(),
+            "cpus": os.cpu_count(),
+            "memory": os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
+            "disk": shutil.disk_usage(host.state_directory).total,
+        }
+        host.publish(TOPIC, entry)
+
+
+def _read(peer: PeerId, entry: Mapping[str, Any]) -> Machine:
+    agent, kubernetes = clean(entry.get("agent"), 40) or "unknown", clean(entry.get("kubernetes"), 40)
+    return Machine(safe_name(entry.get("name"), peer), agent, kubernetes, entry.get("holds_backups") is True)
+
+
+def _system_name() -> str:
+    try:
+        return platform.freedesktop_os_release()["PRETTY_NAME"][:80]
+    except (OSError, ValueError):
+        return platform.system()

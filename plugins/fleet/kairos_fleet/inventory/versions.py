@@ -1,0 +1,76 @@
+"""Summarizes the versions in a cluster, and checks them against the version skew policy of Kubernetes. No I/O.
+
+Source: https://kubernetes.io/releases/version-skew-policy/
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
+
+from kairos_core import Finding, PeerId, Severity
+
+MAX_KUBELET_LAG = 3
+"""Minor versions by which a kubelet may be older than an API server. Before Kubernetes 1.25 it was two."""
+
+SHOWN = 3
+"""Versions, and names per version, that a summary lists."""
+
+_VERSION = re.compile(r"\b[vV]?1\.(\d{1,3})\.\d")
+
+
+@dataclass(frozen=True, slots=True)
+class Machine:
+    """The part of a machine's inventory that other machines use. `kubernetes` is empty if it has never been ready."""
+
+    name: str
+    agent: str
+    kubernetes: str
+    holds_backups: bool = True
+
+
+def summarize(machines: Collection[Machine]) -> str:
+    """Return one line, such as "Kairos 0.2.0; Kubernetes v1.33.4 (5 machines), v1.32.1 (node-3)"."""
+    agents = _versions([(each.agent, each.name) for each in machines])
+    engines = _versions([(each.kubernetes, each.name) for each in machines if each.kubernetes])
+    return f"Kairos {agents}; Kubernetes {engines}" if engines else f"Kairos {agents}"
+
+
+def _versions(pairs: list[tuple[str, str]]) -> str:
+    users = defaultdict(list)
+    for version, name in pairs:
+        users[version].append(name)
+    if len(users) == 1:
+        return pairs[0][0]
+    ranked = sorted(users, key=lambda version: (-len(users[version]), version))
+    more = [f"and {len(ranked) - SHOWN} more"] if len(ranked) > SHOWN else []
+    return ", ".join([*(f"{version} ({_names(users[version])})" for version in ranked[:SHOWN]), *more])
+
+
+def _names(names: Collection[str]) -> str:
+    return ", ".join(sorted(names)) if len(names) <= SHOWN else f"{len(names)} machines"
+
+
+def examine_skew(machines: Mapping[PeerId, Machine], masters: Collection[PeerId]) -> Iterator[Finding]:
+    """Yield a finding for each rule of the policy that the cluster breaks. Unknown versions are ignored."""
+    minors = {peer: int(found[1]) for peer, each in machines.items() if (found := _VERSION.search(each.kubernetes))}
+    servers = [minor for peer, minor in minors.items() if peer in masters]
+    if not servers:
+        return
+    oldest, newest = min(servers), max(servers)
+    workers = {peer: minor for peer, minor in minors.items() if peer not in masters}
+
+    def finding(peers: list[PeerId], problem: str, remedy: str) -> Finding:
+        names = _names([machines[peer].name for peer in peers])
+        return Finding("versions", Severity.WRONG, f"unsupported version skew: Kubernetes on {names} {problem}", remedy)
+
+    if behind := [peer for peer in masters if minors.get(peer, newest) < newest - 1]:
+        problem = f"is more than one minor version older than on another master (1.{newest})"
+        yield finding(behind, problem, "upgrade the older masters, one minor version at a time")
+    if ahead := [peer for peer, minor in workers.items() if minor > oldest]:
+        problem = f"is newer than on a master (1.{oldest})"
+        yield finding(ahead, problem, f"upgrade the masters first, or install 1.{oldest} on the workers")
+    if old := [peer for peer, minor in workers.items() if newest - minor > MAX_KUBELET_LAG - (minor < 25)]:
+        yield finding(old, f"is too old for a master (1.{newest})", f"upgrade these workers to 1.{oldest}")

@@ -1,0 +1,77 @@
+"""The job and the peer service `fleet`. The rest of the plugin is imported only after the cluster has formed."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from kairos_core import EngineState, Finding, Job, JobHost, Metric, PeerService, Stream
+from kairos_fleet.errors import FleetError
+from kairos_fleet.settings import NAME, BackupSettings, FleetSettings
+
+if TYPE_CHECKING:
+    from kairos_core import Control
+    from kairos_fleet.fleet import Fleet
+
+LONGEST_WAIT = 10
+"""Seconds after the election at which the job starts, even if Kubernetes is still starting and needs the CPU."""
+
+
+class FleetJob(Job):
+    """Publishes this machine's inventory, takes backups on a master, and keeps copies of other masters' backups."""
+
+    def __init__(self, settings: FleetSettings, backup: BackupSettings) -> None:
+        self._settings, self._backup = settings, backup
+        self._host: JobHost | None = None
+        self._fleet: Fleet | None = None
+
+    async def run(self, host: JobHost) -> None:
+        self._host, waited = host, 0
+        while self._fleet is None and waited < LONGEST_WAIT:
+            if host.cluster is not None:
+                if host.engine is None or host.engine_state is EngineState.READY:
+                    break
+                waited += 1
+            await asyncio.sleep(1)
+        await self.open().run()
+
+    def open(self) -> Fleet:
+        """Return the parts of the plugin, and load them on first use. Raises FleetError if the job has not started."""
+        if self._host is None:
+            raise FleetError("the agent is still starting. Try again in a few seconds")
+        if self._fleet is None:
+            from kairos_fleet.fleet import Fleet  # noqa: PLC0415 - keeps the agent's start fast
+
+            self._fleet = Fleet(self._host, self._settings, self._backup)
+        return self._fleet
+
+    def examine(self) -> Sequence[Finding]:
+        return (*self._fleet.inventory.examine(), *self._fleet.backups.health().findings()) if self._fleet else ()
+
+    def facts(self) -> Mapping[str, str]:
+        return {**self._fleet.inventory.facts(), **self._fleet.backups.health().facts()} if self._fleet else {}
+
+    def metrics(self) -> Sequence[Metric]:
+        return self._fleet.backups.health().metrics() if self._fleet else ()
+
+
+async def fleet_of(node: JobHost | Control) -> Fleet:
+    """Return the parts of this plugin on a node. Raises FleetError if the job `fleet` does not run there."""
+    job = node.job(NAME)
+    if not isinstance(job, FleetJob):
+        raise FleetError("this agent does not run the job 'fleet'. Add it to p2p.plugins.jobs, and restart the agent")
+    await asyncio.sleep(0)  # another job may have been started just before this one
+    return job.open()
+
+
+class FleetService(PeerService):
+    """Passes the requests of peers to the job."""
+
+    async def serve(self, stream: Stream, host: JobHost) -> None:
+        from kairos_fleet.messages import answer  # noqa: PLC0415
+
+        async def dispatch(request: Mapping[str, object]) -> Mapping[str, object] | None:
+            return await (await fleet_of(host)).handle(stream, request)
+
+        await answer(stream, dispatch)

@@ -1,0 +1,123 @@
+"""The plugin's routes in the agent's HTTP API. A long operation answers `{"done": false}`; the client asks again."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from typing import TYPE_CHECKING, Any
+
+from starlette.responses import FileResponse, Response
+
+from kairos_core import Call, ProtocolError, Refusal, Route, json_response, read_body
+from kairos_fleet.job import fleet_of
+
+if TYPE_CHECKING:
+    from kairos_fleet.backup.record import Listed
+    from kairos_fleet.blobs.store import Blob
+
+Document = dict[str, Any]
+
+
+async def _list(call: Call) -> Response:
+    backups = (await fleet_of(call.control)).backups
+    return json_response(
+        {"scope": backups.holdings.scope, "backups": [_document(each) for each in await backups.listing()]}
+    )
+
+
+async def _create(call: Call) -> Response:
+    fleet, body = await fleet_of(call.control), _body(call, operation=str, after=int, signature=str)
+
+    async def create() -> str:
+        return (await fleet.backups.request(body["after"], body["signature"])).id
+
+    return json_response(await fleet.poll(f"create {body['operation']}", create))
+
+
+async def _fetch(call: Call) -> Response:
+    fleet, body = await fleet_of(call.control), _body(call, operation=str)
+
+    async def fetch() -> None:
+        listed = await _find(call)
+        await fleet.backups.fetch(listed.record.blob, listed.copies)
+
+    return json_response(await fleet.poll(f"fetch {body['operation']}", fetch))
+
+
+async def _verify(call: Call) -> Response:
+    fleet, body = await fleet_of(call.control), _body(call, operation=str)
+
+    async def verify() -> list[tuple[str, str]]:
+        return await fleet.backups.check_copies(await _find(call))
+
+    return json_response(await fleet.poll(f"verify {body['operation']}", verify))
+
+
+async def _network_key(call: Call) -> Response:
+    return json_response({"seed": (await fleet_of(call.control)).backups.holdings.network_seed.hex()})
+
+
+async def _download(call: Call) -> Response:
+    path = (await fleet_of(call.control)).blobs.store.path(_blob(call, 1))
+    if not path.is_file():
+        raise Refusal(404, "not_found", f"this node does not have the file {path.name}")
+    return FileResponse(path, media_type="application/octet-stream")
+
+
+async def _upload(call: Call) -> Response:
+    fleet, body = await fleet_of(call.control), _body(call, size=int, offset=int, data=str)
+    try:
+        data = b64decode(body["data"], validate=True)
+    except ValueError:
+        raise Refusal(400, "bad_body", "data is not valid base64") from None
+    offset = await fleet.blobs.upload(_blob(call, body["size"]), body["offset"], data)
+    return json_response({"offset": offset, "peer": str(fleet.host.me.peer)})
+
+
+async def _find(call: Call) -> Listed:
+    for listed in await (await fleet_of(call.control)).backups.listing():
+        if listed.record.id == call.parameters["id"]:
+            return listed
+    raise Refusal(404, "not_found", f"there is no backup {call.parameters['id']!a}", "See: kairos backup list")
+
+
+def _blob(call: Call, size: int) -> Blob:
+    from kairos_fleet.blobs.store import Blob  # noqa: PLC0415 - keeps the agent's start fast
+
+    try:
+        return Blob(call.parameters["sha256"], size)
+    except ProtocolError:
+        raise Refusal(400, "bad_path", "expected a SHA-256 in lower-case hexadecimal, and a positive size") from None
+
+
+def _body(call: Call, **types: type) -> Document:
+    body = read_body(call)
+    if not isinstance(body, dict) or any(type(body.get(name)) is not kind for name, kind in types.items()):
+        expected = ", ".join(f"{name} ({kind.__name__})" for name, kind in types.items())
+        raise Refusal(400, "bad_body", f"expected a JSON object with: {expected}")
+    return body
+
+
+def _document(listed: Listed) -> Document:
+    record = listed.record
+    return {
+        "id": record.id,
+        "time": record.time,
+        "size": record.blob.size,
+        "sha256": record.blob.digest,
+        "snapshot": record.snapshot.to_json(),
+        "copies": [{"peer": str(peer), "name": name} for peer, name in zip(listed.copies, listed.names, strict=True)],
+        "record": record.to_json(),
+    }
+
+
+_BYTES = "application/octet-stream"
+
+ROUTES = (
+    Route("GET", "/api/v1/backups", _list, "The backups, newest first", Document),
+    Route("POST", "/api/v1/backups", _create, "Take a backup", Document, Document),
+    Route("POST", "/api/v1/backups/{id}/fetch", _fetch, "Fetch a backup to this node", Document, Document),
+    Route("POST", "/api/v1/backups/{id}/verify", _verify, "Check each copy of a backup", Document, Document),
+    Route("GET", "/api/v1/backup-key", _network_key, "The key without an operator key", Document, is_secret=True),
+    Route("GET", "/api/v1/blobs/{sha256}", _download, "A file on this node", is_secret=True, media=_BYTES),
+    Route("PUT", "/api/v1/blobs/{sha256}", _upload, "Upload a piece of a file", Document, Document),
+)

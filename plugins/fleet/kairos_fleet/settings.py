@@ -1,0 +1,22 @@
+"""The sections `p2p.fleet` and `p2p.backup`."""
+
+from __future__ import annotations
+
+from kairos_core import Settings, setting
+
+NAME = "fleet"
+"""The name of the job and of the peer service."""
+
+
+class FleetSettings(Settings):
+    """The section `p2p.fleet`."""
+
+    quota_mb: int = setting(default=2048, ge=1, description="Megabytes of disk for backups on this machine.")
+
+
+class BackupSettings(Settings):
+    """The section `p2p.backup`."""
+
+    enable: bool = setting(default=True, description="Back up the cluster regularly, and warn about old backups.")
+    interval: int = setting(default=3600, ge=10, le=7 * 86400, description="Seconds between two backups.")
+    hold: bool = setting(default=True, description="Keep encrypted copies of the masters' backups on this machine.")

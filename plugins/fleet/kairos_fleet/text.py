@@ -1,0 +1,36 @@
+"""Formats names, sizes and durations for messages."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from kairos_core import PeerId
+
+_HOST_NAME = re.compile(r"\w[\w.-]{0,252}", re.ASCII)
+
+
+def clean(value: object, limit: int = 80) -> str:
+    """Return a peer's text, shortened and without control characters; "" if the value is not text."""
+    return "".join(each if each.isprintable() else "?" for each in value[:limit]) if isinstance(value, str) else ""
+
+
+def safe_name(name: object, peer: PeerId) -> str:
+    """Return a machine's self-reported name if it is a host name, otherwise its short peer ID."""
+    return name if isinstance(name, str) and _HOST_NAME.fullmatch(name) else peer.short
+
+
+def format_size(size: int) -> str:
+    """Format a number of bytes, such as "2.5 MB"."""
+    unit, name = (1e9, "GB") if size >= 1e9 else (1e6, "MB") if size >= 1e6 else (1e3, "kB")
+    return f"{size / unit:.1f} {name}"
+
+
+def format_age(seconds: float) -> str:
+    """Format the time since an event, such as "12 min ago"."""
+    if seconds < 60:
+        return "less than a minute ago"
+    if seconds < 2 * 3600:
+        return f"{seconds // 60:.0f} min ago"
+    return f"{seconds // 3600:.0f} h ago" if seconds < 2 * 86400 else f"{seconds // 86400:.0f} days ago"
