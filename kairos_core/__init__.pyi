@@ -78,6 +78,13 @@ from kairos_core.interfaces.job import JobHost as JobHost
 from kairos_core.interfaces.job import Member as Member
 from kairos_core.interfaces.job import Metric as Metric
 from kairos_core.interfaces.peer_service import PeerService as PeerService
+from kairos_core.kernel.nft import delete_table as delete_table
+from kairos_core.kernel.nft import run_nft as run_nft
+from kairos_core.kernel.reconciler import KernelReconciler as KernelReconciler
+from kairos_core.kernel.state import DesiredLink as DesiredLink
+from kairos_core.kernel.state import DesiredState as DesiredState
+from kairos_core.kernel.sysctls import boot_id as boot_id
+from kairos_core.kernel.sysctls import has_ipv6 as has_ipv6
 from kairos_core.kubernetes.credentials import with_server as with_server
 from kairos_core.kubernetes.drain import ClusterNode as ClusterNode
 from kairos_core.kubernetes.drain import Kubectl as Kubectl

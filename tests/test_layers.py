@@ -33,6 +33,7 @@ LAYERS = [
     "health",
     "node",
     "host",
+    "kernel",
     "firewall",
     "overlay",
     "service",

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import chain
 from pathlib import Path
 
@@ -14,12 +14,14 @@ from kairos_core.agent.assembly import network_block
 from kairos_core.agent.plan_preview import possible_roles, preview_roles
 from kairos_core.config import Config
 from kairos_core.errors import NetworkError
-from kairos_core.firewall.rules import DELETE_TABLE, INSTALL_NFT, TABLE, PortFilter
-from kairos_core.host.commands import Command
+from kairos_core.firewall.rules import INSTALL_NFT, TABLE, PortFilter
 from kairos_core.host.lan_addresses import default_interface, lan_addresses
 from kairos_core.host.nftables import find_nft
 from kairos_core.interfaces.job import Job, JobHost
-from kairos_core.model import Inbound, NodePlan, Preview, Role
+from kairos_core.kernel.nft import delete_table, run_nft
+from kairos_core.kernel.reconciler import KernelReconciler
+from kairos_core.kernel.state import DesiredState
+from kairos_core.model import Finding, Inbound, NodePlan, Preview, Role
 from kairos_core.registry.builtin_names import elastic_ips, feature_of, is_used_by_kubernetes, wants_firewall
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import PluginRegistry
@@ -31,10 +33,7 @@ MARKER = "firewall"
 """A file in the state directory: the table may be loaded. Without it, nft is never run to clean up."""
 
 CHECK_INTERVAL = 30.0
-"""Seconds between two checks that the table is still loaded: `nft flush ruleset`, which a restart of the nftables
-service runs, deletes it. Raising it leaves the ports open for longer after that."""
-
-NFT_TIMEOUT = 20.0
+"""Seconds between two reads of the LAN interfaces, which the rules name."""
 
 
 def port_filter_of(config: Config, plugins: PluginRegistry, previews: Iterable[tuple[NodePlan, Preview]]) -> PortFilter:
@@ -63,22 +62,29 @@ class PortFilterJob(Job):
 
     def __init__(self, config: Config, plugins: PluginRegistry) -> None:
         self._config, self._plugins = config, plugins
-        self._loaded = ""
+        self._kernel = KernelReconciler()
+
+    def examine(self) -> Sequence[Finding]:
+        return tuple(self._kernel.examine(explained={TABLE}))
 
     async def run(self, host: JobHost) -> None:
         if not wants_firewall(self._config):
             await remove_port_filter(host.state_directory)
             return
         try:
-            await self._maintain(host)
+            async with self._kernel.running():
+                await self._maintain(host)
         except asyncio.CancelledError:
             if not host.is_needed:
                 await remove_port_filter(host.state_directory)
             raise
 
     async def _maintain(self, host: JobHost) -> None:
-        while host.me.role is None and await _is_loaded():  # the previous agent's table may cover a manually set role
-            await _wait_for_role_change(host, None)
+        # The previous agent's table may cover a manually set role.
+        if host.me.role is None and (previous := await _loaded_table()):
+            while host.me.role is None:
+                await self._load(previous, host.state_directory)
+                await _wait_for_role_change(host, None)
         while True:
             role = host.me.role
             wanted = await asyncio.to_thread(self._wanted, role)
@@ -88,13 +94,25 @@ class PortFilterJob(Job):
 
     async def _ensure(self, wanted: PortFilter, state: Path) -> None:
         if not wanted.is_effective:
+            self._kernel.want("firewall", DesiredState())
+            await self._kernel.load_tables()
             await remove_port_filter(state)
-            return
-        script = wanted.script(lan_addresses(), default_interface())
-        if script != self._loaded or not await _is_loaded():
-            await _load(script, state)
+        elif await self._load(wanted.script(lan_addresses(), default_interface()), state):
             logger.info("firewall: %s", wanted)
-            self._loaded = script
+
+    async def _load(self, script: str, state: Path) -> bool:
+        """Keep the firewall's nftables table loaded. Return True if that changed the table. Raises KairosError."""
+        problem = "p2p.vpn.firewall is on, but Kubernetes' ports are open"
+        if find_nft() is None:
+            raise NetworkError(f"{problem}: nft is missing. To fix it, {INSTALL_NFT}, or set p2p.vpn.firewall: false")
+        self._kernel.want("firewall", DesiredState(tables={TABLE: script}))
+        if self._kernel.has_table(TABLE):
+            return False
+        (state / MARKER).touch()
+        await self._kernel.load_tables()
+        if reason := self._kernel.table_failures.get(TABLE):
+            raise NetworkError(f"{problem}: {reason}. Use a kernel with nf_tables, or set p2p.vpn.firewall: false")
+        return self._kernel.has_table(TABLE)
 
     def _wanted(self, role: Role | None) -> PortFilter:
         """Return the port filter for all roles that this node may get, and for its current (perhaps manual) role."""
@@ -112,8 +130,12 @@ async def remove_port_filter(state: Path) -> list[str]:
         return []
     if find_nft() is None:
         logger.warning("nft is no longer installed, so the table %s stays until the next reboot", TABLE)
-    elif reason := await _nft(DELETE_TABLE):
-        raise NetworkError(f"cannot open Kubernetes' ports again: {reason}. As root, run: nft delete table {TABLE}")
+    else:
+        try:
+            await delete_table(TABLE)
+        except NetworkError as error:
+            advice = f"As root, run: nft delete table {TABLE}"
+            raise NetworkError(f"cannot open Kubernetes' ports again: {error}. {advice}") from None
     marker.unlink(missing_ok=True)
     return [f"removed the nftables table {TABLE}: Kubernetes' ports are no longer restricted to the VPN"]
 
@@ -127,28 +149,13 @@ async def _wait_for_role_change(host: JobHost, role: Role | None) -> None:
                     return
 
 
-async def _load(script: str, state: Path) -> None:
-    """Replace the firewall's nftables table. Raises KairosError."""
-    problem = "p2p.vpn.firewall is on, but Kubernetes' ports are open"
-    if find_nft() is None:
-        raise NetworkError(f"{problem}: nft is missing. To fix it, {INSTALL_NFT}, or set p2p.vpn.firewall: false")
-    (state / MARKER).touch()
-    if reason := await _nft(script):
-        raise NetworkError(f"{problem}: {reason}. Use a kernel with nf_tables, or set p2p.vpn.firewall: false")
-
-
-async def _is_loaded() -> bool:
-    if (nft := find_nft()) is None:
-        return False
-    _, rules, _ = await Command((nft, f"list chain {TABLE} input"), timeout=NFT_TIMEOUT).complete()
-    return "jump" in rules
-
-
-async def _nft(script: str) -> str:
-    """Run nft commands; return the error message, or "" on success. Raises KairosError."""
-    code, _, errors = await Command((find_nft() or "nft", script), timeout=NFT_TIMEOUT).complete()
-    reason = errors.strip().partition("\n")[0]
-    return f"nft failed ({reason})" if code else ""
+async def _loaded_table() -> str:
+    """Return the nft commands of the firewall's table in the kernel, or "" if it is missing or empty."""
+    try:
+        listed = await run_nft(f"list table {TABLE}")
+    except NetworkError:
+        return ""
+    return listed if "jump" in listed else ""
 
 
 def _union(groups: Iterable[Iterable[str]]) -> tuple[str, ...]:

@@ -7,19 +7,20 @@ from __future__ import annotations
 
 import logging
 import re
-import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Network, collapse_addresses, ip_network
 from pathlib import Path
 from typing import Any
 
-from kairos_core.errors import KairosError, NetworkError
+from kairos_core.errors import KairosError
 from kairos_core.firewall.rules import INSTALL_NFT
 from kairos_core.guest_access import INTERNET, NODES, AccessRule, GuestAccess
-from kairos_core.host.commands import Command
 from kairos_core.host.netlink import interface_addresses
 from kairos_core.host.nftables import find_nft
+from kairos_core.kernel.nft import delete_table
+from kairos_core.kernel.reconciler import KernelReconciler
+from kairos_core.kernel.state import DesiredState
 from kairos_core.model import Finding, Severity
 from kairos_core.prefixes import NEVER_ROUTED, Prefix
 from kairos_core.vpn_settings import VpnSettings
@@ -29,12 +30,7 @@ logger = logging.getLogger(__name__)
 TABLE_PREFIX = "kairos_guests_"
 """Name prefix of a table, and of its script in the state directory. Without a script, nft is never run."""
 
-CHECK_INTERVAL = 4.0
-"""Seconds for which a table counts as loaded, or a failure is not retried. `nft flush ruleset` deletes the table, and
-guests are unrestricted until the next check."""
-
-NFT_TIMEOUT = 20.0
-
+_CONTESTED = "another program keeps changing their nftables table"
 _PRIVATE = tuple(map(IPv4Network, ("10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "198.18.0.0/15")))
 _FAMILIES = {4: "ip", 6: "ip6"}
 _PING = {4: "icmp type echo-request", 6: "icmpv6 type echo-request"}
@@ -52,18 +48,25 @@ class GuestFilter:
     """Filters guests on one VPN interface with nftables. So that errors block guests, a VPN plugin repeats two steps:
 
     1. Accept no source address from the guests that `blocked` returns, and wait until that is in effect.
-    2. Call `load`, also every few seconds without a change. If it returns True, start again.
+    2. Call `load`, also after each check of `kernel`, and every few seconds. If it returns True, start again.
     """
 
     def __init__(
-        self, settings: VpnSettings, state_directory: Path, *, address: IPv4Address, ula: IPv6Network | None
+        self,
+        settings: VpnSettings,
+        state_directory: Path,
+        *,
+        address: IPv4Address,
+        ula: IPv6Network | None,
+        kernel: KernelReconciler | None = None,
     ) -> None:
         """Set up the guest filter. `address` is this node's VPN address; `ula` is the VPN's IPv6 prefix."""
         self._settings, self._address = settings, address
         self._own = [ip_network(address), *([ip_network(ula.network_address + int(address))] if ula else [])]
         self._file = state_directory / (TABLE_PREFIX + re.sub(r"[^A-Za-z0-9]", "_", settings.interface))
         self._covered: frozenset[Prefix] = frozenset()
-        self._script, self._error, self._checked_at = "", "", 0.0
+        self._kernel, self._error = kernel or KernelReconciler(), ""
+        self.table = f"inet {self._file.name}"
         self.is_in_use = self._file.exists()
         """Whether the nftables table may be in the kernel. An earlier agent process may have loaded it."""
 
@@ -75,21 +78,17 @@ class GuestFilter:
         """Load the guests' nftables rules; return True if the blocked guests changed. `examine()` reports errors."""
         if not (guests or self.is_in_use):
             return False
-        script = self._make_script(guests.values()) if guests else ""
-        if script == self._script and time.monotonic() - self._checked_at < CHECK_INTERVAL:
-            return False
         before, sources = self._covered, frozenset(each for guest in guests.values() for each in guest.sources)
         self._covered &= sources
         self.is_in_use = True
         try:
-            await self._apply(script)
-        except (KairosError, OSError) as error:
-            if str(error) != self._error:
-                logger.warning("restricted guests cannot reach this node: %s", error)
-            self._covered, self._error = frozenset(), str(error)
-        else:
-            self._covered, self._error, self.is_in_use = sources, "", bool(guests)
-        self._script, self._checked_at = script, time.monotonic()
+            error = await self._apply(guests.values())
+        except (KairosError, OSError) as failure:
+            error = str(failure)
+        if guests and error and error != self._error:
+            logger.warning("restricted guests cannot reach this node: %s", error)
+        self._covered, self._error = frozenset() if error else sources, error if guests else ""
+        self.is_in_use = bool(guests or error)
         return self._covered != before
 
     def describe(self, access: GuestAccess) -> dict[str, Any]:
@@ -98,8 +97,9 @@ class GuestFilter:
 
     def examine(self) -> Iterator[Finding]:
         """Yield a finding while guests are blocked because their rules cannot be loaded."""
-        if self._error and self._script:
+        if self._error:
             remedy = INSTALL_NFT if find_nft() is None else "use a kernel with nf_tables and connection tracking"
+            remedy = "see the finding 'kernel state'" if self._error == _CONTESTED else remedy
             yield Finding("VPN guests", Severity.WRONG, f"restricted guests are blocked: {self._error}", remedy)
 
     @staticmethod
@@ -111,22 +111,21 @@ class GuestFilter:
             except (KairosError, OSError) as error:
                 logger.warning("%s. As root, run: nft delete table inet %s", error, file.name)
 
-    async def _apply(self, script: str) -> None:
-        if not script:
-            await _delete(self._file)
-        elif script != self._script or self._error or not await self._is_loaded():
+    async def _apply(self, guests: Collection[FilteredGuest]) -> str:
+        """Load or delete the table. Return why it is not loaded, or ""."""
+        script = self._make_script(guests) if guests else ""
+        if script and (not self._file.exists() or self._file.read_text() != script):
             self._file.touch(0o600)
-            self._file.write_text(script)  # it can be too long for an argument
-            await _nft("-f", str(self._file))
-
-    async def _is_loaded(self) -> bool:
-        try:
-            return "jump" in await _nft(f"list chain inet {self._file.name} prerouting")
-        except NetworkError:
-            return False
+            self._file.write_text(script)
+        self._kernel.want("guests", DesiredState(tables={self.table: script} if script else {}))
+        await self._kernel.load_tables()
+        if not guests:
+            await _delete(self._file)  # also a table of the previous agent
+            return ""
+        return "" if self._kernel.has_table(self.table) else self._kernel.table_failures.get(self.table, _CONTESTED)
 
     def _make_script(self, guests: Collection[FilteredGuest]) -> str:
-        """Return the nft commands that replace the guest filter table in one transaction.
+        """Return the nft commands that create the guest filter table.
 
         Priority -150 is after connection tracking and before DNAT, so rules see the address that the guest asked for.
         An allowed packet returns, so where the sources of two guests overlap, it must pass the rules of both.
@@ -148,7 +147,7 @@ class GuestFilter:
             allowed = (line for rule in access.rules or () for line in self._allow(rule))
             chains[f"rules_{number}"] = [*allowed, "counter drop"]
         body = "".join(f"chain {name} {{\n" + "\n".join(lines) + "\n}\n" for name, lines in chains.items())
-        return f"{_deletion(self._file)}table inet {self._file.name} {{\n{body}}}\n"
+        return f"table {self.table} {{\n{body}}}\n"
 
     def _allow(self, rule: AccessRule) -> Iterator[str]:
         for version, match in self._destinations(rule.target):
@@ -177,23 +176,7 @@ def _matches(field: str, networks: Iterable[Prefix]) -> Iterator[tuple[int, str]
             yield version, f"{family} {field} {{ {merged} }}"
 
 
-def _deletion(file: Path) -> str:
-    """Return nft commands that delete the table defined in an nft script. They succeed even if it does not exist."""
-    return f"add table inet {file.name}\ndelete table inet {file.name}\n"
-
-
 async def _delete(file: Path) -> None:
     if find_nft() is not None:
-        await _nft(_deletion(file))
+        await delete_table(f"inet {file.name}")
     file.unlink(missing_ok=True)  # noqa: ASYNC240 - one small file
-
-
-async def _nft(*arguments: str) -> str:
-    """Run nft and return its output. Raises KairosError."""
-    if (nft := find_nft()) is None:
-        raise NetworkError("nft is missing")
-    code, output, errors = await Command((nft, *arguments), timeout=NFT_TIMEOUT).complete()
-    if code:
-        reason = errors.strip().partition("\n")[0]
-        raise NetworkError(f"nft failed ({reason})")
-    return output

@@ -14,7 +14,7 @@ import errno
 import os
 import socket
 import struct
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import cache, partial
@@ -42,7 +42,7 @@ DEBOUNCE = 0.1
 """Seconds that `Monitor.wait` collects further changes: a new DHCP lease removes one address and adds another."""
 
 # Sources: linux/netlink.h, rtnetlink.h, if.h, if_addr.h and fib_rules.h.
-MAIN_TABLE, UNICAST, UNREACHABLE, THROW = 254, 1, 7, 9
+MAIN_TABLE, LOCAL_TABLE, UNICAST, LOCAL, UNREACHABLE, THROW = 254, 255, 1, 2, 7, 9
 _LINK, _ADDRESS, _ROUTE, _NEIGHBOR, _RULE = 16, 20, 24, 28, 32  # RTM_NEW*
 _MESSAGES = {_LINK: "ifinfmsg", _ADDRESS: "ifaddrmsg", _ROUTE: "rtmsg", _NEIGHBOR: "ndmsg", _RULE: "fibmsg"}
 # Each operation is an offset from RTM_NEW*, and the NLM_F_* flags.
@@ -50,7 +50,7 @@ _ADD, _REPLACE, _CHANGE, _DELETE, _DUMP = (0, 0x605), (0, 0x505), (0, 0x005), (1
 _ERROR, _DONE, _INTERRUPTED, _HEADER_SIZE = 2, 3, 0x10, 16
 _IFF_UP, _IFF_LOOPBACK, _IFF_POINTOPOINT, _IFF_MULTICAST = 0x1, 0x8, 0x10, 0x1000
 _TEMPORARY, _UNUSABLE = 0x01, 0x08 | 0x20 | 0x40  # IFA_F_*; unusable is duplicate, deprecated or tentative
-_SCOPE_GLOBAL, _SCOPE_LINK, _SCOPE_ANY, _CLONED, _LOOKUP = 0, 253, 255, 0x200, 1
+_SCOPE_GLOBAL, _SCOPE_LINK, _SCOPE_HOST, _SCOPE_ANY, _CLONED, _LOOKUP, _UNSET = 0, 253, 254, 255, 0x200, 1, 2**32 - 1
 _LINK_GROUP, _ADDRESS_GROUPS = 0x1, 0x10 | 0x100
 _GET, _LOOKUP_TABLE = (2, 0x005), 0x1000
 _LINK_ATTRIBUTES, _TYPE_MASK, _IFLA_MASTER, _IFLA_LINKINFO, _IFLA_INFO_KIND = 32, 0x3FFF, 10, 18, 1  # linux/if_link.h
@@ -122,6 +122,8 @@ class Rule:
     mark: int | None = None
     input_interface: str | None = None
     suppress_prefix_length: int | None = None
+    action: int = _LOOKUP
+    """UNREACHABLE rejects the packets instead."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,10 +211,13 @@ def create_interface(name: str, kind: str) -> None:
     _request(_LINK, _ADD, IFLA_IFNAME=name, IFLA_LINKINFO={"attrs": [("IFLA_INFO_KIND", kind)]})
 
 
-def configure_interface(name: str, *, mtu: int | None = None, alias: str | None = None, up: bool | None = None) -> None:
-    """Change an interface. None leaves a setting unchanged."""
+def configure_interface(
+    name: str, *, mtu: int | None = None, alias: str | None = None, up: bool | None = None, index: int = 0
+) -> None:
+    """Change an interface. None leaves a setting unchanged. If `index` selects the interface, it gets the name."""
     flags = {} if up is None else {"flags": _IFF_UP * up, "change": _IFF_UP}
-    _request(_LINK, _CHANGE, **flags, IFLA_IFNAME=name, IFLA_MTU=mtu, IFLA_IFALIAS=alias)
+    new_name = None if dict(socket.if_nameindex()).get(index) == name else name  # older kernels rename only when down
+    _request(_LINK, _CHANGE, **flags, index=index, IFLA_IFNAME=new_name, IFLA_MTU=mtu, IFLA_IFALIAS=alias)
 
 
 def delete_interface(name: str) -> None:
@@ -235,7 +240,7 @@ def add_route(route: Route, *, overwrite: bool = False) -> None:
     """Add a route. Unless `overwrite` is set, raise FileExistsError if a route has the same destination and metric."""
     is_on_link = route.interface and route.gateway is None and route.destination.prefixlen
     scope, source = _SCOPE_LINK if is_on_link else _SCOPE_GLOBAL, route.source and str(route.source)
-    operation = _REPLACE if overwrite else _ADD
+    scope, operation = _SCOPE_HOST if route.kind == LOCAL else scope, _REPLACE if overwrite else _ADD
     _request(_ROUTE, operation, **_route_fields(route), type=route.kind, scope=scope, RTA_PREFSRC=source)
 
 
@@ -250,24 +255,15 @@ def owned_routes(interface: str) -> dict[Prefix, Ip | None]:
     return {r.destination: r.source for r in routes() if r.protocol == PROTOCOL and r.interface == interface}
 
 
-def sync_routes(interface: str, wanted: Mapping[Prefix, Ip | None], keep: Collection[Prefix] = ()) -> dict[Prefix, str]:
-    """Make Kairos' routes on an interface match `wanted`, but never delete those in `keep`. Return errors by prefix."""
-    present = owned_routes(interface)
-    for prefix in present.keys() - wanted.keys() - set(keep):
-        delete_route(Route(interface, prefix))
-    failed = {}
-    for prefix, source in sorted(wanted.items() - present.items(), key=str):
-        try:
-            try:
-                add_route(Route(interface, prefix, source=source), overwrite=prefix in present)
-            except OSError as error:
-                if error.errno != errno.EINVAL or source is None:
-                    raise
-                add_route(Route(interface, prefix), overwrite=prefix in present)  # the source is missing or tentative
-        except OSError as error:
-            is_taken = error.errno == errno.EEXIST
-            failed[prefix] = "this machine has another route there" if is_taken else error.strerror or str(error)
-    return failed
+def owned_rules() -> list[Rule]:
+    """Return the routing rules that Kairos added. Returns nothing if the kernel has no policy routing."""
+    attributes = "FRA_SRC FRA_PRIORITY FRA_PROTOCOL FRA_TABLE FRA_FWMARK FRA_IIFNAME FRA_SUPPRESS_PREFIXLEN"
+    try:
+        return _read(_RULE, _rule, attributes)
+    except OSError as error:
+        if error.errno not in (errno.EOPNOTSUPP, errno.EAFNOSUPPORT):
+            raise
+        return []
 
 
 def add_rule(rule: Rule) -> None:
@@ -345,6 +341,24 @@ def _route(message: Any) -> _Decoded[Route]:
     )
 
 
+def _rule(message: Any) -> _Decoded[Rule]:
+    protocol = message.get_attr("FRA_PROTOCOL", PROTOCOL)  # Linux reports it since 4.17
+    if message["family"] not in _FAMILIES.values() or protocol != PROTOCOL:
+        return None
+    source = message.get_attr("FRA_SRC", bytes(4 if message["family"] == socket.AF_INET else 16))
+    suppressed = message.get_attr("FRA_SUPPRESS_PREFIXLEN", _UNSET)
+    rule = Rule(
+        message.get_attr("FRA_PRIORITY", 0),
+        ip_network((source, message["src_len"]), strict=False),
+        table=message.get_attr("FRA_TABLE") or None,
+        mark=message.get_attr("FRA_FWMARK"),
+        input_interface=message.get_attr("FRA_IIFNAME"),
+        suppress_prefix_length=None if suppressed == _UNSET else suppressed,
+        action=message["action"],
+    )
+    return 0, lambda _: rule
+
+
 def _neighbor(message: Any) -> _Decoded[Neighbor]:
     ip, mac = message.get_attr("NDA_DST"), message.get_attr("NDA_LLADDR")
     return (message["ifindex"], partial(Neighbor, ip=ip_address(ip), mac=mac)) if ip and mac else None
@@ -377,7 +391,7 @@ def _rule_fields(rule: Rule) -> dict[str, Any]:
     return {
         "family": _FAMILIES[rule.source.version],
         "src_len": rule.source.prefixlen,
-        "action": _LOOKUP,
+        "action": rule.action,
         "FRA_SRC": str(rule.source.network_address) if rule.source.prefixlen else None,
         "FRA_PRIORITY": rule.priority,
         "FRA_PROTOCOL": PROTOCOL,
@@ -430,7 +444,9 @@ def _layout(kind: int, attributes: str) -> tuple[int, frozenset[int]]:
     """Return the offset of a message's first attribute, and the type numbers of the named attributes."""
     message = _message_class(kind)
     start = _HEADER_SIZE + struct.calcsize("=" + "".join(code for _, code in message.fields))
-    return start, frozenset([name for name, *_ in message.nla_map].index(name) for name in attributes.split())
+    # An entry is (number, name, type), or (name, type) if its position is its number.
+    entries = (each if isinstance(each[0], int) else (at, *each) for at, each in enumerate(message.nla_map))
+    return start, frozenset(number for number, name, *_ in entries if name in attributes.split())
 
 
 @cache

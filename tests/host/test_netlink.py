@@ -120,23 +120,12 @@ class TestInNamespace:
         assert [each.gateway for each in netlink.routes(1000)] == [ip_address("192.0.2.9")]
         assert netlink.default_routes(6) == []
 
-    def test_syncing_routes_never_changes_routes_of_other_software(self):
-        ours, kept, foreign, ipv6 = map(ip_network, ("10.1.0.0/24", "10.2.0.0/24", "10.3.0.0/24", "fd01::/48"))
-        ip(f"route add {foreign} dev eth0")
-        failed = netlink.sync_routes("eth0", dict.fromkeys((ours, kept, foreign, ipv6)))
-        assert list(failed) == [foreign]
-        ip(f"route delete {ours}")
-        assert netlink.sync_routes("eth0", {ours: ip_address("192.0.2.1")}, keep=[kept]) == {}
-        assert ip("route show proto 75") == f"{ours} dev eth0 scope link src 192.0.2.1 {kept} dev eth0 scope link"
-        netlink.delete_route(netlink.Route("eth0", foreign))
-        assert netlink.sync_routes("eth0", {}) == netlink.owned_routes("eth0") == {}
-        assert ip(f"route show {foreign}")
-
     def test_adding_or_deleting_a_rule_twice_is_harmless(self):
         rule = netlink.Rule(100, ip_network("10.1.0.0/24"), table=7373, mark=75, input_interface="lo")
         for _ in range(2):
             netlink.add_rule(rule)
         assert ip("rule show priority 100") == "100: from 10.1.0.0/24 fwmark 0x4b iif lo lookup 7373 proto 75"
+        assert netlink.owned_rules() == [rule]
         for _ in range(2):
             netlink.delete_rule(rule)
         assert ip("rule show priority 100") == ""

@@ -90,6 +90,7 @@ async def test_pings_to_vpn_addresses_use_the_tunnel(lab: Lab) -> None:
     assert "dev kairos0" in (await agents[0].machine.run("ip", "route", "get", address)).stdout
     await reach({agents[0].machine: own, agents[1].machine: address}, 5)
     # Without the tunnel the address is unreachable: the lab's bridge does not route it.
+    await agents[0].stop(signal.SIGKILL)  # otherwise it brings the tunnel up again
     await agents[0].machine.run("ip", "link", "set", "kairos0", "down")
     assert await ping(agents[0].machine, address) is None
 

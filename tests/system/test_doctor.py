@@ -101,10 +101,10 @@ async def test_doctor_reports_no_problem_on_a_healthy_node(lab: Lab) -> None:
     await until(agents, lambda seen: all(each["me"]["engine"] == "ready" for each in seen), 60, "a cluster of two")
     for machine in lab.machines:
         assert await wrong(machine) == {}
-    await lab.machines[0].run("ip", "link", "set", "kairos0", "down")
-    assert "VPN tunnel" in await wrong(lab.machines[0])
-    await lab.machines[0].run("ip", "link", "set", "kairos0", "up")
-    assert await wrong(lab.machines[0]) == {}
+    await lab.machines[0].start("sh", "-c", "while sleep 0.1; do ip link set kairos0 down; done")
+    async with asyncio.timeout(60):
+        while not {"VPN tunnel", "kernel state"} <= (await wrong(lab.machines[0])).keys():
+            pass
 
 
 async def test_doctor_reports_a_vpn_that_reaches_no_peer(lab: Lab) -> None:

@@ -24,6 +24,7 @@ from kairos_core import (
 )
 from kairos_core.overlay.attachment import PSK_PURPOSE, lease_address, preview_attachment, require_free_pool
 from kairos_core.overlay.entries import RECORD_VERSION, VPN_TOPIC
+from kairos_core.overlay.forwarding import RP_FILTER, want_forwarding
 from kairos_core.overlay.guests import GUESTS_TOPIC, AdmittedGuest, add_to_view, admitted_guests
 from kairos_core.overlay.topology import RosterView, RoutePolicy
 from kairos_core.overlay.ula import ULA_PURPOSE, ula_address, ula_subnet
@@ -31,7 +32,6 @@ from kairos_net_vpn import preflight
 from kairos_net_vpn.dataplane.messages import Configure
 from kairos_net_vpn.host import masquerade
 from kairos_net_vpn.host.device import TunDevice
-from kairos_net_vpn.host.forwarding import ensure_forwarding
 from kairos_net_vpn.host.lan import Lan, is_up, read_lan
 from kairos_net_vpn.host.offloads import Offloads
 from kairos_net_vpn.members.admin_requests import AdminRequests, ThisNode
@@ -111,7 +111,7 @@ class VpnNetwork(Network):
         require_free_address(settings, address)
         device = self._device(host, address, lan)
         device.may_exist = handover.has_socket(host.state_directory, settings.interface)
-        ensure_forwarding(settings.routes, enable=settings.forward)
+        want_forwarding(device.kernel, settings)
         configure = self._configuration(host, device, lan)
         running = await handover.claim(host.state_directory, configure)
         with open_sockets(host, settings, running) as (udp, handover_socket):
@@ -125,7 +125,7 @@ class VpnNetwork(Network):
             node.outside.mirrored = outside
             try:
                 await supervisor.start(running)
-                async with node.exits.running(), node.running():
+                async with device.kernel.running(node.after_kernel_check), node.exits.running(), node.running():
                     self._attached = node
                     attachment = Attachment(settings.interface, str(address), made=device.made, carries_pods=True)
                     yield attachment if settings.use else Attachment()
@@ -191,7 +191,8 @@ class _AttachedNode:
         self._policy = RoutePolicy(settings.accepted, settings.router, settings.routes)
         self._supervisor = supervisor
         self._device = device
-        self._routes, self._pods = Routes(device.name), PodRoutes(host, device.name, VPN_TOPIC)
+        self._routes = Routes(device.name, kernel=device.kernel)
+        self._pods = PodRoutes(host, device.name, VPN_TOPIC, kernel=device.kernel)
         if self._pods.pods.own:  # a new data plane must accept packets for these pods from the start
             supervisor.set_pods(map(str, self._pods.pods.own))
         self._port = port
@@ -205,8 +206,10 @@ class _AttachedNode:
         ula = device.ipv6.network if device.ipv6 is not None else None
         self._node = ThisNode(device.name, device.address.ip, settings.pool, port, mtu, host.secret(PSK_PURPOSE), ula)
         self.admin_requests = AdminRequests(host, self._node)
-        self.exits = Exits(host, settings, self._node)
-        self._guests = GuestRules(GuestFilter(settings, host.state_directory, address=device.address.ip, ula=ula))
+        self.exits = Exits(host, settings, self._node, kernel=device.kernel)
+        self._guests = GuestRules(
+            GuestFilter(settings, host.state_directory, address=device.address.ip, ula=ula, kernel=device.kernel)
+        )
         self.outside = OutsideEndpoints()
         self._awaited: dict[bytes, float] = {}  # when each live peer was first seen
         self._dead_peers, self._drops = DeadPeerDetection(), RecentDrops(DROP_WINDOW)
@@ -234,6 +237,12 @@ class _AttachedNode:
                 # The key never changes, so it stays. Without `port`, peers stop sending handshakes. The next start
                 # reuses `last_port`, because guests have that port in their wg-quick files.
                 self._host.publish(VPN_TOPIC, {"key": self._key, "last_port": self._port})
+
+    def after_kernel_check(self) -> None:
+        """React to nftables tables that were loaded late, or that another program keeps changing."""
+        self._guests.recheck()
+        if self.exits.start_offering():
+            self._publish()
 
     def _publish(self) -> None:
         entry: dict[str, Any] = {"key": self._key, "records": RECORD_VERSION, "port": self._port}
@@ -270,7 +279,6 @@ class _AttachedNode:
                 now = asyncio.get_running_loop().time()
                 self._dead_peers.note(stats, now)
                 self._drops.note(stats, now)
-            self._routes.repair()
             self._refresh()
 
     def _publish_seen(self) -> None:
@@ -360,6 +368,7 @@ class _AttachedNode:
         yield from diagnose(condition)
         yield from self.exits.examine()
         yield from self._guests.filter.examine()
+        yield from self._device.kernel.examine(explained={self.exits.table, self._guests.filter.table, RP_FILTER})
 
 
 async def _retry_forever(what: str, work: Callable[[], Awaitable[None]]) -> None:

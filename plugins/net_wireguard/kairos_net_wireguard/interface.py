@@ -1,6 +1,7 @@
 """Creates and configures the kernel's WireGuard interface through netlink. Imported only while the VPN is running.
 
-pyroute2's `WireGuard` runs its own event loop, so `Interface` must be called from a worker thread.
+pyroute2's `WireGuard` runs its own event loop, so `Interface` must be called from a worker thread. The exceptions are
+`configure` and `set_routes`, which use the reconciler in the agent's event loop.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from pathlib import Path
 from pyroute2 import WireGuard
 from pyroute2.netlink.exceptions import NetlinkError
 
-from kairos_core import NetworkError, Prefix, netlink
+from kairos_core import DesiredLink, DesiredState, KernelReconciler, NetworkError, Prefix, netlink
 from kairos_core.overlay.topology import Ip
 from kairos_net_wireguard.kernel_state import KernelState, PeerChange
 from kairos_net_wireguard.messages import peer_attributes, read_state
@@ -48,15 +49,15 @@ class Interface:
 
     def __init__(self, settings: InterfaceSettings) -> None:
         self._settings = settings
+        self.kernel = KernelReconciler()
+        """Maintains the interface's MTU, addresses, up state and routes."""
 
     def ensure(self) -> KernelState:
-        """Create the WireGuard interface, or reuse the one that the previous agent left, and apply the settings."""
+        """Create the WireGuard interface, or reuse the one that the previous agent left, and open its UDP port."""
         settings = self._settings
         remove_interfaces(settings.owner, keep=settings.name)
         is_new = _create_if_missing(settings)
         try:
-            netlink.configure_interface(settings.name, mtu=settings.mtu)
-            _set_addresses(settings)
             self._open(is_new=is_new)
         except (NetlinkError, OSError, NetworkError) as error:
             if is_new:
@@ -67,9 +68,15 @@ class Interface:
         return self.read()
 
     def ensure_up(self) -> KernelState:
-        """Return the interface's state, after recreating it or bringing it up if necessary."""
+        """Return the interface's state, after recreating it if it was deleted."""
         link = netlink.find_interface(self._settings.name)
-        return self.read() if link is not None and link.is_up else self.ensure()
+        return self.read() if link is not None and link.alias == self._settings.owner else self.ensure()
+
+    def configure(self, index: int) -> None:
+        """Declare the MTU and addresses of the interface, which has this index."""
+        settings = self._settings
+        link = DesiredLink(name=settings.name, index=index, mtu=settings.mtu, addresses=settings.addresses)
+        self.kernel.want("interface", DesiredState(links=(link,)))
 
     def read(self) -> KernelState:
         """Return the interface's port and peers, as the kernel reports them."""
@@ -99,8 +106,8 @@ class Interface:
 
         Routes of other software are never changed.
         """
-        name = self._settings.name
-        return netlink.sync_routes(name, wanted) if netlink.find_interface(name) else {}
+        self.kernel.want("routes", DesiredState.of_routes(self._settings.name, wanted))
+        return self.kernel.route_failures(self._settings.name)
 
     def remove(self) -> None:
         """Delete the interface; the kernel deletes its addresses and routes too."""
@@ -159,15 +166,6 @@ def _create_if_missing(settings: InterfaceSettings) -> bool:
         except OSError as error:
             raise _creation_error(settings.name, error) from error
     return link is None
-
-
-def _set_addresses(settings: InterfaceSettings) -> None:
-    """Give the interface exactly the configured addresses. Keep link-local ones, which routing daemons need."""
-    for each in netlink.interface_addresses():
-        if each.interface == settings.name and each.own not in settings.addresses and not each.own.is_link_local:
-            netlink.delete_address(settings.name, each.own)
-    for address in settings.addresses:
-        netlink.add_address(settings.name, address)
 
 
 def _errno(error: NetlinkError | OSError) -> int:

@@ -12,7 +12,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv6Interface
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import Attachment, Finding, GuestFilter, Network, NetworkHost, VpnSettings
+from kairos_core import Attachment, Finding, GuestFilter, Network, NetworkHost, VpnSettings, has_ipv6
 from kairos_core.overlay.attachment import (
     PSK_PURPOSE,
     check_pool,
@@ -21,8 +21,9 @@ from kairos_core.overlay.attachment import (
     preview_attachment,
     require_free_pool,
 )
+from kairos_core.overlay.forwarding import want_forwarding
 from kairos_core.overlay.ula import ULA_PURPOSE, ula_address, ula_subnet
-from kairos_net_wireguard.host import Lan, ensure_forwarding, has_ipv6, read_lan
+from kairos_net_wireguard.host import Lan, read_lan
 from kairos_net_wireguard.node import AttachedNode, Place
 from kairos_net_wireguard.preflight import examine
 
@@ -69,11 +70,11 @@ class WireGuardNetwork(Network):
         lan = read_lan(settings.interface)
         require_free_pool(settings, lan.connected)
         address = await lease_address(host, settings)
-        ensure_forwarding(settings.routes, enable=settings.forward)
         place = _place(host, settings, address, lan)
         with ThreadPoolExecutor(1, "wireguard") as thread:
             in_thread = asyncio.get_running_loop().run_in_executor
             interface = await in_thread(thread, lambda: _interface(host, settings, place))
+            want_forwarding(interface.kernel, settings)
             node = AttachedNode(host, settings, place, interface, thread)
             try:
                 async with node.running():

@@ -9,18 +9,20 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from concurrent.futures import Executor
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from ipaddress import IPv4Address, IPv6Network
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from kairos_core import Finding, GuestFilter, KairosError, NetworkHost, Prefix, VpnSettings
+from kairos_core import Finding, GuestFilter, KairosError, NetworkHost, Prefix, VpnSettings, boot_id
 from kairos_core.overlay.attachment import PSK_PURPOSE
 from kairos_core.overlay.entries import VPN_TOPIC
+from kairos_core.overlay.forwarding import RP_FILTER, read_sources, want_loose_reverse_path
 from kairos_core.overlay.guests import GUESTS_TOPIC, AdmittedGuest, add_to_view, admitted_guests
 from kairos_core.overlay.local_pods import LocalPods
 from kairos_core.overlay.subnets import MAX_OFFERED
 from kairos_core.overlay.topology import Ip, RosterView, RoutePolicy
 from kairos_net_wireguard.guests import configure, restricted
-from kairos_net_wireguard.host import FLANNEL, boot_id, loosen_reverse_path, read_lan
+from kairos_net_wireguard.host import read_lan
 from kairos_net_wireguard.kernel_state import EndpointSelection, KernelState, changes
 from kairos_net_wireguard.report import Condition, diagnose, report
 from kairos_net_wireguard.roster import Roster, WantedPeer, make_roster
@@ -64,12 +66,14 @@ class AttachedNode:
         self._interface, self._thread = interface, thread
         self._key = host.identity.exchange_key("vpn").public_key().public_bytes_raw()
         self._lan = read_lan(settings.interface)
-        self._pods = LocalPods(host, settings.interface, loosen_reverse_path)
+        self._pods = LocalPods(host, settings.interface, partial(want_loose_reverse_path, interface.kernel))
         self._endpoints = EndpointSelection()
         self._state = KernelState(0, 0)
         self._roster = Roster()
         self._admitted: Mapping[bytes, AdmittedGuest] = {}
-        self._filter = GuestFilter(settings, host.state_directory, address=place.address, ula=place.ula)
+        self._filter = GuestFilter(
+            settings, host.state_directory, address=place.address, ula=place.ula, kernel=interface.kernel
+        )
         self._pod_routes: frozenset[Prefix] = frozenset()
         self._gateways: Mapping[Prefix, IPv4Address] = {}
         self._since: dict[bytes, float] = {}  # when each live peer was first seen
@@ -89,10 +93,12 @@ class AttachedNode:
         If Kubernetes keeps running, the endpoint stays published. Raises NetworkError on entry.
         """
         self._state = await self._in_thread(self._interface.ensure)
+        self._interface.configure(self._state.index)
         self._publish()
         tasks = [asyncio.create_task(self._follow()), asyncio.create_task(self._maintain())]
         try:
-            yield
+            async with self._interface.kernel.running(self._changed.set):  # the interface may have been deleted
+                yield
         finally:
             for task in tasks:
                 task.cancel()
@@ -134,6 +140,7 @@ class AttachedNode:
             _log.warning("%s was recreated, so Kubernetes' routes and devices on it are lost", self._settings.interface)
             self._host.renew()
         self._state, self._lan = state, read_lan(self._settings.interface)
+        self._interface.configure(state.index)
         self._pods.refresh(self._lan.connected)
         self._gateways = await self._in_thread(self._interface.gateways) if self._pods.pods.own else {}
         peers = self._read_ledger()
@@ -149,7 +156,7 @@ class AttachedNode:
             self._changed.set()
         pods = self._routes_to_pods()
         routes = {**dict.fromkeys(self._roster.subnets), **pods}
-        failed = await self._in_thread(lambda: self._interface.set_routes(routes))
+        failed = self._interface.set_routes(routes)
         self._pod_routes = frozenset(pods.keys() - failed.keys())
         self._publish()  # publish last, when the kernel already accepts other nodes' pod traffic
         return next((f"{prefix} cannot be routed into the VPN: {reason}" for prefix, reason in failed.items()), "")
@@ -166,13 +173,8 @@ class AttachedNode:
         return self._roster.peers
 
     def _routes_to_pods(self) -> Mapping[Prefix, Ip | None]:
-        """Return the wanted routes to other nodes' pods, each with the source address that flannel's route uses.
-
-        That is the address of flannel's VXLAN device, the first of this node's pod network. Without that device, the
-        kernel chooses.
-        """
-        held = {network[0] for network, interface in self._lan.networks.items() if interface.startswith(FLANNEL)}
-        sources = {own.version: own[0] for own in self._pods.pods.own if own[0] in held}
+        """Return the wanted routes to other nodes' pods, each with the source address that flannel's route uses."""
+        sources = read_sources(self._pods.pods.own) if self._roster.pods else {}
         return {prefix: sources.get(prefix.version) for prefix in self._roster.pods} if self._pods.may_route else {}
 
     def _view(self) -> RosterView:
@@ -235,7 +237,8 @@ class AttachedNode:
 
     def examine(self) -> tuple[Finding, ...]:
         """Return the health findings for the running VPN."""
-        return (*diagnose(self._condition(), time.time()), *self._filter.examine())
+        kernel = self._interface.kernel.examine(explained={self._filter.table, RP_FILTER})
+        return (*diagnose(self._condition(), time.time()), *self._filter.examine(), *kernel)
 
 
 def _has_key(entry: Mapping[str, Any]) -> bool:

@@ -13,7 +13,7 @@ from kairos_net_wireguard import network
 from kairos_net_wireguard.interface import InterfaceSettings, owner_of
 from kairos_net_wireguard.kernel_state import KernelPeer, KernelState, PeerChange
 
-from kairos_core import Prefix
+from kairos_core import KernelReconciler, Prefix
 from kairos_core.overlay.topology import Ip
 
 
@@ -25,6 +25,8 @@ class FakeInterface:
         self.state: KernelState | None = None
         self.routes: Mapping[Prefix, Ip | None] = {}
         self.made = 0
+        self.kernel = KernelReconciler()
+        self.configured = 0
 
     def ensure(self) -> KernelState:
         if self.state is None:
@@ -33,6 +35,9 @@ class FakeInterface:
         return self.state
 
     ensure_up = ensure
+
+    def configure(self, index: int) -> None:
+        self.configured = index
 
     def apply(self, changes: Iterable[PeerChange]) -> None:
         assert self.state is not None

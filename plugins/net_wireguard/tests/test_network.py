@@ -29,7 +29,7 @@ def lan(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (network, node):
         monkeypatch.setattr(module, "read_lan", lambda tunnel: found)
     monkeypatch.setattr(network, "has_ipv6", lambda: True)
-    monkeypatch.setattr(node, "loosen_reverse_path", lambda tunnel: "")
+    monkeypatch.setattr(node, "want_loose_reverse_path", lambda kernel, tunnel: "")
     monkeypatch.setattr(local_pods, "ROUTE_DELAY", 0)
     monkeypatch.setattr(node, "DEBOUNCE", 0)
 
@@ -103,6 +103,7 @@ async def test_routes_to_the_pod_networks_of_other_nodes_are_added(
     host = ledger.host(1, directory=tmp_path)
     given = PodNetworks("kairos0", ("10.42.0.0/24",), ("10.42.0.0/16",))
     monkeypatch.setattr(FakeNetworkHost, "pods", given)
+    monkeypatch.setattr(node, "read_sources", lambda own: {4: own[0][0]})
     other(ledger, pods={"own": ["10.42.1.0/24"], "ranges": ["10.42.0.0/16"]})
     wireguard = WireGuardNetwork()
     async with wireguard.attach(host):
@@ -168,6 +169,7 @@ async def test_a_deleted_interface_is_recreated_and_the_agent_is_notified(
         ledger.notify()
         async with asyncio.timeout(60):
             await renewed.wait()
+        assert interface.configured == interface.state.index
 
 
 async def test_the_status_report_has_the_same_keys_as_the_vpn_plugins_report(

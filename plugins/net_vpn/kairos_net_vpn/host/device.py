@@ -13,9 +13,8 @@ import socket
 import struct
 from contextlib import suppress
 from ipaddress import IPv4Interface, IPv6Interface
-from pathlib import Path
 
-from kairos_core import NetworkError, interface_addresses, netlink
+from kairos_core import DesiredLink, DesiredState, KernelReconciler, NetworkError, boot_id, netlink
 
 _CLONE = "/dev/net/tun"
 _TUNSETIFF, _TUNSETPERSIST = 0x400454CA, 0x400454CB
@@ -38,9 +37,18 @@ class TunDevice:
     can be made persistent: it then stays, without a carrier, while no process has it open.
     """
 
-    def __init__(
-        self, name: str, address: IPv4Interface, mtu: int, ipv6: IPv6Interface | None = None, *, vnet: bool = True
+    def __init__(  # noqa: PLR0913 - the released signature, and the reconciler
+        self,
+        name: str,
+        address: IPv4Interface,
+        mtu: int,
+        ipv6: IPv6Interface | None = None,
+        *,
+        vnet: bool = True,
+        kernel: KernelReconciler | None = None,
     ) -> None:
+        self.kernel = kernel or KernelReconciler()
+        """Maintains the device's MTU, addresses and up state."""
         self.name = name
         self.address = address
         self._is_persistent = False
@@ -57,7 +65,7 @@ class TunDevice:
     @property
     def made(self) -> str:
         """The boot ID and interface index, which distinguish this device from an earlier one with the same name."""
-        return f"{_boot_id()}.{self._index}"
+        return f"{boot_id()}.{self._index}"
 
     def ensure(self) -> int:
         """Return the device's descriptor, creating the device if it does not exist or was deleted.
@@ -71,9 +79,8 @@ class TunDevice:
         self.may_exist = False
         try:
             fcntl.ioctl(self._descriptor, _TUNSETPERSIST, int(self._is_persistent))
-            _configure(self.name, self.address, self._mtu)
-            self._configure_ipv6()
             self._index = socket.if_nametoindex(self.name)
+            self._configure()
         except OSError as error:
             self.remove()
             raise NetworkError(
@@ -89,7 +96,7 @@ class TunDevice:
         with suppress(OSError):  # already deleted: `ensure` will recreate it
             fcntl.ioctl(descriptor, _TUNSETPERSIST, int(self._is_persistent))
             self._index = socket.if_nametoindex(self.name)
-        self._configure_ipv6()
+            self._configure()
 
     def set_persistent(self, persistent: bool) -> None:
         """Set whether the kernel keeps the device when no process has it open (TUNSETPERSIST)."""
@@ -99,19 +106,21 @@ class TunDevice:
                 with suppress(OSError):  # the device was deleted
                     fcntl.ioctl(self._descriptor, _TUNSETPERSIST, int(persistent))
 
-    def _configure_ipv6(self) -> None:
-        for each in interface_addresses():  # the previous agent may have had another address
-            is_ours = each.interface == self.name and each.own.version == 6 and each.has_global_scope
-            if is_ours and each.own != self.ipv6:
-                with suppress(OSError):
-                    netlink.delete_address(self.name, each.own)
-        if self.ipv6 is None:
-            return
-        try:
-            netlink.add_address(self.name, self.ipv6)  # without duplicate address detection: TUN has no NDP
-        except OSError as error:
-            _log.warning("cannot enable IPv6 on the tunnel %s: %s", self.name, error.strerror)
+    def _configure(self) -> None:
+        """Declare the device's desired state. Raises OSError if the device does not get its IPv4 address."""
+        addresses = (self.address, self.ipv6) if self.ipv6 else (self.address,)
+        link = DesiredLink(name=self.name, index=self._index, mtu=self._mtu, addresses=addresses)
+        # Otherwise the kernel adds a link-local address and sends IPv6 router solicitations through the tunnel.
+        mode = f"net/ipv6/conf/{self.name}/addr_gen_mode"
+        sysctls = {mode: _NO_GENERATED_ADDRESS} if os.access(f"/proc/sys/{mode}", os.W_OK) else {}
+        self.kernel.want("device", DesiredState(links=(link,), sysctls=sysctls))
+        present = [each.own for each in netlink.interface_addresses() if each.interface == self.name]
+        if self.address not in present:
+            raise OSError(errno.EINVAL, next(iter(self.kernel.failures.values()), "the device was deleted"))
+        if self.ipv6 is not None and self.ipv6 not in present:
+            _log.warning("cannot enable IPv6 on the tunnel %s, so it carries only IPv4", self.name)
             self.ipv6 = None
+            self._configure()
 
     def remove(self) -> None:
         """Close the device and let the kernel delete it, with its routes, once the data plane has closed it too."""
@@ -129,14 +138,6 @@ class TunDevice:
             return socket.if_nametoindex(self.name) == self._index
         except OSError:
             return False
-
-
-def _boot_id() -> str:
-    """Return the first part of the kernel's boot_id, which changes at each boot (see random(4))."""
-    try:
-        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()[:8]
-    except OSError:
-        return "0"
 
 
 def open_tun(name: str, *, vnet: bool = True, may_exist: bool = False) -> int:
@@ -186,19 +187,6 @@ def _creation_error(name: str, error: OSError) -> NetworkError:
         reason = f"{error.strerror}. "
         advice = "Set p2p.vpn.create: false to run without a VPN."
     return NetworkError(f"cannot create the tunnel {name!r}: {reason}{advice}")
-
-
-def _configure(name: str, address: IPv4Interface, mtu: int) -> None:
-    """Set MTU, address and prefix, and bring the interface up; the kernel adds the route. Raises OSError."""
-    # Otherwise the kernel adds a link-local address and sends IPv6 router solicitations through the tunnel.
-    with suppress(OSError), open(f"/proc/sys/net/ipv6/conf/{name}/addr_gen_mode", "w") as mode:
-        mode.write(_NO_GENERATED_ADDRESS)
-    netlink.configure_interface(name, mtu=mtu)
-    present = [each.own for each in interface_addresses() if each.interface == name and each.own.version == 4]
-    if present and address not in present:  # the previous agent had another lease
-        netlink.delete_address(name, present[0])
-    netlink.add_address(name, address)
-    netlink.configure_interface(name, up=True)
 
 
 def open_udp(port: int, last_port: int = 0) -> socket.socket:

@@ -6,6 +6,7 @@
     32753  IPv6 of this machine           our table, whose default route is the tunnel
     32753  IPv4 with no source yet        our table, which gives it the VPN address as its source
     32754  IPv4 from the VPN address      our table
+    32754  IPv6 of this machine           unreachable, if the tunnel has no IPv6
 
 Connections that already use a LAN address keep their route, so the administrator's SSH session survives.
 Sources: ip-rule(8), linux/fib_rules.h.
@@ -13,44 +14,39 @@ Sources: ip-rule(8), linux/fib_rules.h.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import IPv4Address, ip_network
 
-from kairos_core import netlink
+from kairos_core import DesiredState, netlink
 from kairos_net_vpn.host.socket_marks import MARK
 
 TABLE = 7373
 _PRIORITIES = range(32750, 32755)  # just before the main table, after the administrator's own rules
 _LINK_ONLY = ip_network("169.254.0.0/16"), ip_network("224.0.0.0/3")  # often use the default route; never tunneled
 _ANY = {4: ip_network("0.0.0.0/0"), 6: ip_network("::/0")}
+_NO_IPV6 = netlink.Rule(_PRIORITIES[-1], _ANY[6], input_interface="lo", action=netlink.UNREACHABLE)
 
 
-def install(interface: str, address: IPv4Address, *, has_ipv6: bool) -> None:
-    """Add the missing policy routing rules and routes for using an exit node. Raises OSError."""
+def desired_state(interface: str, address: IPv4Address, *, has_ipv6: bool) -> DesiredState:
+    """Return the policy routing rules and routes for using an exit node."""
     routes = [netlink.Route("", prefix, table=TABLE, kind=netlink.THROW) for prefix in _LINK_ONLY]
     routes.append(netlink.Route(interface, _ANY[4], table=TABLE))
-    rules = list(_rules(address, has_ipv6))
     if has_ipv6:
         routes.append(netlink.Route(interface, _ANY[6], table=TABLE))
-    elif os.path.exists("/proc/net/if_inet6"):
+    else:
         routes.append(netlink.Route("", _ANY[6], table=TABLE, kind=netlink.UNREACHABLE))
-    else:  # the kernel has no IPv6
-        rules = [rule for rule in rules if rule.source.version == 4]
-    for route in routes:
-        with suppress(FileExistsError):
-            netlink.add_route(route)
-    for rule in rules:
-        netlink.add_rule(rule)
+    return DesiredState(routes=tuple(routes), rules=tuple(_rules(address, has_ipv6)))
 
 
 def remove() -> None:
-    """Delete the exit node's policy routing rules and routes, including those left by a killed agent."""
+    """Delete the exit node's policy routing rules and routes that a killed agent has left."""
     for priority in reversed(_PRIORITIES):
         for prefix in _ANY.values():
             with suppress(OSError):  # no IPv6, or no CAP_NET_ADMIN
                 netlink.delete_rule(netlink.Rule(priority, prefix))
+    with suppress(OSError):
+        netlink.delete_rule(_NO_IPV6)
     for prefix in (*_ANY.values(), *_LINK_ONLY):
         with suppress(OSError):
             netlink.delete_route(netlink.Route("", prefix, table=TABLE))
@@ -63,5 +59,7 @@ def _rules(address: IPv4Address, has_ipv6: bool) -> Iterator[netlink.Rule]:
         yield netlink.Rule(specific, prefix, table=netlink.MAIN_TABLE, suppress_prefix_length=0)
     if has_ipv6:  # otherwise the kernel would choose a public source for new connections too
         yield netlink.Rule(public, ip_network("2000::/3"), table=netlink.MAIN_TABLE)
+    else:  # the kernel rejects the unreachable route if IPv6 is disabled on lo
+        yield _NO_IPV6
     for priority, source in ((unbound, "::/0"), (bound, f"{address}/32"), (unbound, "0.0.0.0/32")):
         yield netlink.Rule(priority, ip_network(source), table=TABLE, input_interface="lo")

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import socket
 import time
 from collections.abc import Collection, Mapping
 from ipaddress import IPv4Address, IPv6Address
 from typing import TypeAlias
 
-from kairos_core import Prefix, is_within, netlink
+from kairos_core import DesiredState, KernelReconciler, Prefix, is_within, netlink
 
 Source: TypeAlias = IPv4Address | IPv6Address | None
 """The preferred source address of a route; None lets the kernel choose."""
@@ -21,25 +20,20 @@ know all peers yet. A higher value keeps stale routes for longer."""
 class KernelRoutes:
     """Kairos' routes through one interface. Routes of other software are never changed."""
 
-    def __init__(self, interface: str) -> None:
-        self._interface = interface
-        self._index = 0
-        self._previous: set[Prefix] = set()  # added by the previous agent; kept for PREVIOUS_ROUTES_KEPT
-        self._keep_until = 0.0
+    def __init__(self, interface: str, *, kernel: KernelReconciler | None = None) -> None:
+        self._interface, self._kernel = interface, kernel or KernelReconciler()
+        self._previous = netlink.owned_routes(interface)  # added by the previous agent
+        self._keep_until = time.monotonic() + PREVIOUS_ROUTES_KEPT
+        self._declared: Mapping[Prefix, Source] | None = None
 
     def update(self, wanted: Mapping[Prefix, Source], pods: Collection[Prefix] = ()) -> dict[Prefix, str]:
-        """Add missing kernel routes and delete Kairos' obsolete ones. Return the error for each route that failed.
+        """Declare the routes, which deletes Kairos' obsolete ones. Return the error for each route that failed.
 
-        This also restores routes that were deleted, or lost with the interface. The previous agent's routes within
-        `pods` are removed immediately, because flannel has its own routes there.
+        The previous agent's routes within `pods` are removed immediately, because flannel has its own routes there.
         """
-        try:
-            index = socket.if_nametoindex(self._interface)
-        except OSError:  # the interface and its routes are gone; it is recreated with the data plane
-            return {}
-        if index != self._index:
-            self._index, self._previous = index, set(netlink.owned_routes(self._interface))
-            self._keep_until = time.monotonic() + PREVIOUS_ROUTES_KEPT
-        self._previous = {prefix for prefix in self._previous if not any(is_within(prefix, whole) for whole in pods)}
-        kept = self._previous if time.monotonic() < self._keep_until else ()
-        return netlink.sync_routes(self._interface, wanted, kept)
+        kept = self._previous.items() if time.monotonic() < self._keep_until else ()
+        self._previous = {prefix: source for prefix, source in kept if not any(is_within(prefix, p) for p in pods)}
+        if (declared := {**self._previous, **wanted}) != self._declared:
+            self._declared = declared
+            self._kernel.want("routes", DesiredState.of_routes(self._interface, declared))
+        return self._kernel.route_failures(self._interface)

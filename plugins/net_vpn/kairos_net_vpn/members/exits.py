@@ -5,18 +5,27 @@ For the data plane, an exit node is a peer with a default route, like the node i
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from kairos_core import DEFAULT_ROUTES, Finding, NetworkError, NetworkHost, PeerId, Severity, VpnSettings
+from kairos_core import (
+    DEFAULT_ROUTES,
+    DesiredState,
+    Finding,
+    KernelReconciler,
+    NetworkError,
+    NetworkHost,
+    PeerId,
+    Severity,
+    VpnSettings,
+    netlink,
+)
 from kairos_core.overlay.entries import VPN_TOPIC, parse_entry
 from kairos_core.overlay.topology import RoutePolicy
 from kairos_net_vpn.host import exit_rules, masquerade
-from kairos_net_vpn.host.forwarding import ensure_forwarding
 from kairos_net_vpn.host.socket_marks import mark_sockets
 from kairos_net_vpn.members.admin_requests import ThisNode, names_of
 
@@ -27,7 +36,6 @@ OFFER_FILE = "vpn-exit-offered"
 """Exists while this node masquerades, so that the next agent can clean up after one that was killed."""
 
 _CHECK = "exit node"
-_log = logging.getLogger(__name__)
 
 
 def remove_leftovers(state_directory: Path) -> None:
@@ -39,13 +47,15 @@ def remove_leftovers(state_directory: Path) -> None:
 class Exits:
     """Makes this node act as an exit node, or use one. `is_offered` is True while it masquerades for other nodes."""
 
-    def __init__(self, host: NetworkHost, settings: VpnSettings, node: ThisNode) -> None:
+    def __init__(
+        self, host: NetworkHost, settings: VpnSettings, node: ThisNode, *, kernel: KernelReconciler | None = None
+    ) -> None:
+        self._kernel, self.table = kernel or KernelReconciler(), masquerade.table_name(settings.interface)
         self._host, self._settings, self._node = host, settings, node
         self._file = host.state_directory / CHOICE_FILE
         self._offered = host.state_directory / OFFER_FILE
         self._chosen: PeerId | None = None
         self.is_offered = self._is_routed = False
-        self._offer_error = self._route_error = ""
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -56,7 +66,9 @@ class Exits:
             if self._settings.exit_node:
                 with suppress(OSError):  # a full disk must not stop the VPN
                     self._offered.touch(0o600)
-                await self._offer()
+                self._kernel.want("masquerade", DesiredState(tables={self.table: masquerade.commands(self._settings)}))
+                await self._kernel.load_tables()  # a failure is not fatal: the cluster still needs the VPN
+                self.start_offering()
             elif self._offered.exists():
                 await self._withdraw()
             yield
@@ -66,7 +78,9 @@ class Exits:
                 await self._withdraw()
 
     async def _withdraw(self) -> None:
-        await masquerade.disable(self._settings)
+        self._kernel.want("masquerade", DesiredState())
+        await self._kernel.load_tables()
+        await masquerade.disable(self._settings)  # also a table of the previous agent
         with suppress(OSError):
             self._offered.unlink()
 
@@ -79,7 +93,7 @@ class Exits:
             self._save(peer)
         except OSError as error:
             raise NetworkError(f"cannot write {self._file}: {error.strerror}. Nothing was changed") from None
-        self._chosen, self._route_error = peer, ""
+        self._chosen = peer
         if peer is None:
             self._unroute()
         self.repair()
@@ -88,18 +102,33 @@ class Exits:
             raise NetworkError(f"{failure}. An exit node needs a kernel with policy routing")
 
     def repair(self) -> None:
-        """Install the routing rules, or restore them if another process has removed them.
+        """Declare the routing rules for the selected exit node. The reconciler keeps them in the kernel.
 
         After a start, wait until the exit node is reachable: finding it may require DNS or time synchronization.
         """
-        if self._chosen is None or (not self._is_routed and self._fault(self._chosen)):
+        if self._chosen is None or self._is_routed or self._fault(self._chosen):
             return
-        self._is_routed, self._route_error = True, ""
-        try:
-            mark_sockets()
-            exit_rules.install(self._node.interface, self._node.address, has_ipv6=self._node.ula is not None)
-        except OSError as error:
-            self._route_error = f"cannot add exit node routes to {self._node.interface}: {error}"
+        node, self._is_routed = self._node, True
+        mark_sockets()
+        self._kernel.want("exit", exit_rules.desired_state(node.interface, node.address, has_ipv6=node.ula is not None))
+
+    def start_offering(self) -> bool:
+        """Act as an exit node if the masquerading table has been loaded. Return True if this call started that."""
+        if self.is_offered or not self._kernel.has_table(self.table):
+            return False
+        self._kernel.want("exit forwarding", DesiredState(forwarded=DEFAULT_ROUTES[:1]))
+        self.is_offered = True
+        return True
+
+    @property
+    def _route_error(self) -> str:
+        for change, reason in self._kernel.failures.items():
+            piece = change.piece
+            if isinstance(piece, netlink.Rule) or (
+                isinstance(piece, netlink.Route) and piece.table == exit_rules.TABLE
+            ):
+                return f"cannot {change} for the exit node: {reason}"
+        return ""
 
     def policy(self, configured: RoutePolicy) -> RoutePolicy:
         """Return the policy for accepting routes. A selected exit node replaces the default router `env.ROUTER`."""
@@ -123,8 +152,8 @@ class Exits:
 
     def examine(self) -> Iterator[Finding]:
         """Yield health findings about this node's role as an exit node, and about the exit node that it uses."""
-        if self._offer_error:
-            yield Finding(_CHECK, Severity.WRONG, self._offer_error, "install nftables, then restart the agent")
+        if reason := self._kernel.table_failures.get(self.table):
+            yield Finding(_CHECK, Severity.WRONG, f"this node cannot act as an exit node: {reason}", "install nftables")
         if self._chosen is None:
             return
         name = ascii(self._name(self._chosen))
@@ -136,20 +165,9 @@ class Exits:
         elif self._is_routed:
             yield Finding(_CHECK, Severity.OK, f"this machine reaches the internet through {name}")
 
-    async def _offer(self) -> None:
-        try:
-            await masquerade.enable(self._settings)
-        except NetworkError as error:  # not fatal: the cluster still needs the VPN
-            self._offer_error = f"this node cannot act as an exit node: {error}"
-            _log.warning("%s", self._offer_error)
-        else:
-            ensure_forwarding(DEFAULT_ROUTES[:1], enable=True)
-            self.is_offered = True
-
     def _unroute(self) -> None:
-        if self._is_routed:
-            exit_rules.remove()
-            self._is_routed = False
+        self._kernel.want("exit", DesiredState())
+        self._is_routed = False
 
     def _save(self, peer: PeerId | None) -> None:
         if peer is None:

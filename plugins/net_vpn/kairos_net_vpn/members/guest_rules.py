@@ -13,7 +13,7 @@ from kairos_core.overlay.guests import AdmittedGuest, guest_psk
 from kairos_net_vpn.dataplane.messages import SetPeer
 
 CHECK_INTERVAL = 5.0
-"""Seconds between two checks that the rules are still loaded."""
+"""Seconds between two updates of the rules, which name the networks of this machine."""
 
 
 def configure_guests(
@@ -57,6 +57,11 @@ class GuestRules:
             self._changed.set()
         blocked = self.filter.blocked(guests)
         return {**peers, **{key: replace(peers[key], addresses=(), routes=(), standby=()) for key in blocked}}
+
+    def recheck(self) -> None:
+        """Check soon whether the rules are loaded, so that guests are blocked while they are not."""
+        if self.filter.is_in_use:
+            self._changed.set()
 
     async def maintain(self, refresh: Callable[[], None], flush: Callable[[], Awaitable[object]]) -> None:
         """Keep the guests' firewall rules loaded in the kernel until the task is cancelled.

@@ -1,4 +1,4 @@
-"""Reads flannel's kernel tables to find the node for each pod network, and the source address that flannel uses.
+"""Reads flannel's kernel tables to find the node for each pod network.
 
 Flannel has this from Kubernetes. Its VXLAN backend fills two tables: the neighbour table has a link address for the
 first address of a node's pod network, and the bridge's forwarding table has the node's address for that link address.
@@ -9,11 +9,13 @@ flannel-io/flannel pkg/backend/vxlan/vxlan_network.go and pkg/backend/hostgw; li
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
-from kairos_core import Prefix, interface_addresses, netlink
+from kairos_core import keep_old_names, netlink
+from kairos_core.overlay.forwarding import FLANNEL
 from kairos_core.overlay.topology import Ip
-from kairos_net_vpn.host.reverse_path import FLANNEL
+
+keep_old_names(__name__)
 
 
 def read_pod_nodes(tunnel: str) -> Mapping[Ip, Ip]:
@@ -29,15 +31,6 @@ def read_pod_nodes(tunnel: str) -> Mapping[Ip, Ip]:
             if (each.interface, each.mac) in forwarded:
                 nodes[each.ip] = forwarded[each.interface, each.mac]
     return nodes
-
-
-def read_sources(own: Iterable[Prefix]) -> Mapping[int, Ip]:
-    """Return, for each IP version, the source address that flannel uses from this node to other nodes' pods.
-
-    That is the address of flannel's VXLAN device: the first of this node's pod network. With host-gw there is none.
-    """
-    held = {card.own.ip for card in interface_addresses() if card.interface.startswith(FLANNEL)}
-    return {prefix.version: prefix.network_address for prefix in own if prefix.network_address in held}
 
 
 def _neighbors(family: int) -> list[netlink.Neighbor]:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping
+from functools import partial
 
-from kairos_core import ConnectedNetwork, NetworkHost, Prefix
+from kairos_core import ConnectedNetwork, KernelReconciler, NetworkHost, Prefix
+from kairos_core.overlay.forwarding import read_sources, want_loose_reverse_path
 from kairos_core.overlay.local_pods import LocalPods
 from kairos_core.overlay.pods import PodAssignment, halves
 from kairos_core.overlay.topology import Ip
-from kairos_net_vpn.host import reverse_path
-from kairos_net_vpn.routing.flannel import read_pod_nodes, read_sources
+from kairos_net_vpn.routing.flannel import read_pod_nodes
 
 FLANNEL_INTERVAL = 1.0
 """Seconds between reads of flannel's tables, which cost 5 us per node. For up to this long, a node can falsely claim
@@ -20,8 +21,10 @@ the pod network of a node that publishes none."""
 class PodRoutes(LocalPods):
     """This node's pod networks, and its routes to the pod networks of other nodes."""
 
-    def __init__(self, host: NetworkHost, interface: str, topic: str) -> None:
-        super().__init__(host, interface, reverse_path.loosen, topic)
+    def __init__(
+        self, host: NetworkHost, interface: str, topic: str, *, kernel: KernelReconciler | None = None
+    ) -> None:
+        super().__init__(host, interface, partial(want_loose_reverse_path, kernel or KernelReconciler()), topic)
         self._ranges = frozenset(self.pods.ranges)
         self._nodes: Mapping[Ip, Ip] = {}
         self._read_at = -FLANNEL_INTERVAL

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 
-from kairos_core import PeerId, Prefix
+from kairos_core import KernelReconciler, PeerId, Prefix
 from kairos_core.overlay.subnets import SubnetAssignment
 from kairos_core.overlay.topology import Ip
 from kairos_net_vpn.host.kernel_routes import KernelRoutes
@@ -14,16 +14,15 @@ _log = logging.getLogger(__name__)
 
 
 class Routes:
-    """This node's kernel routes into the tunnel. Each change or failure is logged only once."""
+    """This node's kernel routes into the tunnel. Each change is logged only once."""
 
-    def __init__(self, interface: str) -> None:
+    def __init__(self, interface: str, *, kernel: KernelReconciler | None = None) -> None:
         self.wanted: Mapping[Prefix, Ip | None] = {}
         """The routes, each with its source address; None lets the kernel choose."""
         self._ranges: frozenset[Prefix] = frozenset()
-        self._kernel = KernelRoutes(interface)
+        self._kernel = KernelRoutes(interface, kernel=kernel)
         self._carriers: dict[Prefix, PeerId] = {}
         self._refused: dict[tuple[PeerId, Prefix], str] = {}
-        self._failed: dict[Prefix, str] = {}
 
     def update(self, subnets: SubnetAssignment, pods: Mapping[Prefix, Ip | None], ranges: frozenset[Prefix]) -> None:
         """Update the kernel routes to peers' subnets and pods. `ranges` lists the pod ranges that flannel also routes.
@@ -40,15 +39,9 @@ class Routes:
             if self._refused.get((peer, prefix)) != reason:
                 _log.info("the route %s of peer %s is not accepted: %s", prefix, peer, reason)
         self._carriers, self._refused = carriers, subnets.refused
-        wanted = {**dict.fromkeys(subnets.prefixes), **pods}
-        if wanted != self.wanted or ranges != self._ranges:
-            self.wanted, self._ranges = wanted, ranges
-            self.repair()
+        self.wanted, self._ranges = {**dict.fromkeys(subnets.prefixes), **pods}, ranges
+        self.repair()
 
     def repair(self) -> None:
-        """Write the desired routes into the kernel's table again, in case another process changed it."""
-        failed = self._kernel.update(self.wanted, self._ranges)
-        for prefix, reason in failed.items():
-            if self._failed.get(prefix) != reason:
-                _log.warning("cannot route %s into the tunnel: %s", prefix, reason)
-        self._failed = failed
+        """Pass the desired routes to the reconciler, which keeps them in the kernel."""
+        self._kernel.update(self.wanted, self._ranges)

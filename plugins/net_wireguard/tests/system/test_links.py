@@ -14,15 +14,17 @@ import pytest
 pytestmark = pytest.mark.system
 
 BEGIN = """
+import logging
 from dataclasses import replace
 from ipaddress import ip_address, ip_interface, ip_network
 from kairos_core import NetworkError, netlink
 from kairos_net_wireguard import interface
+logging.disable()
 interface.KIND = "bridge"
 addresses = (ip_interface("10.1.0.2/24"), ip_interface("fd00::1/64"))
 settings = interface.InterfaceSettings("kairos0", "kairos /state", bytes(32), (0,), 1420, addresses)
 assert interface._create_if_missing(settings)
-device = interface.Interface(settings)
+device, index = interface.Interface(settings), netlink.find_interface("kairos0").index
 """
 
 
@@ -39,9 +41,9 @@ def in_namespace(script: str) -> str:
 def test_the_interface_gets_exactly_the_desired_addresses_and_routes() -> None:
     output = in_namespace("""
 for number in (2, 2, 3):
-    interface._set_addresses(replace(settings, addresses=(ip_interface(f"10.1.0.{number}/24"), addresses[1])))
-print([str(each.own.ip) for each in netlink.find_interface("kairos0").addresses])
-netlink.configure_interface("kairos0", up=True)
+    device = interface.Interface(replace(settings, addresses=(ip_interface(f"10.1.0.{number}/24"), addresses[1])))
+    device.configure(index)
+print([str(each.own.ip) for each in netlink.find_interface("kairos0").addresses if not each.own.is_link_local])
 wanted = dict.fromkeys(map(ip_network, ("10.42.1.0/25", "fd01::/48", "10.1.0.0/24")))
 for _ in range(2):
     print(device.set_routes(wanted))
@@ -54,8 +56,8 @@ print([str(prefix.network_address) for prefix in netlink.owned_routes("kairos0")
 
 def test_routes_are_added_with_their_configured_source_address() -> None:
     output = in_namespace("""
-interface._set_addresses(replace(settings, addresses=(addresses[0], ip_interface("10.42.0.0/32"))))
-netlink.configure_interface("kairos0", up=True)
+device.configure(index)
+netlink.add_address("kairos0", ip_interface("10.42.0.0/32"))
 netlink.add_route(netlink.Route("kairos0", ip_network("10.42.1.0/24"), gateway=ip_address("10.1.0.3"), protocol=3))
 for source in (None, ip_address("10.42.0.0"), ip_address("10.42.9.0")):  # the last is not on this machine
     print(device.set_routes({ip_network("10.42.1.0/25"): source}), *netlink.owned_routes("kairos0").values())
