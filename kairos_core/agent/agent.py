@@ -128,6 +128,8 @@ class Node:
         self.job_host = self._make_job_host()
         self._services = PeerServices(self.parts.peer_services, self.job_host)
         self.jobs = JobRunner(self.parts.jobs, self.job_host)
+        if self.reconciler.engine is not None:
+            self.reconciler.engine.preparations = [job.before_kubernetes for job in self.parts.jobs.values()]
         self.failover = Failover(
             lambda: (self.reconciler.view, self.reconciler.actions.decision),
             closes_all=kind == "node",

@@ -2,8 +2,8 @@
 
 These images mount an in-memory overlay on /etc, so files there are lost at reboot, except in directories such as
 /etc/systemd and /etc/rancher. Files in /oem persist. If the image has a provider, its agent reads the same `p2p` block
-at each boot and starts EdgeVPN and Kubernetes. The image rewrites and enables that agent's unit at every boot, so only
-a drop-in can keep it from running.
+at each boot and starts EdgeVPN and Kubernetes. Our own provider hides it. Otherwise only a drop-in can keep that agent
+from running, because the image rewrites and enables its unit at every boot.
 
 Source: kairos-io/kairos, kairos-init/pkg/bundled/cloudconfigs (00_rootfs.yaml, 02_agent.yaml), immucore/pkg/op/fs.go,
 agent/pkg/constants/constants.go, agent/internal/bus/bus.go; kairos-io/provider-kairos, internal/provider/bootstrap.go
@@ -26,6 +26,7 @@ _IN_MEMORY = "run/overlay/etc/.overlay/upper"
 """The directory with all files written to /etc since the boot."""
 
 _PROVIDERS = ("system/providers", "usr/local/system/providers")
+_OUR_PROVIDER = "usr/local/bin/agent-provider-kairos"
 _READ_BY_PROVIDER = ("oem", "etc/kairos", "usr/local/cloud-config")
 
 _DROP_INS = "etc/systemd/system/kairos-agent.service.d"
@@ -58,6 +59,8 @@ def _below(file: Path, directory: Path) -> Path:
 
 
 def _is_provider_disabled(root: Path) -> bool:
+    if os.path.lexists(root / _OUR_PROVIDER):
+        return True
     try:
         return any(_CONDITION in file.read_text(errors="replace") for file in (root / _DROP_INS).glob("*.conf"))
     except OSError:  # only root can read the drop-in, or fix it

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from kairos_core.errors import PluginError, TransportError
 from kairos_core.interfaces.transport import Stream
-from kairos_core.model import EngineState, Finding, PeerId, Role
+from kairos_core.model import EngineState, Finding, NodePlan, PeerId, Role
 from kairos_core.settings import SecretStr
 
 if TYPE_CHECKING:
@@ -156,13 +156,19 @@ class JobHost(ABC):
 
 
 class Job(ABC):
-    """A background task in the node's event loop. The node never waits for a job."""
+    """A background task in the node's event loop. The node waits for a job only in `before_kubernetes`."""
 
     @abstractmethod
     async def run(self, host: JobHost) -> None:
         """Run until cancelled, or return if there is nothing to do on this node. Must not block the event loop.
 
         Raises KairosError on failure; the node reports the error and calls `run` again after five seconds.
+        """
+
+    async def before_kubernetes(self, plan: NodePlan) -> None:  # noqa: B027 - optional
+        """Prepare this machine. The node awaits this each time before its engine applies a Kubernetes configuration.
+
+        Raises EngineError to keep the engine from applying it; the node reports the error and tries again later.
         """
 
     def examine(self) -> Sequence[Finding]:

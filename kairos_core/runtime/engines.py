@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
 from kairos_core.errors import EngineError
 from kairos_core.interfaces import Engine
@@ -38,6 +38,8 @@ class EngineRunner:
         self.status = EngineStatus(EngineState.ABSENT)
         self.pods: PodNetworks | None = None
         """The networks of pods, as the engine last reported them; None while it has not."""
+        self.preparations: Sequence[Callable[[NodePlan], Awaitable[None]]] = ()
+        """The functions to await before the engine applies a plan."""
         self._changed = changed
         self.is_dismissed = False
         """True if Kubernetes was removed from this machine, and there has been no new plan since."""
@@ -150,6 +152,8 @@ class EngineRunner:
 
     async def _applied(self, plan: NodePlan) -> None:
         """Apply a Kubernetes configuration and report its progress, such as a download. Raises the engine's errors."""
+        for prepare in self.preparations:
+            await prepare(plan)
         watching = asyncio.create_task(self._watch())
         try:
             await self._engine.apply(plan)

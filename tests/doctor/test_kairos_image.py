@@ -47,7 +47,7 @@ def test_doctor_warns_that_a_file_in_the_ram_overlay_is_lost_at_reboot(root: Pat
     assert checks([root / "oem/kairos.yaml", built_in], root) == {}
 
 
-def test_doctor_reports_the_upstream_kairos_provider_until_it_is_disabled(root: Path) -> None:
+def test_doctor_reports_the_upstream_kairos_os_provider_until_it_is_disabled(root: Path) -> None:
     files = write(root, "oem/90_custom.yaml")
     remedies = checks(files, root)
     assert list(remedies) == ["provider"]
@@ -55,6 +55,11 @@ def test_doctor_reports_the_upstream_kairos_provider_until_it_is_disabled(root: 
     [drop_in] = (root / "etc/systemd/system/kairos-agent.service.d").iterdir()
     assert drop_in.read_text() == "[Unit]\nConditionPathExists=!/etc/systemd/system/kairos.service\n"
     assert checks(files, root) == {}
+
+
+def test_upstreams_provider_is_no_conflict_if_our_provider_hides_it(root: Path) -> None:
+    write(root, "usr/local/bin/agent-provider-kairos")
+    assert checks(write(root, "oem/90_custom.yaml"), root) == {}
 
 
 def test_without_systemd_doctor_suggests_an_image_without_the_upstream_provider(root: Path) -> None:

@@ -1,0 +1,111 @@
+"""Handles the event `agent.bootstrap`: saves the merged cloud-config, and installs the agent's service for it.
+
+Source of the steps: kairos-io/provider-kairos, internal/provider/bootstrap.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from kairos_core import ConfigError, load_yaml
+from kairos_os_provider import image, paths
+from kairos_os_provider.stages import run_logged, run_stage
+
+HOOK = Path("/usr/bin/kairos-agent.bootstrap.hook")
+
+_ENGINE_BLOCKS = {"k3s": "k3s", "k3s-agent": "k3s", "k0s": "k0s", "k0s-worker": "k0s"}
+"""The engine that each block enables, in upstream's order of precedence."""
+
+
+def bootstrap(config: str) -> str:
+    """Start the agent with this cloud-config, and return a message for the boot log. Raises ConfigError, OSError.
+
+    The agent restarts only if the configuration has changed. After an invalid one, it keeps the previous one.
+    """
+    blocks = _blocks(config)
+    has_network = blocks["p2p"] or any("network_token" in blocks[name] for name in ("kairos", "c3os"))
+    enabled = [engine for name, engine in _ENGINE_BLOCKS.items() if _is_enabled(blocks[name])]
+    if not has_network and not enabled:
+        return "no p2p network or Kubernetes is configured"
+    _refuse_upstream_installation()
+    files = {"cloud-config.yaml": config}
+    if has_network and (enabled[0] if enabled else image.installed_engine()) == "k0s":
+        files["00-defaults.yaml"] = "p2p: {plugins: {engine: k0s}}\n"
+    directory = _find_saved(files) or _save(files)
+    warnings = [asyncio.run(run_stage("kairos-agent.bootstrap"))]
+    if HOOK.exists():
+        warnings.append(asyncio.run(run_logged(str(HOOK))))
+    report = run_kairos("install", f"--config={directory}")
+    for older in set(paths.STATE.glob("config-*")) - {directory}:
+        shutil.rmtree(older)
+    return "\n".join([*(f"Warning: {warning}" for warning in warnings if warning), report])
+
+
+def run_kairos(*arguments: str) -> str:
+    """Run a `kairos` command of this installation, and return its output. Raises ConfigError with its error."""
+    command = [sys.executable, "-P", "-m", "kairos_core.cli", *arguments]
+    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise ConfigError(done.stderr.strip().removeprefix("Error: "))
+    return (done.stderr + done.stdout).strip()
+
+
+def _blocks(config: str) -> dict[str, Mapping[str, Any]]:
+    """Return the blocks that decide whether Kairos runs. A missing block is empty."""
+    try:
+        document = load_yaml(config) or {}
+    except (yaml.YAMLError, ValueError, RecursionError):
+        document = None  # the parser's message would quote the text, which holds secrets
+    if not isinstance(document, dict):
+        raise ConfigError("the cloud-config from kairos-agent is not a YAML mapping. Check it: kairos validate /oem")
+    found = {name: document.get(name) for name in ("p2p", "kairos", "c3os", *_ENGINE_BLOCKS)}
+    return {name: block if isinstance(block, dict) else {"": block} if block else {} for name, block in found.items()}
+
+
+def _is_enabled(block: Mapping[str, Any]) -> bool:
+    return block.get("enabled", block.get("enable")) is True
+
+
+def _refuse_upstream_installation() -> None:
+    if found := next(filter(Path.exists, image.UPSTREAM_FILES), None):
+        raise ConfigError(
+            f"upstream's provider has already set up this machine ({found} exists), so nothing was changed. "
+            "The two cannot share a cluster. To switch, follow docs/how-to/migrate.md."
+        )
+
+
+def _find_saved(files: Mapping[str, str]) -> Path | None:
+    wanted = {name: text.encode() for name, text in files.items()}
+    saved = sorted(paths.STATE.glob("config-*"))
+    return next((each for each in saved if {file.name: file.read_bytes() for file in each.iterdir()} == wanted), None)
+
+
+def _save(files: Mapping[str, str]) -> Path:
+    """Validate and save a configuration. It gets a new directory, so that `kairos install` restarts the agent."""
+    paths.STATE.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    paths.STATE.mkdir(mode=0o700, exist_ok=True)
+    directory = Path(tempfile.mkdtemp(prefix="config-", dir=paths.STATE))
+    try:
+        for name, text in files.items():
+            with open(os.open(directory / name, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
+                file.write(text.encode())
+                file.flush()
+                os.fsync(file.fileno())
+        run_kairos("validate", str(directory))
+    except (ConfigError, OSError) as error:
+        shutil.rmtree(directory)
+        if isinstance(error, OSError):
+            raise
+        problems = str(error).replace(str(directory / "cloud-config.yaml"), "the merged cloud-config")
+        raise ConfigError(f"{problems}\nFor the file and line, run: kairos validate") from None
+    return directory

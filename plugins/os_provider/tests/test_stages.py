@@ -1,0 +1,57 @@
+"""The role stages run once, in order, and a failing stage stops nothing."""
+
+import asyncio
+
+import pytest
+from kairos_os_provider import paths
+from kairos_os_provider.stages import RoleStages
+
+from kairos_core import Attachment, NodePlan, Role
+from kairos_testing.jobs import check_job
+
+
+@pytest.fixture
+def agent(tmp_path, monkeypatch):
+    """Install a fake kairos-agent that prints its arguments and fails."""
+    monkeypatch.setattr(paths, "STATE", tmp_path / "provider")
+    monkeypatch.setattr(paths, "STAGE_LOG", tmp_path / "log/stages.log")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    (tmp_path / "kairos-agent").write_text('#!/bin/sh\necho "$*"; exit 3\n')
+    (tmp_path / "kairos-agent").chmod(0o755)
+
+
+def plan(role):
+    return NodePlan(role=role, node_name="a", attachment=Attachment())
+
+
+async def test_the_job_passes_the_conformance_check(agent):
+    paths.STATE.mkdir()
+    await check_job(RoleStages)
+
+
+async def test_no_stage_runs_if_the_provider_did_not_install_the_agent(agent):
+    await RoleStages().before_kubernetes(plan(Role.WORKER))
+    assert not paths.STAGE_LOG.exists()
+
+
+async def test_a_failing_stage_runs_once_for_each_role_and_is_logged(agent, caplog):
+    paths.STATE.mkdir()
+    for role in (Role.WORKER, Role.WORKER, Role.HA, Role.WORKER):
+        await RoleStages().before_kubernetes(plan(role))
+    assert paths.STAGE_LOG.read_text().splitlines() == [
+        "run-stage provider-kairos.bootstrap.before.worker",
+        "run-stage provider-kairos.bootstrap.before.master/ha",
+    ]
+    assert paths.STAGE_LOG.stat().st_mode & 0o777 == 0o600
+    assert "before.worker failed with exit code 3" in caplog.text
+
+
+async def test_an_interrupted_stage_is_reported_while_it_runs_and_runs_again_later(agent, tmp_path):
+    paths.STATE.mkdir()
+    job = RoleStages()
+    task = asyncio.create_task(job.before_kubernetes(plan(Role.WORKER)))
+    await asyncio.sleep(0)
+    assert "before.worker is still running" in job.examine()[0].message
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
+    assert (job.examine(), list(paths.STATE.iterdir())) == ((), [])

@@ -1,0 +1,63 @@
+"""Release files for the tests. `./run dist` caches what it builds, so only the first test waits."""
+
+from __future__ import annotations
+
+import hashlib
+import shutil
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from release.runtime import native_architecture
+
+ROOT = Path(__file__).parents[2]
+
+
+def build_archive(architecture: str) -> Path:
+    done = subprocess.run(
+        [ROOT / "run", "dist", "--archive", architecture], capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    return Path(done.stdout.removesuffix("\n"))
+
+
+@pytest.fixture
+def archive_for() -> Callable[[str], Path]:
+    return build_archive
+
+
+@pytest.fixture
+def archive() -> Path:
+    """The archive for this machine's architecture."""
+    return build_archive(native_architecture())
+
+
+@pytest.fixture
+def publish() -> Callable[[Path, Path], Path]:
+    """Return a function that copies an archive into a new release directory, with install.sh and SHA256SUMS."""
+
+    def write(archive: Path, directory: Path) -> Path:
+        directory.mkdir()
+        shutil.copy(archive, directory)
+        shutil.copy(ROOT / "scripts/release/files/install.sh", directory)
+        (directory / "SHA256SUMS").write_text(f"{hashlib.sha256(archive.read_bytes()).hexdigest()}  {archive.name}\n")
+        return directory
+
+    return write
+
+
+@pytest.fixture
+def busybox_root() -> Callable[[Path], Path]:
+    """Return a function that creates a root directory whose only program is a static busybox."""
+
+    def create(root: Path) -> Path:
+        for name in ("bin", "dev", "etc/kairos", "proc", "run", "sys", "tmp", "usr/local"):
+            (root / name).mkdir(parents=True)
+        busybox = shutil.which("busybox")
+        assert busybox, "install busybox-static"
+        shutil.copy(busybox, root / "bin")
+        subprocess.run(["chroot", root, "/bin/busybox", "--install", "-s", "/bin"], check=True)
+        return root
+
+    return create
