@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,7 +14,9 @@ from kairos_core.install.versions import Versions
 
 
 def services() -> list[Installation]:
-    """Return the services that Kairos has installed on this machine."""
+    """Return the services that Kairos has installed on this machine. Without root, none can be changed."""
+    if os.geteuid() != 0:
+        return []
     running = running_init()
     init = running or installed_init()
     found = [Installation(each, is_live=running is not None) for each in (init, init.for_relay())] if init else []

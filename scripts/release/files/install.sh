@@ -64,7 +64,7 @@ fetch() {
         if command -v curl >/dev/null; then
             curl -fsSL --retry 2 --connect-timeout 30 --speed-time 60 -o "$2" "$source/$1"
         elif command -v wget >/dev/null; then
-            wget -q -T 60 -O "$2" "$source/$1"
+            wget -q -O "$2" "$source/$1" # no -T: the wget of Debian's static busybox crashes with it
         else
             fail "curl or wget is needed for a URL. Install one, or copy the release to this machine."
         fi

@@ -1,0 +1,180 @@
+"""The real archive runs on a machine that has no Python and no C library, and accepts third-party plugins."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shutil
+import subprocess
+import sys
+import time
+import zipfile
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+from release.runtime import MACHINES, native_architecture
+
+from kairos_core.cli import kairos
+from kairos_testing.agents import CONFIG, Agent, Network, until
+from kairos_testing.lab import Lab, Machine
+
+ROOT = Path(__file__).parents[2]
+pytestmark = pytest.mark.timeout(900)  # the first test builds the archive
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="chroot needs root")
+
+PYTHON = "/opt/kairos/current/bin/python"
+
+
+def output(*command: str | Path, check: bool = True) -> str:
+    done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+    assert (done.returncode == 0) == check, done.stdout
+    return done.stdout
+
+
+def test_the_self_test_passes_in_a_pip_installation() -> None:
+    result = CliRunner().invoke(kairos, ["self", "test"])
+    assert (result.exit_code, result.output.splitlines()[-1]) == (0, "opened a TLS stream")
+
+
+async def enter(machine: Machine, root: Path) -> tuple[str, ...]:
+    """Mount the machine's kernel interfaces and configuration in a root. Return the command that enters it."""
+    for name in ("dev", "proc", "sys", "run", "etc/kairos"):
+        await machine.run("mount", "--rbind", f"/{name}", str(root / name))
+    return ("chroot", str(root), "/bin/env", "PATH=/bin:/usr/local/bin")
+
+
+@pytest.mark.system
+@needs_root
+async def test_the_archive_runs_agents_with_a_vpn_and_name_resolution_in_a_root_with_only_busybox(
+    archive: Path, publish: Callable[[Path, Path], Path], busybox_root: Callable[[Path], Path], tmp_path: Path
+) -> None:
+    first, second = busybox_root(tmp_path / "first"), tmp_path / "second"
+    release = publish(archive, tmp_path / "release")
+    async with Lab(2) as lab:
+        one, two = lab.machines
+        await two.start("busybox", "httpd", "-f", "-p", "8000", "-h", str(release))
+        inside = await enter(one, first)
+        url = f"http://{two.ipv4}:8000"
+        script = f"until wget -qO /tmp/install.sh {url}/install.sh; do sleep 0.1; done; sh /tmp/install.sh {url}"
+        await one.run(*inside, "sh", "-c", script, timeout=300)
+        output("cp", "-al", first, second)
+        prefixes, agents, network = [inside, await enter(two, second)], [Agent(one), Agent(two)], Network.new(2)
+        for agent, prefix, root in zip(agents, prefixes, (first, second), strict=True):
+            # Only the seed's host name connects the agents.
+            (root / "etc/hosts").write_text(f"127.0.0.1 localhost\n{two.ipv4} seed.test\n")
+            settings = {"dns": True, "peers": ["seed.test:7373"], "plugins": {"disabled": ["discovery_mdns"]}}
+            agent.configure(network.cloud_config(role="none", **settings))
+            agent.process = await agent.machine.start(*prefix, "kairos", "start", "--config", CONFIG)
+        seen = await until(agents, lambda seen: all("attached" in each["milestones"] for each in seen), 120, "the VPN")
+        await eventually(one, *inside, "ping", "-c1", "-W1", f"{two.name}.kairos")
+
+        # A wildcard is not in /etc/hosts: the archive's C library must ask the other agent's DNS server over the VPN.
+        await two.run(*prefixes[1], "kairos", "name", "add", "*.apps", "192.0.2.7")
+        (first / "etc/resolv.conf").write_text(f"nameserver {seen[1]['me']['address']}\n")
+        resolve = "import socket; print(socket.gethostbyname('shop.apps.kairos'))"
+        assert await eventually(one, *inside, PYTHON, "-c", resolve) == "192.0.2.7\n"
+
+        processes = (await one.run(*inside, "ps", "-o", "comm")).stdout.split()
+        assert processes.count("kairos") == 2, "the agent and its data plane"
+        (first / "etc/pki/tls/certs").mkdir(parents=True)
+        shutil.copy("/etc/ssl/certs/ca-certificates.crt", first / "etc/pki/tls/certs/ca-bundle.crt")  # as on Fedora
+        count = "import ssl; print(ssl.create_default_context().cert_store_stats()['x509_ca'])"
+        assert int((await one.run(*inside, PYTHON, "-c", count)).stdout) > 0
+
+
+async def eventually(machine: Machine, *command: str) -> str:
+    """Wait until the ledger has spread so far that a command succeeds. Return its output."""
+    deadline = time.monotonic() + 60
+    while (done := await machine.run(*command, check=False)).code:
+        assert time.monotonic() < deadline, done
+        await asyncio.sleep(0.2)
+    return done.stdout
+
+
+@pytest.mark.thorough
+def test_the_archive_of_the_other_architecture_passes_its_self_test_under_qemu(
+    archive_for: Callable[[str], Path], tmp_path: Path
+) -> None:
+    (other,) = MACHINES.keys() - {native_architecture()}
+    output("tar", "-xzf", archive_for(other), "-C", tmp_path)
+    tree = tmp_path / "kairos"
+    # The launcher's command, with the emulator in front: registering it in binfmt_misc would change the host.
+    launcher = (tree / "bin/kairos").read_text().replace("\nexec ", f"\nexec qemu-{MACHINES[other]}-static ")
+    (tree / "bin/kairos").write_text(launcher)
+    assert output(tree / "bin/kairos", "self", "test").endswith("opened a TLS stream\n")
+    versions = json.loads(output(tree / "bin/kairos", "version", "--json"))
+    assert versions["kernel"].endswith(MACHINES[other])
+    assert {f"kairos-{each.name.replace('_', '-')}" for each in ROOT.glob("plugins/*/")} <= versions.keys()
+
+
+def wheel(directory: Path, name: str, code: str = "", *, requires: tuple[str, ...] = (), plugin: bool = True) -> Path:
+    """Write the wheel of a distribution with one module."""
+    path, info = directory / f"{name}-1.0-py3-none-any.whl", f"{name}-1.0.dist-info"
+    with zipfile.ZipFile(path, "w") as file:
+        file.writestr(f"{name}.py", code)
+        needs = "".join(f"Requires-Dist: {each}\n" for each in requires)
+        file.writestr(f"{info}/METADATA", f"Metadata-Version: 2.1\nName: {name}\nVersion: 1.0\n{needs}")
+        file.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+        file.writestr(f"{info}/entry_points.txt", f"[kairos.plugins]\n{name} = {name}\n" if plugin else "")
+        file.writestr(f"{info}/RECORD", "")
+    return path
+
+
+@pytest.mark.thorough
+def test_a_plugin_for_the_last_release_installs_beside_the_archive_and_survives_an_upgrade(
+    archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PIP_NO_INDEX", "1")
+    monkeypatch.setenv("PIP_FIND_LINKS", str(tmp_path))
+    home, command = tmp_path / "opt", tmp_path / "local/bin/kairos"
+
+    def activate(build: str, *, check: bool = True) -> str:
+        (tmp_path / "kairos/BUILD").unlink()  # it is a hard link into the installed version
+        (tmp_path / "kairos/BUILD").write_text(build)
+        places = ("--directory", home, "--prefix", tmp_path / "local")
+        return output(tmp_path / "kairos/bin/kairos", "self", "activate", *places, check=check)
+
+    output("tar", "-xzf", archive, "-C", tmp_path)
+    activate("old")
+    before = output("find", home / "old", "-type", "f")
+    code = (ROOT / "tests/system/outside_plugin/acme_file_discovery/__init__.py").read_text()
+    wheel(tmp_path, "acme_library", plugin=False)
+    wheel(tmp_path, "acme", f"{code}\nimport acme_library", requires=("kairos-core>=0.1,<0.2", "acme-library", "click"))
+    output(command, "plugins", "install", "acme")
+    assert output("find", home / "old", "-type", "f") == before
+    activate("new")
+    rows = json.loads(output(command, "plugins", "list", "--json"))
+    assert [(row["name"], row["state"]) for row in rows if row["distribution"] == "acme"] == [("file", "loaded")]
+
+    refused = {
+        "is part of the archive": wheel(tmp_path, "kairos_names"),
+        "needs kairos-missing": wheel(tmp_path, "lonely", requires=("kairos-missing",)),
+        "pip install failed": wheel(tmp_path, "outdated", requires=("click<8",)),
+    }
+    for reason, file in refused.items():
+        assert reason in output(command, "plugins", "install", file, check=False)
+    assert "p2p.plugins.disabled" in output(command, "plugins", "remove", "kairos-names", check=False)
+    output(command, "plugins", "install", wheel(tmp_path, "broken", "import missing"))
+    assert "the plugin broken of broken cannot be loaded" in activate("newer", check=False)
+    assert (home / "current").resolve().name == "new"
+    output(command, "plugins", "remove", "broken", "acme")
+    assert "acme" not in output(command, "plugins", "list")
+
+
+def test_a_machine_without_a_debian_source_gets_one_clear_error(tmp_path: Path) -> None:
+    (tmp_path / "apt.conf").write_text('Dir::Etc { sourcelist "/dev/null"; sourceparts "-"; };')
+    environment = {
+        "APT_CONFIG": str(tmp_path / "apt.conf"),
+        "XDG_CACHE_HOME": str(tmp_path),
+        "KAIROS_DEBIAN_MIRROR": "",
+    }
+    command = [sys.executable, "-m", "release", "--archive", "amd64"]
+    done = subprocess.run(
+        command, cwd=ROOT / "scripts", env=os.environ | environment, capture_output=True, text=True, check=False
+    )
+    assert (done.returncode, done.stdout) == (1, "")
+    (line,) = done.stderr.splitlines()
+    assert line.startswith("Error: the archive is built from Debian's packages")
