@@ -1,0 +1,1 @@
+"""Rollouts: one signed order changes many machines, in turns. See docs/explanation/rollouts.md."""

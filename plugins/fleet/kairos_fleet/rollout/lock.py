@@ -1,0 +1,42 @@
+"""A lock among the masters, held for each turn. It stays exclusive however outdated their ledgers are. No I/O.
+
+A master that wants the lock takes a ticket above the highest that it has seen. Every master publishes that highest
+ticket, and so promises that its own next ticket will be higher. The lowest ticket wins once all masters have
+made that promise, so one silent master stops all turns.
+
+Source: Ricart and Agrawala, "An Optimal Algorithm for Mutual Exclusion in Computer Networks" (1981).
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from kairos_fleet.rollout.state import State
+from kairos_fleet.rollout.view import View
+
+
+def acknowledged(view: View, state: State) -> State:
+    """Return this master's state with the highest ticket of all masters."""
+    seen = (view.states[peer].highest for peer in view.masters if peer in view.states)
+    return replace(state, highest=max([state.highest, *seen]))
+
+
+def requested(state: State) -> State:
+    """Return this master's state with a ticket."""
+    return state if state.ticket else replace(state, ticket=state.highest + 1, highest=state.highest + 1)
+
+
+def released(state: State) -> State:
+    """Return this master's state without a ticket and a turn."""
+    return replace(state, ticket=0, turn=None)
+
+
+def is_held(view: View, state: State) -> bool:
+    """Return True if this master holds the lock."""
+    for peer in view.masters - {view.me}:
+        other = view.states.get(peer)
+        if other is None or other.highest < state.ticket:
+            return False
+        if other.ticket and (other.ticket, peer) < (state.ticket, view.me):
+            return False
+    return state.ticket > 0

@@ -1,0 +1,97 @@
+"""The signed order of a rollout: what the machines should have, and in which sequence. No I/O.
+
+A cluster has at most one order of each kind. It is the signed value `rollout/CLUSTER/KIND`, so a newer one replaces it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field, fields
+from enum import StrEnum
+from functools import cached_property
+from typing import Any
+
+from kairos_core import PeerId
+
+KEY_LENGTH = 11
+"""Characters of a peer ID that name a machine in an order: 64 bits, and over 1,000 machines fit into one order."""
+
+
+def prefix(cluster: str) -> str:
+    """Return the start of the keys of a cluster's orders."""
+    return f"rollout/{cluster}/"
+
+
+def key_of(peer: PeerId) -> str:
+    """Return the text that names a machine in an order."""
+    return str(peer)[-KEY_LENGTH:]
+
+
+class Mode(StrEnum):
+    """What the operator wants of a rollout. A turn that has begun always ends, whatever the mode."""
+
+    RUNNING = "running"
+    PAUSED = "paused"
+    ABORTED = "aborted"
+
+
+@dataclass(frozen=True, kw_only=True)
+class Order:
+    """A rollout. Only the `Action` of its `kind` interprets `target`; `previous` is the target that undoes it.
+
+    Each of the `batches` has the keys of machines that take a turn together, separated by spaces. With `is_lasting`,
+    the order also applies to machines that join later. With `masters_first`, no worker changes before all masters have.
+    `attempt` increases when the operator resumes a halted rollout. `source` is the peer ID of the first member that has
+    the order's files.
+    """
+
+    kind: str
+    id: str
+    title: str
+    time: int
+    batches: tuple[str, ...]
+    target: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    previous: Mapping[str, Any] | None = field(default=None, repr=False)
+    mode: Mode = Mode.RUNNING
+    attempt: int = 1
+    skipped: str = ""
+    source: str = ""
+    is_lasting: bool = False
+    masters_first: bool = False
+    needs_backup: bool = False
+
+    @cached_property
+    def positions(self) -> Mapping[str, int]:
+        """The number of the batch of each planned machine, by its key."""
+        skipped = set(self.skipped.split())
+        return {key: at for at, batch in enumerate(self.batches) for key in batch.split() if key not in skipped}
+
+    def is_planned(self, peer: PeerId) -> bool:
+        """Return True if the machine is in one of the batches, and the operator has not skipped it."""
+        return key_of(peer) in self.positions
+
+    def applies_to(self, peer: PeerId) -> bool:
+        """Return True if the machine must follow this order."""
+        return self.is_planned(peer) or (self.is_lasting and key_of(peer) not in self.skipped.split())
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the order in JSON types."""
+        return {**asdict(self), "batches": list(self.batches), "mode": self.mode.value}
+
+    @classmethod
+    def from_json(cls, value: Mapping[str, Any]) -> Order:
+        """Parse the result of `to_json`; unknown keys are ignored. Raises KeyError, TypeError or ValueError."""
+        known = {each.name: value[each.name] for each in fields(cls) if each.name in value}
+        return cls(**known | {"batches": tuple(value["batches"]), "mode": Mode(value["mode"])})
+
+
+def read_orders(values: Mapping[str, Any]) -> dict[str, Order]:
+    """Parse the signed values under `prefix`, and return the orders by kind, oldest first. Skips unknown formats."""
+    orders = []
+    for kind, value in values.items():
+        try:
+            order = Order.from_json(value)
+        except (KeyError, TypeError, ValueError):
+            continue
+        orders += [order] if order.kind == kind else []
+    return {order.kind: order for order in sorted(orders, key=lambda order: (order.time, order.kind))}

@@ -1,0 +1,150 @@
+"""One machine's part in the rollouts. The machine saves this state, and then publishes it in the ledger. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
+from enum import StrEnum
+from itertools import islice
+from typing import Any
+
+from kairos_core import PeerId
+from kairos_fleet.rollout.order import Order
+from kairos_fleet.text import clean
+
+TOPIC = "rollout"
+
+MAX_REASON, MAX_KINDS, MAX_BATCH = 600, 16, 100
+"""Limits that keep a state within one ledger entry: characters of a reason, kinds of orders, machines in a turn."""
+
+
+class Step(StrEnum):
+    """How far a machine has come with an order. Before APPLYING, nothing that runs on the machine has changed."""
+
+    PREPARING = "preparing"
+    PREPARED = "prepared"
+    APPLYING = "applying"
+    REVERTING = "reverting"
+    DONE = "done"
+    FAILED = "failed"
+
+
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """A machine's step in one attempt of an order. `reason` says why it failed."""
+
+    id: str
+    attempt: int
+    step: Step
+    reason: str = ""
+    needs_drain: bool = False
+
+    def is_for(self, order: Order | Turn) -> bool:
+        """Return True if this progress counts for the order's current attempt. A finished machine stays finished."""
+        return self.id == order.id and (self.attempt == order.attempt or self.step is Step.DONE)
+
+
+class Phase(StrEnum):
+    """What the master that leads a turn is doing."""
+
+    BACKUP = "backup"
+    DRAIN = "drain"
+    CHECK = "check"  # that the turn may still happen
+    APPLY = "apply"
+    UNCORDON = "uncordon"
+    LOCAL = "local"  # the master restarts Kubernetes for a reason of its own
+
+
+@dataclass(frozen=True, slots=True)
+class Turn:
+    """The machines that may change now. Only the master that holds the lock has a turn, and it may name itself."""
+
+    phase: Phase
+    kind: str = ""
+    id: str = ""
+    attempt: int = 0
+    machines: tuple[PeerId, ...] = ()
+    drained: tuple[PeerId, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class State:
+    """`progress` and `halts` are by kind of order. All fields except `progress` and `active` count only on masters.
+
+    `active` is the order that the machine is applying; it is not published. `halts` records failures, so that a rollout
+    stays halted when the failed machine is off. `backup_for` is the ID of the last order for which this master took a
+    backup. See `lock.py` for `ticket` and `highest`.
+    """
+
+    progress: Mapping[str, Progress] = field(default_factory=dict)
+    active: Order | None = None
+    halts: Mapping[str, Progress] = field(default_factory=dict)
+    backup_for: str = ""
+    turn: Turn | None = None
+    ticket: int = 0
+    highest: int = 0
+    is_ready: bool = False
+
+
+def encode(state: State) -> dict[str, Any]:
+    """Return the published part of a state in JSON types."""
+    return {
+        "progress": _encode_table(state.progress),
+        "halts": _encode_table(state.halts),
+        "backup_for": state.backup_for,
+        "turn": None if state.turn is None else _encode_turn(state.turn),
+        "ticket": state.ticket,
+        "highest": state.highest,
+        "is_ready": state.is_ready,
+    }
+
+
+def decode(value: Any) -> State | None:
+    """Parse a peer's published state. Return None if it is invalid."""
+    try:
+        return State(
+            progress=_decode_table(value["progress"]),
+            halts=_decode_table(value["halts"]),
+            backup_for=clean(value["backup_for"]),
+            turn=None if value["turn"] is None else _decode_turn(value["turn"]),
+            ticket=_count(value["ticket"]),
+            highest=_count(value["highest"]),
+            is_ready=value["is_ready"] is True,
+        )
+    except (KeyError, TypeError, ValueError, AttributeError):
+        return None
+
+
+def _encode_table(table: Mapping[str, Progress]) -> dict[str, Any]:
+    return {kind: {**asdict(each), "step": each.step.value} for kind, each in table.items()}
+
+
+def _decode_table(table: Any) -> dict[str, Progress]:
+    return {
+        clean(kind): Progress(
+            clean(each["id"]),
+            _count(each["attempt"]),
+            Step(each["step"]),
+            clean(each["reason"], MAX_REASON),
+            each["needs_drain"] is True,
+        )
+        for kind, each in islice(table.items(), MAX_KINDS)
+    }
+
+
+def _encode_turn(turn: Turn) -> dict[str, Any]:
+    peers = {"machines": list(map(str, turn.machines)), "drained": list(map(str, turn.drained))}
+    return {"phase": turn.phase.value, "kind": turn.kind, "id": turn.id, "attempt": turn.attempt, **peers}
+
+
+def _decode_turn(turn: Any) -> Turn:
+    machines, drained = (tuple(map(PeerId.parse, turn[name][:MAX_BATCH])) for name in ("machines", "drained"))
+    return Turn(
+        Phase(turn["phase"]), clean(turn["kind"]), clean(turn["id"]), _count(turn["attempt"]), machines, drained
+    )
+
+
+def _count(value: object) -> int:
+    if type(value) is not int or not 0 <= value < 1 << 53:
+        raise ValueError("not a count")
+    return value

@@ -1,0 +1,99 @@
+"""What one machine knows about the rollouts, and what follows from that for everyone. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from kairos_core import PeerId
+from kairos_fleet.rollout.order import Order, key_of
+from kairos_fleet.rollout.state import MAX_BATCH, Progress, State, Step
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class View:
+    """The signed orders, the members of the cluster (`names`), and their published states, which may be outdated.
+
+    `masters` comes from the election and signed orders, so a worker cannot add itself. `has_cordons` is True if this
+    master has seen a node that a rollout has cordoned. `wants_local_turn` is True while this master wants to restart
+    Kubernetes without an order.
+    """
+
+    me: PeerId
+    orders: Mapping[str, Order]
+    names: Mapping[PeerId, str]
+    alive: frozenset[PeerId]
+    masters: frozenset[PeerId]
+    states: Mapping[PeerId, State]
+    is_ready: bool = False
+    has_cordons: bool = False
+    wants_local_turn: bool = False
+
+    def name(self, peer: PeerId) -> str:
+        """Return a machine's name for messages."""
+        return self.names.get(peer) or peer.short
+
+    def progress(self, peer: PeerId, order: Order) -> Progress | None:
+        """Return a machine's progress in the current attempt of an order, or None if it has reported none."""
+        found = self.states[peer].progress.get(order.kind) if peer in self.states else None
+        return found if found is not None and found.is_for(order) else None
+
+    def step(self, peer: PeerId, order: Order) -> Step | None:
+        """Return a machine's step in an order, or None if it has reported none."""
+        return found.step if (found := self.progress(peer, order)) else None
+
+    def unready_masters(self) -> list[PeerId]:
+        """Return the other masters that are offline, or whose Kubernetes is not ready."""
+        ready = {peer for peer in self.masters & self.alive if peer in self.states and self.states[peer].is_ready}
+        return sorted(self.masters - ready - {self.me})
+
+    def planned(self, order: Order) -> list[PeerId]:
+        """Return the members that an order names, in its sequence."""
+        found = (peer for peer in self.names if order.is_planned(peer))
+        return sorted(found, key=lambda peer: (order.positions[key_of(peer)], peer))
+
+
+def halt_reason(view: View, order: Order) -> str:
+    """Return why a rollout has halted, or "". Only a master, or a machine that the order names, can halt it."""
+    for master in sorted(view.masters & view.states.keys()):
+        halt = view.states[master].halts.get(order.kind)
+        if halt is not None and halt.is_for(order):
+            return halt.reason
+    return failure_among(view, order, view.planned(order))
+
+
+def failure_among(view: View, order: Order, machines: list[PeerId]) -> str:
+    """Return the name and reason of the first of these machines that has failed, or ""."""
+    for peer in machines:
+        if (progress := view.progress(peer, order)) and progress.step is Step.FAILED:
+            return f"{view.name(peer)}: {progress.reason}"
+    return ""
+
+
+def remaining(view: View, order: Order) -> list[PeerId]:
+    """Return the machines that a rollout still has to change, in sequence. Offline workers come when they return."""
+    planned = [peer for peer in view.planned(order) if peer in view.alive or peer in view.masters]
+    is_waiting = (Step.PREPARED, Step.APPLYING, Step.REVERTING)
+    late = sorted(peer for peer in view.alive if order.applies_to(peer) and view.step(peer, order) in is_waiting)
+    machines = [*planned, *late]
+    if order.masters_first:
+        machines = [*(peer for peer in planned if peer in view.masters), *sorted(view.masters), *machines]
+    return [peer for peer in dict.fromkeys(machines) if view.step(peer, order) is not Step.DONE]
+
+
+def unprepared(view: View, order: Order) -> list[PeerId]:
+    """Return the remaining machines that cannot take a turn yet. No turn begins while there is one."""
+    return [peer for peer in remaining(view, order) if view.step(peer, order) is not Step.PREPARED]
+
+
+def next_machines(view: View, order: Order) -> tuple[PeerId, ...]:
+    """Return the machines of a rollout's next turn: one master, one late machine, or the workers of one batch."""
+    machines = remaining(view, order)
+    if not machines or unprepared(view, order):
+        return ()
+    first = machines[0]
+    if first in view.masters or not order.is_planned(first):
+        return (first,)
+    batch = order.positions[key_of(first)]
+    together = (peer for peer in machines if order.positions.get(key_of(peer)) == batch)
+    return tuple(peer for peer in together if peer not in view.masters)[:MAX_BATCH]
