@@ -1,4 +1,4 @@
-"""The ledger topic `backups`, in which each master and each holder announces the newest backup that it has.
+"""The ledger topic `fleet-backups`, in which each master and each holder announces the newest backup that it has.
 
     {"newest": signed record}
     a master adds: "interval" (if it takes backups), "earlier" (masters of earlier generations), "error", "copy_error"
@@ -16,7 +16,7 @@ from kairos_core import ClusterInfo, JobHost, PeerId, ProtocolError
 from kairos_fleet.backup.masters import KnownMasters
 from kairos_fleet.backup.record import Record
 
-TOPIC = "backups"
+TOPIC = "fleet-backups"
 
 
 class Announcements:
@@ -64,9 +64,10 @@ class Announcements:
         latest = versions.get(record.master)
         return [peer for peer, each in versions.items() if peer in (each.master, *(latest or each).holders)]
 
-    def best(self) -> Record | None:
+    def best(self, *, of_current_masters: bool = False) -> Record | None:
         """Return the newest backup that a live machine holds or, if there is none, the newest announced one."""
-        ranked = sorted(set(self.newest.values()), key=lambda record: record.rank, reverse=True)
+        records = {each for each in self.newest.values() if not of_current_masters or self.is_master(each.master)}
+        ranked = sorted(records, key=lambda record: record.rank, reverse=True)
         reachable = (record for record in ranked if any(map(self.is_reachable, self.holders(record))))
         return next(reachable, ranked[0] if ranked else None)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
 import shutil
 import time
@@ -35,6 +36,9 @@ LOOK = 5.0
 RETRY, LAST_RETRY, TOLERATED_FAILURES = 60.0, 900.0, 2
 """Seconds until a failed backup is retried, growing with each failure; and the failures that cause no warning yet."""
 
+MAX_ADOPTED_SERIAL = 1 << 40
+"""The highest serial of a former master that this master continues. A hostile one must not use up all serials."""
+
 LONGEST_BACKUP = 1800.0
 """Seconds after which a backup is abandoned, so that a hanging snapshot does not block all later ones."""
 
@@ -49,6 +53,8 @@ class MasterDuties:
         self._lock, self._created, self._copied = asyncio.Lock(), asyncio.Event(), asyncio.Event()
         self._failures, self._error, self._retry_at = 0, "", 0.0
         self._ready_since: float | None = None
+        self._newest: Record | None = None
+        self._newest_since = -math.inf
 
     async def run(self) -> None:
         """Take and copy backups until cancelled. Returns if the engine has no datastore."""
@@ -116,8 +122,7 @@ class MasterDuties:
                 raise FleetError("another backup was taken in the meantime. See: kairos backup list")
             try:
                 async with asyncio.timeout(LONGEST_BACKUP):
-                    serial = max(int(time.time()), self._last_serial() + 1, (after or 0) + 1)
-                    record, key = await self._take(datastore, cluster, serial, final=final)
+                    record, key = await self._take(datastore, cluster, self._next_serial(after or 0), final=final)
             except TimeoutError:
                 raise FleetError(f"the backup did not finish within {LONGEST_BACKUP / 60:.0f} minutes") from None
             finally:
@@ -169,6 +174,12 @@ class MasterDuties:
         records = (*seen.newest.values(), *self._holdings.catalogue.records())
         return max((record.serial for record in records if seen.is_master(record.master)), default=0)
 
+    def _next_serial(self, after: int) -> int:
+        """Return a serial above all known ones, and above that of a request, so that it cannot be replayed."""
+        last, announced = self._last_serial(), self._holdings.announcements.newest.values()
+        adopted = (each for each in (after, *(record.serial for record in announced)) if each <= MAX_ADOPTED_SERIAL)
+        return max(int(time.time()), last + 1, max(adopted, default=0) + 1)
+
     def _is_due(self) -> bool:
         now, seen = time.monotonic(), self._holdings.announcements
         seen.update()
@@ -176,16 +187,21 @@ class MasterDuties:
             self._ready_since = None
             return False
         self._ready_since = now if self._ready_since is None else self._ready_since
-        me, newest = self._host.identity.peer_id, seen.best()
+        me, newest = self._host.identity.peer_id, seen.best(of_current_masters=True)
+        if newest and self._newest and newest.blob != self._newest.blob:
+            self._newest_since = now
+        self._newest = newest
         able = {me, *(peer for peer, entry in seen.of_masters.items() if entry.get("interval"))}
         # The master of the newest backup goes first, so the holders stay the same.
         turns = sorted(filter(seen.is_reachable, able), key=lambda peer: (not newest or peer != newest.master, peer))
         lag = TURN * turns.index(me)
         if now < max(self._ready_since + FIRST_DELAY + lag, self._retry_at) or self._lock.locked():
             return False
-        if newest is None or not seen.is_master(newest.master) or newest.generation != seen.cluster.generation:
+        if newest is None or newest.generation != seen.cluster.generation:
             return True
         if newest.master == me and newest.recipient != self._holdings.recipient:  # the operator key has changed
             return True
         is_lost = not any(map(seen.is_reachable, seen.holders(newest)))
-        return is_lost or abs(time.time() - newest.time) >= self._settings.interval + lag
+        # Masters whose clocks differ would otherwise find each other's backups old, and take turns without a pause.
+        age = min(abs(time.time() - newest.time), now - self._newest_since)
+        return is_lost or age >= self._settings.interval + lag

@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import math
 import os
 import secrets
 import time
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from weakref import WeakValueDictionary
 
@@ -28,7 +31,14 @@ CHUNK = 1 << 17
 SITE_PATIENCE, SITE_POLL = 30.0, 0.5
 """Seconds to wait for progress of the node that fetches for this site, and between two requests to that node."""
 
+SOURCE_TURN, GOOD_SPEED = 30.0, 500_000
+"""After this many seconds below this many bytes per second, the next source continues a transfer."""
+
+BACKGROUND_SPEED = 20_000_000
+"""Bytes per second of a transfer that nobody waits for. A higher value takes more CPU and disk time from Kubernetes."""
+
 SWEEP_INTERVAL = 3600.0
+"""Seconds between two searches for unused files."""
 
 MISMATCH = "its copy does not match the hash"
 
@@ -45,6 +55,14 @@ class LocalError(FleetError):
     """This machine cannot store the file, so another source would not help."""
 
 
+@dataclass(frozen=True, slots=True)
+class Download:
+    """A blob to fetch. `pace` is the shortest time in seconds between two of its pieces."""
+
+    blob: Blob
+    pace: float
+
+
 class Blobs:
     """Moves blobs between this node's store and its peers."""
 
@@ -55,8 +73,8 @@ class Blobs:
     async def run(self) -> None:
         """Delete unused files regularly, until cancelled."""
         while True:
-            await asyncio.sleep(SWEEP_INTERVAL)
             self.store.sweep()
+            await asyncio.sleep(SWEEP_INTERVAL)
 
     async def fetch(
         self, blob: Blob, sources: Iterable[PeerId], *, others: Iterable[PeerId] = (), is_temporary: bool = True
@@ -65,12 +83,13 @@ class Blobs:
 
         `sources` are the members that should have it; those at this site are asked first. `others` are members that
         fetch it at the same time: only one of them per site fetches from another site, and the rest fetch from that
-        one. A blob that is not temporary must fit within the quota. Pin it, or it is deleted after a day.
+        one. A blob that is not temporary must fit within the quota, and is fetched at BACKGROUND_SPEED. Pin it, or
+        it is deleted after a day.
         """
         async with self._lock(blob):
             if not await self.store.is_intact(blob):
                 with self.store.reserve(blob, is_temporary=is_temporary):
-                    await self._fetch(blob, list(sources), set(others))
+                    await self._fetch(Download(blob, 0 if is_temporary else CHUNK / BACKGROUND_SPEED), sources, others)
         return self.store.path(blob)
 
     async def upload(self, blob: Blob, offset: int, data: bytes) -> int:
@@ -133,56 +152,72 @@ class Blobs:
         with disk_errors("read the file"), self.store.path(blob).open("rb") as file:
             yield lambda offset, length: asyncio.to_thread(os.pread, file.fileno(), length, offset)
 
-    async def _fetch(self, blob: Blob, sources: list[PeerId], others: set[PeerId]) -> None:
+    async def _fetch(self, download: Download, sources: Iterable[PeerId], others: Iterable[PeerId]) -> None:
+        blob = download.blob
         me, members = self._host.me, {each.peer: each for each in self._host.members()}
         near = {peer for peer, each in members.items() if each.site == me.site and each.alive}
         known = [peer for peer in dict.fromkeys(sources) if peer in members and peer != me.peer]
         if near.isdisjoint(known):
             first = min(
-                (others & near) | {me.peer}, key=lambda peer: hashlib.sha256(f"{blob.digest}{peer}".encode()).digest()
+                near.intersection(others) | {me.peer},
+                key=lambda peer: hashlib.sha256(f"{blob.digest}{peer}".encode()).digest(),
             )
-            if first != me.peer and await self._fetch_through(blob, first):
+            if first != me.peer and await self._fetch_through(download, first):
                 return
-        problems = []
-        for peer in sorted(known, key=lambda peer: (not members[peer].alive, peer not in near)):
+        problems, queue = [], deque(sorted(known, key=lambda peer: (not members[peer].alive, peer not in near)))
+        while queue:
+            peer, before = queue.popleft(), self.store.received(blob)
             try:
-                await self._fetch_from(blob, peer)
-                return
+                if await self._fetch_from(download, peer, time.monotonic() + SOURCE_TURN if queue else math.inf):
+                    return
+                # A source that keeps a good speed continues, so a large file does not cross to another site.
+                is_fast = self.store.received(blob) - before >= GOOD_SPEED * SOURCE_TURN
+                queue.insert(0 if is_fast else len(queue), peer)
             except LocalError:
                 raise
             except KairosError as error:
                 problems.append(f"{safe_name(members[peer].name, peer)}: {error}")
         raise FleetError(f"cannot fetch the file {blob.digest[:8]}: {'; '.join(problems) or 'no member has it'}")
 
-    async def _fetch_through(self, blob: Blob, peer: PeerId) -> bool:
+    async def _fetch_through(self, download: Download, peer: PeerId) -> bool:
         """Wait until a neighbour has fetched the blob, and fetch it from there. Return False if that fails."""
         progress, deadline = 0, time.monotonic() + SITE_PATIENCE
         with suppress(KairosError):
             while time.monotonic() < deadline:
                 try:
-                    await self._fetch_from(blob, peer)
-                    return True
+                    return await self._fetch_from(download, peer, math.inf)
                 except MissingError as missing:
-                    if progress + CHUNK <= missing.received <= blob.size:
+                    if progress + CHUNK <= missing.received <= download.blob.size:
                         progress, deadline = missing.received, time.monotonic() + SITE_PATIENCE
                 await asyncio.sleep(SITE_POLL)
         return False
 
-    async def _fetch_from(self, blob: Blob, peer: PeerId) -> None:
+    async def _fetch_from(self, download: Download, peer: PeerId, deadline: float) -> bool:
+        """Fetch the rest of a blob from one peer. Return False if it is still incomplete at the deadline."""
+        blob = download.blob
+
         async def consume(data: bytes) -> None:
+            began = time.monotonic()
             try:
                 await self.store.append(blob, data)
             except FleetError as error:
                 raise LocalError(str(error)) from None
+            await asyncio.sleep(began + download.pace - time.monotonic())
+            if time.monotonic() > deadline and self.store.received(blob) < blob.size:
+                raise TimeoutError
 
         while True:
             start = self.store.received(blob)
-            if start < blob.size:
-                await self._read(blob, peer, range(start, blob.size), consume)
+            try:
+                if start < blob.size:
+                    await self._read(blob, peer, range(start, blob.size), consume)
+            except TimeoutError:
+                return False
             if await self.store.finish(blob):
-                return
-            if start == 0:  # otherwise the wrong bytes may have come from an earlier source
+                return True
+            if start == 0:
                 raise FleetError(MISMATCH)
+            deadline = math.inf  # the wrong bytes may be another source's, so this one must send the whole file alone
 
     async def _read(self, blob: Blob, peer: PeerId, part: range, consume: Callable[[bytes], Awaitable[None]]) -> None:
         request = {"digest": blob.digest, "size": blob.size, "offset": part.start, "length": len(part)}

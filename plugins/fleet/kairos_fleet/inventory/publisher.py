@@ -18,7 +18,7 @@ from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, __ve
 from kairos_fleet.inventory.versions import Machine, examine_skew, summarize
 from kairos_fleet.text import clean, safe_name
 
-TOPIC = "inventory"
+TOPIC = "fleet-inventory"
 
 SPREAD, SMALL_NETWORK = 0.5, 5
 """In a larger network than this, each further member adds up to this many seconds before an inventory is published.
@@ -43,8 +43,9 @@ class Inventory:
         with suppress(TimeoutError):
             async with asyncio.timeout(LONGEST_START):
                 await self._wait_until(is_ready=True)
-        await asyncio.sleep(random.uniform(0, SPREAD * max(0, len(self._host.members()) - SMALL_NETWORK)))  # noqa: S311
         while True:
+            spread = SPREAD * max(0, len(self._host.members()) - SMALL_NETWORK)
+            await asyncio.sleep(random.uniform(0, spread))  # noqa: S311 - not a secret
             is_ready = self._host.engine_state is EngineState.READY
             await self._publish(is_ready=is_ready)
             if is_ready:

@@ -1,0 +1,111 @@
+"""Retention, version skew and the warnings, as values."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from kairos_fleet.backup.health import Health
+from kairos_fleet.backup.policy import DAY, WEEK, retained
+from kairos_fleet.backup.record import Record
+from kairos_fleet.blobs.store import Blob
+from kairos_fleet.inventory.versions import Machine, examine_skew, summarize
+
+from kairos_core import Identity, PeerId, ProtocolError, Snapshot
+
+MASTER = Identity(b"m" * 32)
+SNAPSHOT = Snapshot(engine="k3s", version="v1.33.4", kind="sqlite", cluster_uid="uid", node_name="boss")
+
+
+def record(hour: int, **changes: object) -> Record:
+    fields = {"scope": "", "generation": 1, "serial": hour, "time": hour * 3600, "interval": 3600, "sealed_key": b""}
+    fields |= {"master": MASTER.peer_id, "recipient": MASTER.peer_id, "snapshot": SNAPSHOT}
+    return Record(blob=Blob(f"{hour:064x}", 1), **fields | changes)
+
+
+def hourly(hours: int, is_held=lambda _: True) -> list[Record]:
+    kept: list[Record] = []
+    for hour in range(hours):
+        kept = retained([*kept, record(hour)], is_held)
+    return kept
+
+
+def test_24_recent_7_daily_and_4_weekly_backups_are_kept() -> None:
+    kept = hourly(24 * 42)
+    assert {each.serial for each in kept} >= set(range(24 * 41, 24 * 42))
+    assert {each.time // DAY for each in kept} == {20, 27, 34, *range(35, 42)}
+    assert {each.time // WEEK for each in kept} == {2, 3, 4, 5}
+    assert len(kept) == 24 + 6 + 3
+
+
+def test_a_holder_of_one_backup_a_day_keeps_those_backups() -> None:
+    assert sum(each.serial % 24 == 0 for each in hourly(24 * 7, lambda each: each.serial % 24 == 0)) == 7
+
+
+def test_a_clock_that_was_far_ahead_does_not_make_newer_backups_expire() -> None:
+    kept = retained([*(record(hour, time=1 << 34) for hour in range(30)), record(30)], lambda _: True)
+    assert kept[0] == record(30)
+
+
+def test_the_last_backup_of_a_replaced_cluster_is_kept() -> None:
+    new = [record(hour, generation=2, time=0, snapshot=replace(SNAPSHOT, cluster_uid="new")) for hour in range(9, 99)]
+    assert [each.serial for each in retained([record(1), record(2), *new], lambda _: True) if each.generation == 1] == [
+        2
+    ]
+
+
+def test_a_record_is_valid_only_with_its_masters_signature() -> None:
+    signed = record(1).sign(MASTER)
+    assert Record.from_json(signed.to_json()) == signed
+    altered = {**signed.to_json(), "text": signed.text.replace('"serial":1', '"serial":2')}
+    odd = [{"text": text, "signature": ""} for text in ("[" * 4000, "7", '{"digest": []}', "\ud800")]
+    for value in (record(1).sign(Identity(b"w" * 32)).to_json(), altered, None, {"text": [], "signature": {}}, *odd):
+        with pytest.raises(ProtocolError):
+            Record.from_json(value)
+
+
+@pytest.mark.parametrize(
+    ("age", "changes", "expected"),
+    [
+        (7000, {}, "ok: 116 min ago, copies on one; volumes are not included"),
+        (3 * 3600, {}, "wrong: the newest backup is too old: it was taken 3 h ago"),
+        (-DAY, {}, "wrong: the newest backup is too old: it was taken in the future by this machine's clock"),
+        (3 * 3600, {"is_starting": True}, "ok: 3 h ago (too old), copies on one; volumes are not included"),
+        (3 * DAY, {"is_enabled": False}, "ok: 3 days ago, copies on one; volumes are not included"),
+        (5, {"copies": ()}, "ok: less than a minute ago, no copy off the master; volumes are not included"),
+        (600, {"copies": ()}, "wrong: the newest backup has no copy off the master"),
+        (
+            600,
+            {"copies": (), "has_other_machines": False},
+            "note: the newest backup has no copy off the master, and no other machine can hold one",
+        ),
+        (600, {"error": "boss: full"}, "note: backups fail on boss: full"),
+        (600, {"error": "boss: full", "newest": None}, "wrong: backups fail on boss: full"),
+        (600, {"newest": None, "is_expected": True}, "ok: none yet"),
+    ],
+)
+def test_the_finding_describes_the_newest_backup(age: int, changes: dict[str, object], expected: str) -> None:
+    health = Health(**{"now": 3600 * 99 + age, "newest": record(99), "copies": ("one",), **changes})
+    assert [f"{each.verdict}: {each.message}" for each in health.findings()] == [expected]
+
+
+@pytest.mark.parametrize(
+    ("masters", "workers", "problem"),
+    [
+        (["v1.33.4+k3s1", "v1.34.0"], ["v1.33.9", "v1.31.0", "", "fake"], None),
+        (["fake"], ["v1.33.0"], None),
+        (["v1.32.0", "v1.34.0"], [], "Kubernetes on n0 is more than one minor version older"),
+        (["v1.33.4", "v1.34.0"], ["v1.34.0"], "Kubernetes on n2 is newer than on a master (1.33)"),
+        (["v1.34.0"], ["v1.30.9"], "Kubernetes on n1 is too old for a master (1.34)"),
+        (["v1.27.0"], ["v1.24.0"], "Kubernetes on n1 is too old for a master (1.27)"),
+    ],
+)
+def test_unsupported_version_skew_is_reported(masters: list[str], workers: list[str], problem: str | None) -> None:
+    machines = {PeerId(bytes([n]) * 32): Machine(f"n{n}", "0.2.0", each) for n, each in enumerate(masters + workers)}
+    found = [each.message for each in examine_skew(machines, list(machines)[: len(masters)])]
+    assert [problem in each for each in found] == ([True] if problem else [])
+
+
+def test_the_summary_names_the_machines_with_a_rare_version() -> None:
+    machines = [Machine(f"n{n}", "0.2.0", "v1.33.4" if n else "v1.32.1") for n in range(6)]
+    assert summarize(machines) == "Kairos 0.2.0; Kubernetes v1.33.4 (5 machines), v1.32.1 (n0)"
