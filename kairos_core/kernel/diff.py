@@ -8,7 +8,7 @@ from enum import Enum
 from ipaddress import ip_network
 from typing import TypeAlias
 
-from kairos_core.host.netlink import LOCAL, LOCAL_TABLE, MAIN_TABLE, PROTOCOL, UNICAST, InterfaceAddress, Route, Rule
+from kairos_core.host.netlink import LOCAL, LOCAL_TABLE, MAIN_TABLE, PROTOCOL, InterfaceAddress, Route, Rule
 from kairos_core.kernel.state import DesiredLink, DesiredState, ObservedState, Sysctl
 from kairos_core.kernel.sysctls import DISABLE_IPV6, desired_sysctls
 from kairos_core.prefixes import Prefix
@@ -134,10 +134,10 @@ def _usable_routes(desired: DesiredState, observed: ObservedState) -> Iterator[R
 def _route_changes(desired: DesiredState, observed: ObservedState, history: History) -> Iterator[Change]:
     present, wanted = _by_slot(observed), set(map(_slot, desired.routes))
     for route in observed.routes:
-        if route.protocol == PROTOCOL and _slot(route) not in wanted:
-            is_exclusive = route.table == MAIN_TABLE and route.interface in desired.exclusive
-            if is_exclusive or _slot(route) in history.routes:
-                yield Change(Action.DELETE, route)
+        is_exclusive = route.table == MAIN_TABLE and route.interface in desired.exclusive
+        is_ours = route.protocol == PROTOCOL and (is_exclusive or _slot(route) in history.routes)
+        if (is_ours or route.protocol in desired.protocols) and _slot(route) not in wanted:
+            yield Change(Action.DELETE, route)
     for route in (*_address_routes(desired, observed), *_usable_routes(desired, observed)):
         rivals = present.get(_slot(route), [])
         if any(_is_own(each, route) and _is_equivalent(each, route) for each in rivals):
@@ -170,7 +170,7 @@ def _by_slot(observed: ObservedState) -> dict[_Slot, list[Route]]:
 
 
 def _is_own(found: Route, wanted: Route) -> bool:
-    return found.protocol == wanted.protocol and (wanted.kind != UNICAST or found.interface == wanted.interface)
+    return found.protocol == wanted.protocol and wanted.interface in ("", found.interface)
 
 
 def _is_equivalent(found: Route, wanted: Route) -> bool:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 from kairos_core.host.lan_interfaces import is_lan_interface
-from kairos_core.host.netlink import PROTOCOL
+from kairos_core.host.netlink import MAIN_TABLE, PROTOCOL
 from kairos_core.kernel.state import DesiredState
 from kairos_core.kernel.sysctls import is_loose
 
@@ -28,6 +28,7 @@ BUFFER = 4 << 20
 _SO_RCVBUFFORCE = 33
 _LINK, _ADDRESS, _ROUTE, _RULE, _NETCONF = 16, 20, 24, 32, 80  # RTM_NEW*; RTM_DEL* is one more
 _REPLACE, _RTA_OIF, _FRA_PROTOCOL, _TABLE_ATTRIBUTE = 0x100, 4, 21, 1
+_CONNECTED = socket.AF_INET, MAIN_TABLE, 2  # family, table and protocol (RTPROT_KERNEL)
 _OWN_RULE = struct.pack("=HHB", 5, _FRA_PROTOCOL, PROTOCOL)
 
 
@@ -70,6 +71,8 @@ class RoutingFilter:
         self._indexes = {link.index for link in desired.links}
         self._names = {route.interface for route in desired.routes} | {link.name for link in desired.links}
         self._sources = {route.source.packed for route in desired.routes if route.source}
+        self._protocols = {PROTOCOL, *desired.protocols}
+        self._has_gateways = any(route.gateway for route in desired.routes)
         self._hops = [struct.pack("=HHI", 8, _RTA_OIF, index) for index in self._indexes]
 
     def matches(self, message: bytes) -> bool:
@@ -77,7 +80,9 @@ class RoutingFilter:
         kind, flags, index = struct.unpack_from("=4xHH12xi", message)
         kind &= ~1
         if kind == _ROUTE:  # the kernel does not announce which route a new one has replaced
-            return message[21] == PROTOCOL or bool(flags & _REPLACE) or any(hop in message for hop in self._hops)
+            is_ours = message[21] in self._protocols or any(hop in message for hop in self._hops)
+            is_connected = (message[16], message[20], message[21]) == _CONNECTED  # a gateway may be reachable again
+            return is_ours or bool(flags & _REPLACE) or (is_connected and self._has_gateways)
         if kind == _RULE:
             return _OWN_RULE in message
         if kind == _NETCONF:

@@ -7,7 +7,7 @@ import errno
 import logging
 import time
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Container, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 
@@ -44,9 +44,11 @@ class KernelReconciler:
 
     Each component declares its part with `want`, and `running` repairs the union of all parts. Routes, rules and tables
     are deleted when they are no longer wanted. Sysctls keep their value, because other software may need it by then.
+    Nothing is repaired while `is_paused` returns True.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_paused: Callable[[], Awaitable[bool]] | None = None) -> None:
+        self._is_paused = is_paused
         self.failures: dict[Change, str] = {}
         """The reason for each change that the kernel rejects."""
         self.table_failures: dict[str, str] = {}
@@ -125,10 +127,11 @@ class KernelReconciler:
             self._wake.clear()
             began, delay = time.monotonic(), RETRY
             try:
-                await self.load_tables()
-                self._repair()
-                after_check()
-                delay = RETRY if self.failures or self.table_failures else RESYNC
+                if self._is_paused is None or not await self._is_paused():
+                    await self.load_tables()
+                    self._repair()
+                    after_check()
+                    delay = RETRY if self.failures or self.table_failures else RESYNC
             except Exception:  # one error must not end all repairs
                 _log.exception("checking the kernel's network configuration failed; retrying in %g s", RETRY)
             pauses = (each.paused_until for each in self._contention.values() if each.paused_until > began)

@@ -32,6 +32,8 @@ class DesiredState:
     routes: tuple[Route, ...] = ()
     exclusive: tuple[str, ...] = ()
     """The interfaces on which all other Kairos routes of the main table are deleted, such as a previous agent's."""
+    protocols: tuple[int, ...] = ()
+    """The route protocol numbers that only this plugin uses. All other routes that have one are deleted."""
     rules: tuple[Rule, ...] = ()
     tables: Mapping[str, str] = field(default_factory=dict)
     """The nft commands that create each nftables table, by family and name (`inet example`)."""

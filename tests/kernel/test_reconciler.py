@@ -128,6 +128,27 @@ async def test_what_is_no_longer_wanted_is_deleted_and_foreign_entries_stay(stat
     assert (sh(SNAPSHOT), list(kernel.examine())) == (before, [])
 
 
+async def test_a_gateway_route_returns_with_its_link_unless_repairs_are_paused(state):
+    sh("ip route add 10.42.9.0/24 via 192.168.5.9 proto 76")
+    route, pauses = netlink.Route("", ip_network("10.42.1.0/24"), gateway=ip_address("192.168.5.3"), protocol=76), []
+
+    async def is_paused():
+        return bool(pauses)
+
+    kernel, checked = KernelReconciler(is_paused=is_paused), asyncio.Event()
+    kernel.want("test", DesiredState(routes=(route,), protocols=(76,)))
+    async with kernel.running(checked.set):
+        await checked.wait()
+        sh("ip link set eth0 down; ip link set eth0 up")
+        await until(
+            lambda: sh("ip route show proto 76").split() == ["10.42.1.0/24", "via", "192.168.5.3", "dev", "eth0"]
+        )
+        pauses.append(1)
+        sh("ip route flush proto 76")
+        await asyncio.sleep(0.2)
+        assert sh("ip route show proto 76") == ""
+
+
 def test_a_previous_address_and_previous_routes_are_deleted_but_an_elastic_ip_stays(state):
     sh("ip link set vpn0 up; ip address add 10.1.0.9/24 dev vpn0; ip address add 10.1.0.200/32 dev vpn0")
     sh("ip route add 10.7.0.0/24 dev vpn0 proto 75; ip route add 10.8.0.0/24 dev vpn0")

@@ -140,6 +140,9 @@ async def check_doctor_and_laptop(cluster):
 async def check_traffic_to_the_outside(cluster, node):
     """The laptop has no route to pods, so it can only answer packets that have the node's address."""
     await eventually(lambda: cluster.in_pod(node, f"ping -c 1 -W 2 {cluster.laptop.ipv4}"), 30)
+    await node.machine.run("sh", "-ec", "nft delete table ip kairos_kubeadm_pods; ip route flush proto 76")
+    await eventually(lambda: cluster.in_pod(node, f"ping -c 1 -W 2 {cluster.laptop.ipv4}"), 30)
+    await cluster.until_working()
 
 
 async def check_agent_restart(cluster, source, target):
@@ -180,7 +183,15 @@ async def check_leave(cluster, node):
     for name in ("/etc/kubernetes", "/etc/cni/net.d", "/var/lib/kubelet", "/var/lib/etcd"):
         assert [path for path in node.machine.path(name).rglob("*") if path.is_file()] == []
     shown = await node.machine.run("sh", "-c", "ip address; ip route; nft list tables; ps -e -o args")
-    for leftover in ("cni0", "169.254.64.43", "proto 76", "table ", "--config=/var/lib/kubelet", "httpd"):
+    for leftover in (
+        "cni0",
+        "169.254.64.43",
+        "proto 76",
+        " kairos_",
+        " kube-proxy",
+        "--config=/var/lib/kubelet",
+        "httpd",
+    ):
         assert leftover not in shown.stdout
 
 

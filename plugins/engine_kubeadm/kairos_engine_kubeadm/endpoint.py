@@ -11,7 +11,7 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 
-from kairos_core import Address, Disk, File, close_connections, run_program
+from kairos_core import Address, DesiredState, Disk, EngineError, File, KernelReconciler, close_connections, run_program
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.configuration import API_ADDRESS
 from kairos_engine_kubeadm.https import TlsFiles, request
@@ -44,8 +44,8 @@ def rules(server: Address | None) -> str:
 class ApiEndpoint:
     """The control plane endpoint of this machine. Its methods raise EngineError."""
 
-    def __init__(self, disk: Disk) -> None:
-        self._disk = disk
+    def __init__(self, disk: Disk, kernel: KernelReconciler | None = None) -> None:
+        self._disk, self._kernel = disk, kernel or KernelReconciler()
         self._missed = 0
 
     @property
@@ -58,7 +58,10 @@ class ApiEndpoint:
     async def point_at(self, server: Address | None) -> None:
         """Redirect the control plane endpoint to a master, and close the connections to the previous master."""
         await self._ip("replace")
-        await run_program(require("nft"), rules(server))
+        self._kernel.want("endpoint", DesiredState(tables={TABLE: rules(server)}))
+        await self._kernel.load_tables()
+        if reason := self._kernel.table_failures.get(TABLE):
+            raise EngineError(f"cannot redirect the control plane endpoint: {reason}")
         if server != self.current:
             _log.info("this node uses the API server at %s", server or "localhost")
             self._disk.write(File(_CURRENT, str(server or "")))

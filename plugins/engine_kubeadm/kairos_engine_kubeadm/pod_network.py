@@ -12,7 +12,17 @@ import shutil
 from collections.abc import Mapping
 from ipaddress import IPv4Network
 
-from kairos_core import Disk, EngineError, File, NodePlan, PodNetworks, run_program
+from kairos_core import (
+    DesiredState,
+    Disk,
+    EngineError,
+    File,
+    KernelReconciler,
+    NodePlan,
+    PodNetworks,
+    netlink,
+    run_program,
+)
 from kairos_engine_kubeadm.nodes import PodSubnet
 from kairos_engine_kubeadm.programs import require
 
@@ -21,11 +31,10 @@ CNI_PLUGINS = ("bridge", "host-local", "loopback", "portmap")
 BRIDGE = "cni0"
 TABLE = "ip kairos_kubeadm_pods"
 
-ROUTE_PROTOCOL = "76"
+ROUTE_PROTOCOL = 76
 """Marks our routes: `ip route show proto 76`. The VPN uses 75."""
 
 _ALLOCATIONS = "/var/lib/cni/networks/kairos"
-_ROUTE = re.compile(r"^(\S+) via (\S+)", re.MULTILINE)
 
 
 def cni_config(subnet: IPv4Network, mtu: int) -> str:
@@ -49,8 +58,8 @@ def nat_rules(pod_range: str) -> str:
 class PodNetwork:
     """The pod network of this node. Its methods raise EngineError."""
 
-    def __init__(self, disk: Disk, pod_range: str) -> None:
-        self._disk, self._range = disk, pod_range
+    def __init__(self, disk: Disk, pod_range: str, kernel: KernelReconciler | None = None) -> None:
+        self._disk, self._range, self._kernel = disk, pod_range, kernel or KernelReconciler()
         self.warning = ""
         """Why the pods of some node cannot be reached; empty if all can."""
 
@@ -67,18 +76,23 @@ class PodNetwork:
 
     async def converge(self, plan: NodePlan, subnets: Mapping[str, PodSubnet] | None) -> None:
         """Update NAT, the Linux bridge and the routes to other nodes' pods. If `subnets` is None, update only NAT."""
-        await run_program(require("nft"), nat_rules(self._range))
+        self._kernel.want("pod NAT", DesiredState(tables={TABLE: nat_rules(self._range)}))
+        await self._kernel.load_tables()
+        if reason := self._kernel.table_failures.get(TABLE):
+            raise EngineError(f"cannot set up NAT for pods: {reason}")
         if subnets is None:
             return
         if (own := subnets.get(plan.node_name)) is not None:
             await self._configure_bridge(own.network, plan.attachment.interface)
-        await self._set_routes({name: each for name, each in subnets.items() if name != plan.node_name})
+        self._set_routes({name: each for name, each in subnets.items() if name != plan.node_name})
 
     async def remove(self) -> None:
         """Remove the NAT rules, Linux bridge, routes and everything else that the method `converge` created."""
         self._disk.remove(CNI_CONFIG)
         await self._delete_bridge()
-        await self._set_routes({})
+        self._set_routes({})
+        self._kernel.want("pod NAT", DesiredState())
+        await self._kernel.load_tables()
         await run_program(require("nft"), f"add table {TABLE}; delete table {TABLE}")
 
     async def _configure_bridge(self, subnet: IPv4Network, interface: str | None) -> None:
@@ -98,21 +112,18 @@ class PodNetwork:
         await run_program(require("ip"), "link", "del", BRIDGE, accept=(0, 1, 2))
         shutil.rmtree(self._disk.path(_ALLOCATIONS), ignore_errors=True)
 
-    async def _set_routes(self, others: Mapping[str, PodSubnet]) -> None:
-        ip, warnings = require("ip"), []
-        _, listed = await run_program(ip, "-4", "route", "show", "proto", ROUTE_PROTOCOL)
-        present = dict(_ROUTE.findall(listed))
-        for name, each in sorted(others.items()):
-            network, gateway = str(each.network), str(each.gateway)
-            if not each.network.subnet_of(IPv4Network(self._range)) or each.gateway is None:
-                continue
-            if present.pop(network, None) != gateway:
-                route = ("route", "replace", network, "via", gateway, "proto", ROUTE_PROTOCOL)
-                if (await run_program(ip, *route, accept=(0, 1, 2)))[0]:
-                    warnings.append(
-                        f"no route to the pods of {name}: {gateway} is not on this machine's networks. "
-                        "Turn on the VPN, or use another CNI plugin (kubeadm.pod_network: none)"
-                    )
-        for network in present:
-            await run_program(ip, "route", "del", network, "proto", ROUTE_PROTOCOL, accept=(0, 1, 2))
-        self.warning = next(iter(warnings), "")
+    def _set_routes(self, others: Mapping[str, PodSubnet]) -> None:
+        routes = {
+            name: netlink.Route("", each.network, gateway=each.gateway, protocol=ROUTE_PROTOCOL)
+            for name, each in sorted(others.items())
+            if each.network.subnet_of(IPv4Network(self._range)) and each.gateway is not None
+        }
+        self._kernel.want("pod routes", DesiredState(routes=tuple(routes.values()), protocols=(ROUTE_PROTOCOL,)))
+        failed = self._kernel.route_failures("")
+        warnings = (
+            f"no route to the pods of {name} via {route.gateway}: {failed[route.destination]}. "
+            "Turn on the VPN, or use another CNI plugin (kubeadm.pod_network: none)"
+            for name, route in routes.items()
+            if route.destination in failed
+        )
+        self.warning = next(warnings, "")

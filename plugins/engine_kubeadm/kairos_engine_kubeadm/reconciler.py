@@ -14,8 +14,10 @@ from urllib.parse import urlsplit
 from kairos_core import (
     API_PORT,
     Address,
+    DesiredState,
     Disk,
     EngineError,
+    KernelReconciler,
     NodePlan,
     Role,
     Supervisor,
@@ -34,7 +36,7 @@ from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets
 
 INTERVAL = 10.0
-"""Seconds between reconciliations while nothing changes. Each runs four short commands that repair the network."""
+"""Seconds between reconciliations while nothing changes."""
 
 RETRY_DELAYS = (2.0, 30.0)
 """The first and the longest pause after a failure, in seconds."""
@@ -59,9 +61,10 @@ class Reconciler:
         self.servers: Sequence[Address] = ()
         self.activity = ""
         self.errors: dict[str, str] = {}
-        self.pod_network = PodNetwork(disk, settings.pod_range)
+        self._kernel = KernelReconciler(is_paused=self._is_paused)
+        self.pod_network = PodNetwork(disk, settings.pod_range, self._kernel)
         self._settings, self._disk, self._supervisor = settings, disk, supervisor
-        self._bootstrap, self._endpoint = Bootstrap(disk, settings), ApiEndpoint(disk)
+        self._bootstrap, self._endpoint = Bootstrap(disk, settings), ApiEndpoint(disk, self._kernel)
         self._nodes = NodeWatch(disk, self.wake)
         self._is_member = asyncio.Event()
         self._wakers: list[asyncio.Event] = []
@@ -75,7 +78,7 @@ class Reconciler:
 
     async def run(self) -> None:
         """Run until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with self._kernel.running(), asyncio.TaskGroup() as tasks:
             tasks.create_task(self._repeat("kubeadm", self._keep_membership))
             await self._is_member.wait()
             tasks.create_task(self._repeat("addons", self._keep_addons))
@@ -170,6 +173,7 @@ class Reconciler:
         for file in files:
             if file.read_text().strip() != "1":
                 file.write_text("1")
+        self._kernel.want("forwarding", DesiredState(sysctls=dict.fromkeys(_SYSCTLS, "1")))
 
     async def _keep_pod_network(self) -> None:
         if self._is_member.is_set():
