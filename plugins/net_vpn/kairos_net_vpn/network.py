@@ -26,13 +26,14 @@ from kairos_core.overlay.attachment import PSK_PURPOSE, lease_address, preview_a
 from kairos_core.overlay.entries import RECORD_VERSION, VPN_TOPIC
 from kairos_core.overlay.forwarding import RP_FILTER, want_forwarding
 from kairos_core.overlay.guests import GUESTS_TOPIC, AdmittedGuest, add_to_view, admitted_guests
+from kairos_core.overlay.lan import Lan, read_lan
 from kairos_core.overlay.topology import RosterView, RoutePolicy
 from kairos_core.overlay.ula import ULA_PURPOSE, ula_address, ula_subnet
 from kairos_net_vpn import preflight
 from kairos_net_vpn.dataplane.messages import Configure
 from kairos_net_vpn.host import masquerade
 from kairos_net_vpn.host.device import TunDevice
-from kairos_net_vpn.host.lan import Lan, is_up, read_lan
+from kairos_net_vpn.host.lan import is_up
 from kairos_net_vpn.host.offloads import Offloads
 from kairos_net_vpn.members.admin_requests import AdminRequests, ThisNode
 from kairos_net_vpn.members.checks import DROP_WINDOW, Condition, diagnose

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from kairos_core import Finding, Severity, VpnSettings
 from kairos_core.overlay.attachment import check_net_admin, check_pool, check_vpn_port
-from kairos_net_vpn.host.lan import Lan
+from kairos_core.overlay.lan import Lan
 from kairos_net_vpn.wireguard.spec import OVERHEAD
 
 _MIN_MTU = 1280  # the IPv6 minimum (RFC 8200, section 5)

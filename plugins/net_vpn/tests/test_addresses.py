@@ -9,11 +9,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from kairos_net_vpn import network
-from kairos_net_vpn.host.lan import Lan
 from kairos_net_vpn.network import VpnNetwork
 
 from kairos_core import ConnectedNetwork, NetworkError, VpnSettings
 from kairos_core.overlay.attachment import lease_address
+from kairos_core.overlay.lan import Lan
 from kairos_core.overlay.ula import ula_address, ula_subnet
 from kairos_testing.networks import FakeNetworkHost, SharedLedger
 

@@ -6,10 +6,10 @@ import socket
 from pathlib import Path
 
 import pytest
-from kairos_net_vpn.host.lan import Lan
 from kairos_net_vpn.preflight import examine
 
 from kairos_core import Severity, VpnSettings
+from kairos_core.overlay.lan import Lan
 
 LAN = Lan(("192.168.1.7",), 1500)
 

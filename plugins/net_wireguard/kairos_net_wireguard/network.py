@@ -22,8 +22,8 @@ from kairos_core.overlay.attachment import (
     require_free_pool,
 )
 from kairos_core.overlay.forwarding import want_forwarding
+from kairos_core.overlay.lan import Lan, read_lan
 from kairos_core.overlay.ula import ULA_PURPOSE, ula_address, ula_subnet
-from kairos_net_wireguard.host import Lan, read_lan
 from kairos_net_wireguard.node import AttachedNode, Place
 from kairos_net_wireguard.preflight import examine
 
@@ -48,7 +48,7 @@ class WireGuardNetwork(Network):
     def examine(self) -> Sequence[Finding]:
         if self._node is not None:
             return self._node.examine()
-        networks = read_lan(self._settings.interface).connected
+        networks = read_lan(self._settings.interface).networks
         return (*examine(self._settings), *check_pool(self._settings, networks))
 
     def attach(self, host: NetworkHost) -> AbstractAsyncContextManager[Attachment]:
@@ -68,7 +68,7 @@ class WireGuardNetwork(Network):
             yield Attachment()
             return
         lan = read_lan(settings.interface)
-        require_free_pool(settings, lan.connected)
+        require_free_pool(settings, lan.networks)
         address = await lease_address(host, settings)
         place = _place(host, settings, address, lan)
         with ThreadPoolExecutor(1, "wireguard") as thread:

@@ -18,11 +18,11 @@ from kairos_core.overlay.attachment import PSK_PURPOSE
 from kairos_core.overlay.entries import VPN_TOPIC
 from kairos_core.overlay.forwarding import RP_FILTER, read_sources, want_loose_reverse_path
 from kairos_core.overlay.guests import GUESTS_TOPIC, AdmittedGuest, add_to_view, admitted_guests
+from kairos_core.overlay.lan import read_lan
 from kairos_core.overlay.local_pods import LocalPods
 from kairos_core.overlay.subnets import MAX_OFFERED
 from kairos_core.overlay.topology import Ip, RosterView, RoutePolicy
 from kairos_net_wireguard.guests import configure, restricted
-from kairos_net_wireguard.host import read_lan
 from kairos_net_wireguard.kernel_state import EndpointSelection, KernelState, changes
 from kairos_net_wireguard.report import Condition, diagnose, report
 from kairos_net_wireguard.roster import Roster, WantedPeer, make_roster
@@ -141,7 +141,7 @@ class AttachedNode:
             self._host.renew()
         self._state, self._lan = state, read_lan(self._settings.interface)
         self._interface.configure(state.index)
-        self._pods.refresh(self._lan.connected)
+        self._pods.refresh(self._lan.networks)
         self._gateways = await self._in_thread(self._interface.gateways) if self._pods.pods.own else {}
         peers = self._read_ledger()
         now = asyncio.get_running_loop().time()
@@ -189,7 +189,7 @@ class AttachedNode:
             links=host.links(),
             leases=host.leases(self._settings.pool),
             ula=self._place.ula,
-            networks=self._lan.connected,
+            networks=self._lan.networks,
             own_hosts=frozenset(self._lan.hosts),
             pods=self._pods.pods,
             other_clusters=self._pods.other_clusters(),

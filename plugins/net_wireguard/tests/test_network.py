@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 from kairos_net_wireguard import network, node
-from kairos_net_wireguard.host import Lan
 from kairos_net_wireguard.network import WireGuardNetwork
 
-from kairos_core import MAX_ROUTES, Address, NetworkError, PodNetworks, Severity, VpnSettings
+from kairos_core import MAX_ROUTES, Address, ConnectedNetwork, NetworkError, PodNetworks, Severity, VpnSettings
 from kairos_core.overlay import local_pods
+from kairos_core.overlay.lan import Lan
 from kairos_core.overlay.subnets import MAX_ACCEPTED
 from kairos_testing.networks import FakeNetworkHost, SharedLedger
 
@@ -25,7 +25,7 @@ POOL = IPv4Network("10.1.0.0/24")
 @pytest.fixture(autouse=True)
 def lan(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fake a machine with one LAN address, and remove all delays."""
-    found = Lan(("192.0.2.1",), 1500, {IPv4Network("192.0.2.0/24"): "eth0", IPv4Network("10.42.0.0/32"): "flannel.1"})
+    found = Lan(("192.0.2.1",), 1500, (ConnectedNetwork("eth0", IPv4Network("192.0.2.0/24")),))
     for module in (network, node):
         monkeypatch.setattr(module, "read_lan", lambda tunnel: found)
     monkeypatch.setattr(network, "has_ipv6", lambda: True)

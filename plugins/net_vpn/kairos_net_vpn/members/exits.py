@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
 
@@ -36,6 +37,7 @@ OFFER_FILE = "vpn-exit-offered"
 """Exists while this node masquerades, so that the next agent can clean up after one that was killed."""
 
 _CHECK = "exit node"
+_INTERNET = IPv4Address("203.0.113.1")  # only for a route lookup; nothing is sent to it (RFC 5737)
 
 
 def remove_leftovers(state_directory: Path) -> None:
@@ -163,7 +165,13 @@ class Exits:
         elif self._route_error:
             yield Finding(_CHECK, Severity.WRONG, self._route_error, "kairos vpn exit off")
         elif self._is_routed:
-            yield Finding(_CHECK, Severity.OK, f"this machine reaches the internet through {name}")
+            route = netlink.route_to(_INTERNET)
+            if route is not None and route.interface == self._node.interface:
+                yield Finding(_CHECK, Severity.OK, f"this machine reaches the internet through {name}")
+            else:
+                way = f"leaves through {route.interface}" if route else "has no route"
+                remedy = "stop the other VPN, or delete the rule or route that comes first: see ip rule and ip route"
+                yield Finding(_CHECK, Severity.WRONG, f"internet traffic does not use {name}: it {way}", remedy)
 
     def _unroute(self) -> None:
         self._kernel.want("exit", DesiredState())
