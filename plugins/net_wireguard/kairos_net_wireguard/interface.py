@@ -1,7 +1,7 @@
 """Creates and configures the kernel's WireGuard interface through netlink. Imported only while the VPN is running.
 
 pyroute2's `WireGuard` runs its own event loop, so `Interface` must be called from a worker thread. The exceptions are
-`configure` and `set_routes`, which use the reconciler in the agent's event loop.
+`is_up`, and `configure` and `set_routes`, which use the reconciler in the agent's event loop.
 """
 
 from __future__ import annotations
@@ -77,6 +77,11 @@ class Interface:
         settings = self._settings
         link = DesiredLink(name=settings.name, index=index, mtu=settings.mtu, addresses=settings.addresses)
         self.kernel.want("interface", DesiredState(links=(link,)))
+
+    def is_up(self) -> bool:
+        """Return True if the interface is up and has its IPv4 address."""
+        link = netlink.find_interface(self._settings.name)
+        return link is not None and link.is_up and self._settings.addresses[0] in (each.own for each in link.addresses)
 
     def read(self) -> KernelState:
         """Return the interface's port and peers, as the kernel reports them."""

@@ -238,7 +238,8 @@ class AttachedNode:
     def examine(self) -> tuple[Finding, ...]:
         """Return the health findings for the running VPN."""
         kernel = self._interface.kernel.examine(explained={self._filter.table, RP_FILTER})
-        return (*diagnose(self._condition(), time.time()), *self._filter.examine(), *kernel)
+        condition = replace(self._condition(), is_up=self._interface.is_up())
+        return (*diagnose(condition, time.time()), *self._filter.examine(), *kernel)
 
 
 def _has_key(entry: Mapping[str, Any]) -> bool:

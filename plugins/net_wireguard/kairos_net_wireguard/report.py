@@ -39,6 +39,8 @@ class Condition:
     """Whether flannel carries the pod traffic that the VPN does not."""
     access: Mapping[bytes, Mapping[str, Any]] = field(default_factory=dict, kw_only=True)
     """Each guest's access rules, as fields of the report."""
+    is_up: bool = field(default=True, kw_only=True)
+    """Whether the kernel reports the interface as up, with its address."""
 
 
 def report(condition: Condition, unix_now: float) -> dict[str, Any]:
@@ -85,6 +87,10 @@ def diagnose(condition: Condition, unix_now: float) -> Iterator[Finding]:
     """Yield the health findings for the running VPN."""
     state = report(condition, unix_now)
     port = f"UDP port {state['port']}"
+    if not condition.is_up:
+        message = f"{condition.interface} is down or missing, or lacks the address {condition.address}"
+        yield Finding("VPN", Severity.WRONG, message, "the agent repairs this; if it stays, see the agent's log")
+        return
     yield Finding("VPN", Severity.OK, f"{state['interface']} is up with {state['address']}, using kernel WireGuard")
     overdue = {base64.b64encode(key).decode() for key, age in condition.since.items() if age >= SESSION_GRACE}
     silent = [

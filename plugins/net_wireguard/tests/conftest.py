@@ -39,6 +39,9 @@ class FakeInterface:
     def configure(self, index: int) -> None:
         self.configured = index
 
+    def is_up(self) -> bool:
+        return self.state is not None
+
     def apply(self, changes: Iterable[PeerChange]) -> None:
         assert self.state is not None
         self.state = replace(self.state, peers=applied(dict(self.state.peers), changes))

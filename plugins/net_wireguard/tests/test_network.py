@@ -163,9 +163,11 @@ async def test_a_deleted_interface_is_recreated_and_the_agent_is_notified(
     renewed = asyncio.Event()
     monkeypatch.setattr(FakeNetworkHost, "is_needed", True)
     monkeypatch.setattr(FakeNetworkHost, "renew", lambda _: renewed.set())
-    async with WireGuardNetwork().attach(host):
+    wireguard = WireGuardNetwork()
+    async with wireguard.attach(host):
         (interface,) = interfaces
         interface.state = None
+        assert "kairos0 is down or missing" in wireguard.examine()[0].message
         ledger.notify()
         async with asyncio.timeout(60):
             await renewed.wait()

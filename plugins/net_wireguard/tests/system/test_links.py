@@ -43,6 +43,8 @@ def test_the_interface_gets_exactly_the_desired_addresses_and_routes() -> None:
 for number in (2, 2, 3):
     device = interface.Interface(replace(settings, addresses=(ip_interface(f"10.1.0.{number}/24"), addresses[1])))
     device.configure(index)
+assert device.is_up()
+assert not interface.Interface(settings).is_up()
 print([str(each.own.ip) for each in netlink.find_interface("kairos0").addresses if not each.own.is_link_local])
 wanted = dict.fromkeys(map(ip_network, ("10.42.1.0/25", "fd01::/48", "10.1.0.0/24")))
 for _ in range(2):
