@@ -10,6 +10,7 @@ from typing import Any
 from kairos_core.deprecation import MovedModuleFinder
 
 _EXPORTS = {
+    "agent.config_summary": "ConfigSummary summarize_config",
     "agent.traffic": "Traffic",
     "api.client": "ApiClient",
     "api.json_codec": "format_json",
@@ -20,9 +21,10 @@ _EXPORTS = {
     "cli.bridge": "joining_options",
     "cli.operator_key": "read_operator_keys",
     "cli.options": "api_option json_option",
-    "cli.output": "format_columns print_json",
+    "cli.output": "format_columns print_json printable",
     "cli.rootless_member": "RootlessMember",
     "cli.signing": "Signer",
+    "cli.token": "new_cloud_config",
     "control.interface": "CORE_BUCKETS Control MachineStatus NodeStatus",
     "crypto.identity": "Identity is_signed_by",
     "crypto.keyring": "NetworkKey",

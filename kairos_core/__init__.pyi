@@ -1,3 +1,5 @@
+from kairos_core.agent.config_summary import ConfigSummary as ConfigSummary
+from kairos_core.agent.config_summary import summarize_config as summarize_config
 from kairos_core.agent.traffic import Traffic as Traffic
 from kairos_core.api.client import ApiClient as ApiClient
 from kairos_core.api.json_codec import format_json as format_json
@@ -18,8 +20,10 @@ from kairos_core.cli.options import api_option as api_option
 from kairos_core.cli.options import json_option as json_option
 from kairos_core.cli.output import format_columns as format_columns
 from kairos_core.cli.output import print_json as print_json
+from kairos_core.cli.output import printable as printable
 from kairos_core.cli.rootless_member import RootlessMember as RootlessMember
 from kairos_core.cli.signing import Signer as Signer
+from kairos_core.cli.token import new_cloud_config as new_cloud_config
 from kairos_core.control.interface import CORE_BUCKETS as CORE_BUCKETS
 from kairos_core.control.interface import Control as Control
 from kairos_core.control.interface import MachineStatus as MachineStatus

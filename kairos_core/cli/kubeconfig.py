@@ -89,7 +89,9 @@ def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False)
         target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with _locked(target):
             existing = target.read_text() if target.exists() else ""
-            write_whole(target, merge_kubeconfig(existing, kubeconfig, name, replace=replace).encode())
+            merged = merge_kubeconfig(existing, kubeconfig, name, replace=replace)
+            if merged != existing or target.stat().st_mode & 0o077:
+                write_whole(target, merged.encode())
     except OSError as error:
         raise ConfigError(f"cannot merge into {target}: {error.strerror}. It was not changed.") from None
     except UnicodeDecodeError:

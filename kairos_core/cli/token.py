@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from ipaddress import IPv4Network
 from pathlib import Path
@@ -72,6 +72,18 @@ def create_config(interval: int, nodes: int | None, no_operator_key: bool, appro
     click.echo("\n".join(_config_lines(token, nodes or 1)))
 
 
+def new_cloud_config(nodes: int, avoid: Iterable[IPv4Network] = ()) -> str:
+    """Return what `kairos create-config --nodes` prints, and tell the user about the operator key as that does.
+
+    The VPN subnet overlaps neither this machine's routes nor the networks in `avoid`. Raises ConfigError.
+    """
+    from kairos_core.cli.operator_key import ensure_key
+    from kairos_core.overlay.random_pool import local_routes, random_pool
+
+    pool = random_pool(nodes, [*local_routes(), *avoid])
+    return "\n".join(_config_lines(_token(3600, nodes, ensure_key().peer_id), nodes, pool)) + "\n"
+
+
 def _config_lines(token: Token, nodes: int, pool: IPv4Network | None = None) -> Iterator[str]:
     from kairos_core.cluster.address_pool import pod_network_for
     from kairos_core.overlay.random_pool import random_pool
@@ -83,7 +95,10 @@ def _config_lines(token: Token, nodes: int, pool: IPv4Network | None = None) -> 
         yield "# Each node takes a /24 for its pods, so the default /16 ends at 256 nodes."
         yield "# With kubeadm or k0s, set this network as podSubnet or podCIDR instead."
         yield f"k3s:\n  args:\n    - --cluster-cidr={pods}\n"
-    yield f"p2p:\n  network_token: {format_token(token)}\n  vpn:"
+    yield f"p2p:\n  network_token: {format_token(token)}"
+    if token.kairos and token.kairos.nodes == 1:
+        yield "  minimum_nodes: 1  # start alone; remove this line on machines that you add later"
+    yield "  vpn:"
     yield "    firewall: true  # close Kubernetes' ports to everything but the VPN"
     yield f"    subnet: {pool}  # VPN addresses; the same on every node"
 

@@ -173,6 +173,11 @@ class P2P(Settings):
         return ALL_PORTS if ports == "all" else PortRanges.parse(() if ports == "none" else ports)
 
     @property
+    def vpn_subnet(self) -> IPv4Network | None:
+        """The subnet of the VPN, or None if the nodes create no VPN."""
+        return self.vpn.subnet if self.vpn.create else None
+
+    @property
     def nodes_to_start(self) -> int:
         """The number of nodes that must be connected before roles are assigned."""
         return self.minimum_nodes or DEFAULT_NODES_TO_START

@@ -21,7 +21,7 @@ def random_pool(nodes: int = 1, avoid: Iterable[Prefix] | None = None) -> IPv4Ne
 
     Default routes do not count. If the routes cover every candidate, the pool overlaps only the widest of them.
     """
-    routes = _local_routes() if avoid is None else avoid
+    routes = local_routes() if avoid is None else avoid
     taken = [each for each in routes if each.version == 4 and not is_almost_default(each)]
     length = pool_for(nodes).prefixlen
 
@@ -38,7 +38,8 @@ def random_pool(nodes: int = 1, avoid: Iterable[Prefix] | None = None) -> IPv4Ne
     )
 
 
-def _local_routes() -> list[Prefix]:
+def local_routes() -> list[Prefix]:
+    """Return the destinations of this machine's routes."""
     with suppress(OSError, AttributeError):  # only Linux has netlink
         return [route.destination for route in netlink.all_routes()]
     return []

@@ -115,8 +115,11 @@ class Failover:
         return self._port.error if self._port else ""
 
     def local_address(self, view: View, decision: Decision) -> Address | None:
-        """Return the address of the load balancer; None if the cluster needs none, or its port is taken."""
-        if not needs_balancer(view, decision):
+        """Return the address of the load balancer; None if the cluster needs none, or its port is taken.
+
+        A machine without a route to the masters needs it even for a single master.
+        """
+        if not needs_balancer(view, decision) and not any(map(self._find_forward, ranked_servers(view, decision))):
             return None
         if self._port is None:
             self._port = LocalPort(decision.cluster_id)

@@ -117,6 +117,16 @@ async def test_the_load_balancer_forwards_all_bytes_and_half_closes(cluster: Clu
     assert (letter, await reader.read() == sent) == (b"a", True)
 
 
+def test_a_single_master_gets_a_local_address_only_on_a_machine_without_a_route_to_it() -> None:
+    decision = Decision(free_cluster_id(), A, "disk")
+    view = View(WORKER, servers=(ApiServer(A, decision.cluster_id, "10.1.0.1", 6443),))
+    assert Failover(lambda: (view, decision), closes_all=False).local_address(view, decision) is None
+    rootless = Failover(lambda: (view, decision), closes_all=False, find_forward=lambda _: asyncio.sleep)
+    with contextlib.ExitStack() as stack:
+        stack.callback(rootless._release)
+        assert rootless.local_address(view, decision) == Address("127.0.0.1", balancer_port(decision.cluster_id))
+
+
 async def test_the_load_balancer_skips_a_master_that_refuses_connections(cluster: Cluster) -> None:
     await cluster.start()
     cluster.masters[A].close()

@@ -299,7 +299,7 @@ async def test_with_an_operator_key_the_dashboard_shows_commands_that_work(lab: 
 
     config = await laptop.run("kairos", "create-config", "--nodes", "1", env=key)
     for each in (agent, Agent(laptop)):
-        each.configure(config.stdout.replace("\np2p:\n", "\np2p:\n  minimum_nodes: 1\n"))
+        each.configure(config.stdout)
     await agent.start()
     await operator.start("kairos", "bridge", "--config", CONFIG, "--api", "0.0.0.0:8080", **key)
     await page.goto(URL)

@@ -149,7 +149,7 @@ async def test_machines_that_require_approval_form_no_cluster_until_they_are_app
     agents = one, other = [Agent(machine) for machine in await add_machines(lab, 2)]
     file = await operate(one, "create-config", "--approve", "--nodes", "1")
     for agent in agents:
-        agent.configure(f"{file}  minimum_nodes: 1\n  disable_dht: true\n")
+        agent.configure(f"{file}  disable_dht: true\n")
         await agent.start()
     await until_pending(*agents)
     await operate(one, "admit", "node-1", "--yes")

@@ -1,8 +1,16 @@
 """Kairos Kubernetes engine: k3s."""
 
+from __future__ import annotations
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
 from kairos_core import Engine, Register, hookimpl
 from kairos_engine_k3s.engine import K3sEngine
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
+
+if TYPE_CHECKING:
+    import click
 
 __all__ = ["AgentSettings", "K3sEngine", "ServerSettings"]
 
@@ -13,3 +21,8 @@ def register_engine(register: Register[Engine]) -> None:
     register(
         "k3s", K3sEngine, settings={"k3s": ServerSettings, "k3s-agent": AgentSettings}, services=("k3s", "k3s-agent")
     )
+
+
+@hookimpl
+def register_commands(register: Register[click.Command]) -> None:
+    register("k3s", lambda: import_module("kairos_engine_k3s.commands").k3s)

@@ -1,0 +1,17 @@
+"""The commands `kairos deploy` and `kairos init`. Agents load this module too, so it imports nothing else."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from kairos_core import Register, hookimpl
+
+if TYPE_CHECKING:
+    import click
+
+
+@hookimpl
+def register_commands(register: Register[click.Command]) -> None:
+    register("deploy", lambda: import_module("kairos_deploy.deploy_command").deploy)
+    register("init", lambda: import_module("kairos_deploy.init_command").init)

@@ -1,0 +1,89 @@
+"""Reads and saves the cluster's configuration file on the administrator's machine."""
+
+from __future__ import annotations
+
+import os
+import re
+import tempfile
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import yaml
+
+from kairos_core import ConfigError, ConfigSummary, load_yaml, summarize_config
+
+RELEASE = re.compile(r"v\d+\.\d+\.\d+(-[0-9A-Za-z.-]+)?\+k3s[0-9A-Za-z.-]*")
+"""Matches a k3s version, as opposed to the name of a release channel."""
+
+
+def default_path() -> Path:
+    """Return the default file, next to the operator key. It is the same in every working directory."""
+    return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "kairos", "kairos.yaml")
+
+
+@dataclass(frozen=True, slots=True)
+class ConfigFile:
+    """A valid configuration file. Its text contains the network token."""
+
+    path: Path
+    text: str = field(repr=False)
+    summary: ConfigSummary
+
+    @classmethod
+    def parse(cls, path: Path, text: str) -> ConfigFile:
+        """Validate the text of a file. Raises ConfigError."""
+        text = text if text.endswith("\n") else f"{text}\n"
+        return cls(path, text, summarize_config([(str(path), text)]))
+
+    @classmethod
+    def read(cls, path: Path) -> ConfigFile | None:
+        """Read a file, or return None if it does not exist. Raises ConfigError."""
+        try:
+            return cls.parse(path, path.read_text(encoding="utf-8-sig"))
+        except FileNotFoundError:
+            return None
+        except OSError as error:
+            raise ConfigError(f"cannot read {path}: {error.strerror}. Check its owner.") from None
+        except UnicodeDecodeError:
+            raise ConfigError(f"{path} is not UTF-8 text. Save it as UTF-8.") from None
+
+    def save(self, *, replace: bool = False) -> None:
+        """Write the file atomically, readable only by its owner. Raises ConfigError."""
+        target = self.path.resolve()
+        try:
+            target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            with tempfile.TemporaryDirectory(dir=target.parent, prefix=f".{target.name}.") as directory:
+                draft = Path(directory, target.name)
+                draft.touch(mode=0o600)
+                with draft.open("w", encoding="utf-8") as stream:
+                    print(self.text, end="", file=stream, flush=True)
+                    os.fsync(stream.fileno())
+                (os.replace if replace else os.link)(draft, target)  # a link fails if the file exists
+        except OSError as error:
+            raise ConfigError(f"cannot write {self.path}: {error.strerror}. Name another file with --config.") from None
+
+    def install_setting(self, key: str) -> str:
+        """Return a key of the engine's `install` section, such as `version`, or "" if it is unset."""
+        install = getattr(self.summary.settings.get(self.summary.engine), "install", None)
+        return str(getattr(install, key, None) or "")
+
+    def with_k3s_version(self, version: str) -> ConfigFile:
+        """Return this file with `k3s.install.version` in place of any channel. Comments stay. Raises ConfigError."""
+        line = f"version: {version}"
+        edits = (
+            re.sub(r"(?m)^( +)channel:.*$", rf"\g<1>{line}", self.text, count=1),
+            re.sub(r"(?ms)^(k3s:.*?^ +install: *(?:#[^\n]*)?\n)( +)", rf"\g<1>\g<2>{line}\n\g<2>", self.text, count=1),
+            re.sub(r"(?m)^(k3s: *(?:#.*)?\n)( +)", rf"\g<1>\g<2>install:\n\g<2>  {line}\n\g<2>", self.text, count=1),
+            f"{self.text}\nk3s:\n  install:\n    {line}\n",
+        )
+        for text in edits:
+            try:
+                expected = load_yaml(self.text)
+                install = expected.setdefault("k3s", {}).setdefault("install", {})
+                install.pop("channel", None)
+                install["version"] = version
+                if load_yaml(text) == expected:
+                    return ConfigFile.parse(self.path, text)
+            except (yaml.YAMLError, AttributeError, ConfigError):
+                continue
+        raise ConfigError(f"cannot add the k3s version to {self.path}. Set k3s.install.version to {version} there.")

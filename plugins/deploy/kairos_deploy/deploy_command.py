@@ -1,0 +1,86 @@
+"""`kairos deploy`: the command line."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import tempfile
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any
+
+import click
+
+from kairos_core import ConfigError
+from kairos_deploy.config_file import default_path
+from kairos_deploy.deployment import Deployment, Options
+from kairos_deploy.machine import Machine
+from kairos_deploy.new_config import Choices, cluster_options
+from kairos_deploy.processes import DeployError
+from kairos_deploy.ssh import Connection, checked_destination
+
+
+def _checked_hosts(_context: click.Context, _parameter: click.Parameter, hosts: tuple[str, ...]) -> list[str]:
+    try:
+        return [checked_destination(host) for host in dict.fromkeys(hosts)]
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+
+
+@click.command()
+@click.argument("hosts", nargs=-1, required=True, metavar="[USER@]HOST...", callback=_checked_hosts)
+@cluster_options
+@click.option(
+    "--release",
+    envvar="KAIROS_RELEASE",
+    type=click.Path(path_type=Path, exists=True, file_okay=False),
+    help="A directory with the archives of a release, and SHA256SUMS.  [default: this clone or installation]",
+)
+@click.option("--bring-k3s", is_flag=True, help="Copy k3s and its images even to machines that can download them.")
+@click.option("--update", is_flag=True, help="Also replace the file and Kairos on installed machines, one at a time.")
+@click.option(
+    "--bridge",
+    type=click.Choice(["service", "background", "none"]),
+    help="How the bridge for kubectl keeps running.  [default: ask; without a terminal: background]",
+)
+@click.option(
+    "--timeout",
+    type=click.IntRange(1),
+    default=900,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long to wait for Kubernetes.",
+)
+def deploy(hosts: list[str], path: Path | None, **given: Any) -> None:
+    """Set up a cluster on machines over SSH, or add machines to it.
+
+    Checks all machines first, and changes nothing if one is unfit. Then creates the configuration file if there is
+    none, installs Kairos, waits for Kubernetes, and sets up kubectl on this machine. Running the command again
+    continues an interrupted run, and otherwise changes nothing.
+    """
+    if path is None and not default_path().exists() and Path("kairos.yaml").exists():
+        raise ConfigError(
+            f"this directory has a kairos.yaml. To use it, add --config kairos.yaml; for a new cluster, add --config "
+            f"{default_path()}"
+        )
+    own = {name: given.pop(name) for name in ("release", "bring_k3s", "update", "bridge", "timeout")}
+    options = Options(path=path or default_path(), choices=Choices(**given), **own)
+    try:
+        asyncio.run(_run(hosts, options))
+    except (KeyboardInterrupt, asyncio.CancelledError):
+        raise DeployError("interrupted. Run the same command again to continue.") from None
+
+
+async def _run(hosts: Sequence[str], options: Options) -> None:
+    task = asyncio.current_task()
+    assert task is not None
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    async with AsyncExitStack() as stack:
+        # Not in $TMPDIR: the path of a socket is limited to 108 bytes.
+        scratch = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kairos-deploy-", dir="/tmp")))
+        width = max(map(len, hosts))
+        machines = [Machine(Connection(host, scratch / str(number)), width) for number, host in enumerate(hosts)]
+        for machine in machines:
+            stack.push_async_callback(machine.ssh.close)
+        await Deployment(machines, options, scratch).run()

@@ -1,0 +1,211 @@
+"""One run of `kairos deploy`: check, stage, install, wait, connect.
+
+No machine is changed until all have passed their checks, and none is installed until all have a verified copy. Each
+step starts from what it finds on the machine, so a run resumes an interrupted one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import click
+
+from kairos_core import KairosError, printable
+from kairos_deploy.archives import Archive, find_archive
+from kairos_deploy.bridge import Bridge
+from kairos_deploy.config_file import ConfigFile
+from kairos_deploy.facts import CONFIG
+from kairos_deploy.k3s_supply import K3sSupply, choose_version
+from kairos_deploy.kubectl_access import set_up_kubectl
+from kairos_deploy.machine import K3S_SOURCE, Machine, on_each, raise_for
+from kairos_deploy.new_config import Choices, new_config
+from kairos_deploy.preflight import UNCHANGED, check_machines, find_seeds
+from kairos_deploy.processes import DeployError
+from kairos_deploy.readiness import wait_for_other_machines, wait_until_ready
+
+SEARCH_TIME = 8.0
+"""Seconds in which the bridge looks for an existing cluster of the file. Seeds and mDNS answer within one or two."""
+
+_JOIN = """\
+# Written by kairos deploy. This machine was added to a cluster, so it must not form a new one with other new machines.
+p2p:
+  minimum_nodes: {}
+"""
+_K3S = f"# Written by kairos deploy, which copied k3s here.\nk3s:\n  install:\n    source: {K3S_SOURCE}\n"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """The options of `kairos deploy`."""
+
+    path: Path
+    choices: Choices
+    release: Path | None
+    bring_k3s: bool
+    update: bool
+    bridge: str | None
+    timeout: float
+
+
+class Deployment:
+    """Deploys to machines that are not yet connected. `scratch` is a private directory for this run."""
+
+    def __init__(self, machines: Sequence[Machine], options: Options, scratch: Path) -> None:
+        self._machines, self._options, self._scratch = machines, options, scratch
+        self._archives: dict[str, Archive] = {}
+
+    async def run(self) -> None:
+        """Raises KairosError."""
+        options = self._options
+        existing = ConfigFile.read(options.path)
+        choices = options.choices if existing else replace(options.choices, nodes=self._nodes)
+        if existing:
+            choices.check_against(existing)
+        else:
+            choices.check()
+        await check_machines(self._machines, existing.summary.engine if existing else choices.engine or "k3s", existing)
+        await self._find_archives()
+        config = existing or await self._create_config(choices)
+        for warning in config.summary.warnings:
+            click.echo(f"Warning: {printable(warning)}", err=True)
+        bridge = Bridge(config)
+        try:
+            await self._deploy(config, bridge, is_new=existing is None)
+        except BaseException:
+            if bridge.is_new:
+                await bridge.stop()
+            raise
+
+    @property
+    def _nodes(self) -> int:
+        return self._options.choices.nodes or len(self._machines)
+
+    async def _deploy(self, config: ConfigFile, bridge: Bridge, *, is_new: bool) -> None:
+        try:
+            if self._options.bridge == "service" and not await bridge.can_be_service():
+                raise DeployError("no systemd runs for this user, so the bridge cannot be a service. Omit --bridge.")
+            await bridge.start()
+            has_cluster = not is_new and await self._has_cluster(bridge)
+            config = await self._pin_k3s(config, has_cluster=has_cluster) if not is_new else config
+            changing = [machine for machine in self._machines if self._needs_change(machine, config)]
+            await self._stage(changing, config, has_cluster=has_cluster)
+        except KairosError:
+            if is_new:  # no machine has this token, and the next run may have other hosts or options
+                config.path.unlink()
+                click.echo(f"Deleted {config.path} again.")
+            raise
+        if any(map(_is_this_machine, changing)):
+            await bridge.stop()  # the agent needs the usual port and socket, and the bridge then chooses others
+        await self._install(changing, bridge)
+        await bridge.start()
+        if not has_cluster and len(self._machines) < config.summary.nodes_to_start:
+            await wait_for_other_machines(self._machines, config.summary.nodes_to_start)
+        await wait_until_ready(self._machines, bridge, self._options.timeout)
+        await set_up_kubectl(bridge, self._cluster_id(), self._options.bridge)
+
+    async def _find_archives(self) -> None:
+        needing = [machine for machine in self._machines if self._options.update or not _is_installed(machine)]
+        for arch in sorted({machine.facts.arch for machine in needing}):
+            click.echo(f"Preparing Kairos for {arch}.")
+            try:
+                self._archives[arch] = await find_archive(arch, self._options.release, self._scratch)
+            except DeployError as error:
+                raise_for({machine: error for machine in needing if machine.facts.arch == arch}, UNCHANGED)
+
+    async def _create_config(self, choices: Choices) -> ConfigFile:
+        if choices.engine in (None, "k3s"):
+            choices = replace(choices, k3s_version=await choose_version(self._machines, choices, None))
+        routes = [route for machine in self._machines for route in machine.facts.routes]
+        config = new_config(self._options.path, choices, await find_seeds(self._machines), routes)
+        config.save()
+        click.echo(f"Wrote {config.path}. You need it to reach the cluster and to add machines.")
+        return config
+
+    async def _has_cluster(self, bridge: Bridge) -> bool:
+        deadline = time.monotonic() + SEARCH_TIME
+        while not any(each.status.cluster_id for each in self._machines):
+            if (await bridge.get("status")).get("cluster_id"):
+                break
+            if time.monotonic() > deadline:
+                return False
+            await asyncio.sleep(0.2)
+        return True
+
+    async def _pin_k3s(self, config: ConfigFile, *, has_cluster: bool) -> ConfigFile:
+        is_open = config.summary.engine == "k3s" and not any(map(config.install_setting, ("version", "source")))
+        if not is_open or all(map(_is_installed, self._machines)):
+            return config
+        if version := await choose_version(self._machines, self._options.choices, config, has_cluster=has_cluster):
+            config = config.with_k3s_version(version)
+            config.save(replace=True)
+            click.echo(f"Pinned k3s {version} in {config.path}.")
+        return config
+
+    def _needs_change(self, machine: Machine, config: ConfigFile) -> bool:
+        if not _is_installed(machine):
+            return True
+        differs = machine.facts.files.get(CONFIG) != config.text
+        if self._options.update:
+            return differs or machine.facts.get("build") != self._archives[machine.facts.arch].build
+        machine.say(f"already installed{'; its file differs, and --update replaces it' if differs else ''}")
+        return False
+
+    async def _stage(self, machines: Sequence[Machine], config: ConfigFile, *, has_cluster: bool) -> None:
+        k3s = K3sSupply(config, self._options.choices, always_bring=self._options.bring_k3s)
+        newcomers = [machine for machine in self._machines if not machine.status.cluster_id]
+        # Without a quorum in the token, minimum_nodes would change the quorum.
+        could_split = has_cluster and config.summary.quorum and len(newcomers) >= config.summary.nodes_to_start
+
+        async def stage(machine: Machine) -> None:
+            await machine.stage_kairos(self._archives[machine.facts.arch])
+            files = {"kairos.yaml": config.text}  # the agent reads the others later, because "_" sorts after "."
+            if await k3s.stage(machine):
+                files["kairos_k3s.yaml"] = _K3S
+            if could_split and machine in newcomers:
+                files["kairos_join.yaml"] = _JOIN.format(len(newcomers) + 1)
+            await machine.stage_config(files)
+
+        if errors := await on_each(machines, stage):
+            await on_each(machines, lambda machine: _step(machine, "discard"))
+            raise_for(errors, UNCHANGED)
+
+    async def _install(self, changing: Sequence[Machine], bridge: Bridge) -> None:
+        """Start new machines together. Restart working nodes one at a time, masters first, as upgrades require."""
+        working = sorted((each for each in changing if each.status.is_ready), key=lambda each: each.status.role)
+        others = [machine for machine in changing if machine not in working]
+        stopped = [machine for machine in self._machines if machine not in changing and not machine.status.peer]
+        failure = "the service could not be started on these machines. Run the command again to continue:"
+        raise_for(await on_each(stopped, lambda machine: _step(machine, "start")), failure)
+        for machine in working:
+            raise_for(await on_each([machine], Machine.commit), failure)
+            await wait_until_ready([machine], bridge, self._options.timeout)
+        raise_for(await on_each(others, Machine.commit), failure)
+
+    def _cluster_id(self) -> str:
+        for machine in self._machines:
+            if machine.status.problem:
+                machine.say(f"warning: {machine.status.problem}")
+        clusters = {machine.status.cluster_id for machine in self._machines}
+        if len(clusters) > 1:
+            raise DeployError(f"the machines are in {len(clusters)} clusters. Run on one of them: kairos doctor")
+        return clusters.pop()
+
+
+def _is_installed(machine: Machine) -> bool:
+    facts = machine.facts
+    return facts.has("service") and not facts.has("unfinished") and bool(facts.files or machine.status.peer)
+
+
+def _is_this_machine(machine: Machine) -> bool:
+    with suppress(OSError):
+        return machine.facts.get("boot") == Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    return False
+
+
+async def _step(machine: Machine, name: str) -> None:
+    await machine.ssh.step(name)

@@ -1,0 +1,142 @@
+"""What `inspect` of remote.sh found on a machine, and the reasons why the machine cannot join. No I/O."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from ipaddress import IPv4Network
+
+from kairos_core import KairosError, summarize_config
+from kairos_deploy.config_file import ConfigFile
+from kairos_deploy.ssh import Report
+
+CONFIG = "/etc/kairos/kairos.yaml"
+
+ARCHITECTURES = {"x86_64": "amd64", "amd64": "amd64", "aarch64": "arm64", "arm64": "arm64"}
+
+NEEDED_MB = {"/opt/kairos": 200, "/var/lib/kairos": 600, "/usr/local/bin": 100, "/etc/kairos": 1}
+"""Free space by directory: Kairos, packed and unpacked; the least that Kubernetes unpacks; the k3s binary; files."""
+
+_TOOLS = ("tar", "gzip", "sha256sum", "sed", "df")
+_ENGINE_PROGRAMS = {"kubeadm": ("kubeadm", "kubelet"), "k0s": ("k0s",)}
+_TOKEN = re.compile(r"^[^#\n]*network_token[\"']?\s*:(?!\s*(\"\"|'')\s*$)", re.MULTILINE)
+
+
+@dataclass(frozen=True, slots=True)
+class Facts:
+    """The state of a machine before the deployment. All values come from the machine, and are untrusted."""
+
+    report: Report = field(repr=False)
+
+    def all(self, key: str) -> list[str]:
+        return [value for name, value in self.report if name == key]
+
+    def get(self, key: str) -> str:
+        return next(iter(self.all(key)), "")
+
+    def has(self, feature: str) -> bool:
+        return feature in self.all("has")
+
+    @property
+    def arch(self) -> str:
+        """amd64 or arm64; "" for any other CPU."""
+        return ARCHITECTURES.get(self.get("machine"), "")
+
+    @property
+    def files(self) -> dict[str, str]:
+        """The text of each configuration file, by path."""
+        lines: dict[str, list[str]] = {}
+        current: list[str] = []
+        for key, value in self.report:
+            if key == "file":
+                current = lines[value] = []
+            elif key == "line":
+                current.append(f"{value}\n")
+        return {path: "".join(each) for path, each in lines.items()}
+
+    @property
+    def routes(self) -> Iterator[IPv4Network]:
+        """The networks in the routing table, without default routes. /proc/net/route has them in little-endian hex."""
+        for route in self.all("route"):
+            with suppress(ValueError):
+                address, mask = (".".join(map(str, bytes.fromhex(part)[::-1])) for part in route.split("/"))
+                if (network := IPv4Network(f"{address}/{mask}")).prefixlen >= 8:
+                    yield network
+
+
+def find_problems(facts: Facts, engine: str, config: ConfigFile | None) -> Iterator[str]:
+    """Yield the reasons why a machine cannot join, each with its fix. `config` is None for a new network."""
+    if facts.get("system") != "Linux" or not facts.arch:
+        yield f"it runs {facts.get('system')} on {facts.get('machine')}. Install a 64-bit Linux (amd64 or arm64)."
+        return
+    if missing := [tool for tool in _TOOLS if not facts.get(f"program.{tool}")]:
+        yield f"it lacks {', '.join(missing)}. Install the missing programs."
+        return
+    if conflict := _other_network(facts, config):
+        yield conflict
+    elif facts.has("left"):
+        yield "it has left its network. To let it join again, run there: kairos join"
+    elif facts.get("kubernetes") and not facts.all("election"):
+        yield (
+            f"it already has a Kubernetes that Kairos did not set up ({facts.get('kubernetes')}). Uninstall that "
+            "first; for k3s, run k3s-uninstall.sh or k3s-agent-uninstall.sh."
+        )
+    if not facts.has("service"):
+        yield from _system_problems(facts, engine, config)
+        yield from disk_problems(facts)
+
+
+def disk_problems(facts: Facts, extra_mb: int = 0) -> Iterator[str]:
+    """Yield a problem for each file system that is read-only or too full. `extra_mb` is also needed in /opt."""
+    for path in dict.fromkeys(facts.all("read-only")):
+        yield f"{path} is read-only. Make it writable."
+    needed: Counter[str] = Counter()
+    free = {}
+    for directory, size in NEEDED_MB.items():
+        # The columns of `df -P`: file system, size, used, available, capacity, mount point.
+        if match := re.search(r" (\d{1,18}) +\S+% +(.+)", facts.get(f"disk.{directory}")):
+            needed[match[2]] += size + (extra_mb if directory == "/opt/kairos" else 0)
+            free[match[2]] = int(match[1]) >> 10
+    for mount, size in needed.items():
+        if free[mount] < size:
+            yield f"{mount} has {free[mount]} MB free, and needs {size} MB. Free some disk space."
+
+
+def _system_problems(facts: Facts, engine: str, config: ConfigFile | None) -> Iterator[str]:
+    if not facts.has("init"):
+        yield "it runs neither systemd nor OpenRC. In a container, use kairos start as the entry point."
+    if not facts.has("tun") and (config is None or config.summary.vpn_subnet):
+        yield "it has no /dev/net/tun, which the VPN needs. Run there: modprobe tun"
+    if not facts.has("memory-cgroup"):
+        yield (
+            "its memory cgroup is off, and Kubernetes needs it. Add cgroup_enable=memory cgroup_memory=1 to the kernel "
+            "command line (Raspberry Pi OS: /boot/firmware/cmdline.txt), and reboot."
+        )
+    missing = [name for name in _ENGINE_PROGRAMS.get(engine, ()) if not facts.get(f"program.{name}")]
+    if missing and not (config and config.install_setting("source")):
+        yield f"it lacks {' and '.join(missing)}, which the engine {engine} does not download. Install that first."
+
+
+def _other_network(facts: Facts, config: ConfigFile | None) -> str:
+    """Return a problem if the machine has the token or the state of another network."""
+    advice = (
+        "To use that network, name its file with --config. To erase it from the machine, run there: "
+        "kairos uninstall --purge"
+    )
+    ours = [(str(config.path), config.text)] if config else []
+    for path, text in facts.files.items():
+        if not _TOKEN.search(text):
+            continue
+        try:
+            theirs = summarize_config([*ours, (path, text)])
+        except KairosError as error:
+            return f"its configuration is invalid: {error}"
+        if config is None or (theirs.network, theirs.network_id) != (config.summary.network, config.summary.network_id):
+            return f"{path} has the token of another network. {advice}; rm {path}"
+    own = f"{config.summary.network[:8]}-{config.summary.network_id}.json" if config else None
+    if facts.all("election") and own not in facts.all("election"):
+        return f"/var/lib/kairos has the state of another network. {advice}"
+    return ""

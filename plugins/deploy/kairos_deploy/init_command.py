@@ -1,0 +1,105 @@
+"""`kairos init`: writes the configuration file of a new cluster, and prints user data for cloud-init."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import shlex
+import sys
+import textwrap
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import click
+
+from kairos_core import ConfigError
+from kairos_deploy.config_file import ConfigFile, default_path
+from kairos_deploy.facts import CONFIG
+from kairos_deploy.new_config import Choices, cluster_options, new_config, resolve_k3s_version
+
+_USER_DATA = """\
+#cloud-config
+# SECRET: contains the network token.
+write_files:
+  - path: {path}
+    permissions: "0600"
+    content: |
+{config}
+runcmd:
+  - |
+{script}
+"""
+
+_DOWNLOAD = """\
+from={url}
+script=$(curl -fsSL --retry 5 "$from/install.sh" || wget -qO- "$from/install.sh") &&
+sh -c "$script" install.sh "$from" &&
+/opt/kairos/current/bin/kairos install"""
+
+
+@click.command()
+@cluster_options
+@click.option("--cloud-init", is_flag=True, help="Print user data for machines that install themselves.")
+@click.option("--release-url", metavar="URL", help="With --cloud-init: where the files of a release are published.")
+@click.option("--yes", is_flag=True, help="Ask nothing, and use the defaults.")
+def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool, **chosen: Any) -> None:
+    """Write a commented configuration file for a new cluster.
+
+    On a terminal, asks for what the options leave open. Creates the operator key if this machine has none. Never
+    replaces a file; --cloud-init uses the existing one.
+    """
+    if release_url and not (cloud_init and re.fullmatch(r"(https?|file)://[!-~]+", release_url)):
+        raise click.UsageError("--release-url needs --cloud-init, and an https, http or file URL.")
+    path, choices = path or default_path(), Choices(**chosen)
+    config = ConfigFile.read(path)
+    if config is None:
+        config = _create(path, _ask(choices) if sys.stdin.isatty() and not yes else choices)
+    elif cloud_init:
+        choices.check_against(config)
+    else:
+        raise ConfigError(f"{path} exists, and was not changed. For another cluster, name a new file with --config.")
+    if cloud_init:
+        click.echo(user_data(config, release_url), nl=False)
+        if not release_url:
+            click.echo("Without --release-url, the machines' image must already contain Kairos.", err=True)
+    else:
+        option = "" if path == default_path() else f" --config {shlex.quote(str(path))}"
+        click.echo(f"Next: kairos deploy{option} USER@HOST...", err=True)
+
+
+def user_data(config: ConfigFile, release_url: str | None) -> str:
+    """Return cloud-init's user data, which writes the configuration and installs the service at the first boot."""
+    script = _DOWNLOAD.format(url=shlex.quote(release_url.rstrip("/"))) if release_url else "kairos install"
+    return _USER_DATA.format(
+        path=CONFIG,
+        # The comment fixes the indentation of the block, even if the file starts with spaces.
+        config=textwrap.indent(f"# Written by cloud-init.\n{config.text.rstrip()}", " " * 6),
+        script=textwrap.indent(script, " " * 4),
+    )
+
+
+def _ask(given: Choices) -> Choices:
+    def ask(value: Any, question: str, default: Any, kind: Any = None) -> Any:
+        return click.prompt(question, default, type=kind, err=True) if value is None else value
+
+    nodes = ask(given.nodes, "Number of machines", 3, click.IntRange(1, 1999))
+    counts = click.Choice([str(count) for count in range(1, min(nodes, 5) + 1, 2)])
+    masters = int(ask(given.masters, "Masters; 3 survive the loss of one", "1", counts)) if nodes > 2 else given.masters
+    engine = ask(given.engine, "Kubernetes engine (k3s, k0s, kubeadm)", "k3s")
+    version = ask(given.k3s_version, "k3s version or channel", "stable") if engine == "k3s" else given.k3s_version
+    name = ask(given.name, "Name of the cluster", "kairos")
+    dns = click.confirm("Provide DNS names such as node-2.kairos?", err=True) if given.dns is None else given.dns
+    return replace(given, nodes=nodes, masters=masters, engine=engine, k3s_version=version, name=name, dns=dns)
+
+
+def _create(path: Path, choices: Choices) -> ConfigFile:
+    choices = replace(choices, nodes=choices.nodes or max(3, choices.masters or 1))
+    choices.check()
+    if choices.engine in (None, "k3s"):
+        version = asyncio.run(resolve_k3s_version(choices.k3s_version or "stable", choices.k3s_channel_url))
+        choices = replace(choices, k3s_version=version)
+    config = new_config(path, choices)
+    config.save()
+    click.echo(f"Wrote {path}. Keep it secret: it contains the network token.", err=True)
+    return config

@@ -1,0 +1,98 @@
+"""Makes kubectl work on the administrator's machine, and tells the user what keeps it connected."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+import shutil
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+import click
+
+from kairos_core import printable
+from kairos_deploy.bridge import Bridge
+from kairos_deploy.processes import DeployError, interruptible, run, run_kairos
+
+CONNECT_TIMEOUT = 90.0
+"""Seconds for the bridge to reach a ready cluster. Finding it through the DHT may take a minute."""
+
+_THROUGH_BRIDGE = "kubectl reaches the cluster through `kairos bridge`"
+
+T = TypeVar("T")
+
+
+async def set_up_kubectl(bridge: Bridge, cluster_id: str, mode: str | None) -> None:
+    """Merge the kubeconfig, and leave the bridge running as `mode` says; None asks. Raises DeployError."""
+    await _retry(lambda: _check_connected(bridge, cluster_id))
+    click.echo(f"Kubeconfig: {await _retry(lambda: _merge(bridge, cluster_id))}.")
+    needs_bridge = await bridge.carries_kubectl()
+    if mode is None and needs_bridge and bridge.is_new and sys.stdin.isatty() and await bridge.can_be_service():
+        question = f"{_THROUGH_BRIDGE}. Run it as a service that starts by itself?"
+        with interruptible():
+            mode = "service" if click.confirm(question, default=True, err=True) else None
+    if mode == "service" and not bridge.is_service:
+        await bridge.install_service()
+    if shutil.which("kubectl"):
+        click.echo(f"\n{await _retry(_list_nodes)}\n")
+    else:
+        click.echo("kubectl is not installed on this machine. Install it, then run: kubectl get nodes")
+    if mode == "none" or (mode is None and bridge.is_new and not needs_bridge):
+        await bridge.stop()
+    click.echo(await _describe(bridge) if needs_bridge else "kubectl connects directly, and needs no bridge.")
+
+
+async def _check_connected(bridge: Bridge, cluster_id: str) -> None:
+    if (await bridge.get("status")).get("cluster_id") != cluster_id:
+        raise DeployError(
+            "the cluster is ready, but this machine cannot reach it. Allow TCP and UDP port 7373 from here to a node, "
+            "or add a relay to p2p.relays. Then run the command again."
+        )
+
+
+async def _merge(bridge: Bridge, cluster_id: str) -> str:
+    """Merge the kubeconfig under the cluster's name, or under its id if another cluster has that name."""
+    command = ("get-kubeconfig", "--merge", f"--api={bridge.api}")
+    try:
+        output = await run_kairos(*command)
+    except DeployError as error:
+        if "--context" not in str(error):
+            raise
+        output = await run_kairos(*command, f"--context={cluster_id}")
+    return printable(output.stderr.splitlines()[-1])
+
+
+async def _list_nodes() -> str:
+    output = await run(["kubectl", "get", "nodes", "--request-timeout=20s"], timeout=CONNECT_TIMEOUT)
+    if output.code:
+        raise DeployError(f"the cluster is ready, but kubectl get nodes fails: {output.reason}. See: kairos doctor")
+    return "\n".join(map(printable, output.stdout.splitlines()))
+
+
+async def _describe(bridge: Bridge) -> str:
+    if not await bridge.get("status"):
+        return f"{_THROUGH_BRIDGE}. Start it, and leave it running: {bridge.command}"
+    if bridge.is_service:
+        stop = shlex.join([*bridge.systemctl, "disable", "--now", bridge.unit])
+        text = f"{_THROUGH_BRIDGE}, which runs as a service. To stop it: {stop}"
+    elif pid := bridge.background_pid:
+        text = f"{_THROUGH_BRIDGE}, which runs in the background (process {pid}). It may end when you log out.\n"
+        text += f"To start it again: {bridge.command}"
+        if await bridge.can_be_service():
+            text += "\nTo run it as a service, repeat this command with: --bridge service"
+    else:
+        text = f"{_THROUGH_BRIDGE}, which you have started. Leave it running."
+    return text if bridge.is_found_by_commands else f"{text}\nFor kairos commands: export KAIROS_API={bridge.api}"
+
+
+async def _retry(attempt: Callable[[], Awaitable[T]]) -> T:
+    deadline = time.monotonic() + CONNECT_TIMEOUT
+    while True:
+        try:
+            return await attempt()
+        except DeployError as error:
+            if time.monotonic() > deadline or "not changed" in str(error):  # the kubeconfig file is invalid
+                raise
+        await asyncio.sleep(1)

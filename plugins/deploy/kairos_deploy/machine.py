@@ -1,0 +1,143 @@
+"""The steps of a deployment on one machine, and the lines that report its progress."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import click
+
+from kairos_core import KairosError, printable
+from kairos_deploy.archives import Archive, sha256_of
+from kairos_deploy.facts import Facts
+from kairos_deploy.processes import DeployError
+from kairos_deploy.ssh import Connection
+
+STAGE = "/opt/kairos/.deploy"
+K3S_SOURCE = "/opt/kairos/k3s"
+
+PARALLEL = 16
+"""Machines that are worked on at the same time. More would overload a jump host, or split the uplink too finely."""
+
+STATUS_TIMEOUT = 60.0
+MAX_LINE = 1000
+
+
+@dataclass(frozen=True, slots=True)
+class AgentStatus:
+    """The parts of `kairos status` that a deployment follows. All fields are empty if the agent does not answer."""
+
+    peer: str = ""
+    role: str = ""
+    engine: str = ""
+    phase: str = ""
+    message: str = ""
+    cluster_id: str = ""
+    problem: str = ""  # the agent's own summary and its fix, if something is wrong
+    nodes: int = 0  # the live nodes that the agent sees, including itself
+
+    @classmethod
+    def parse(cls, text: str) -> AgentStatus:
+        try:
+            status = json.loads(text)
+            me, verdict = status["me"], status.get("verdict") or {}
+            is_wrong = verdict.get("verdict") == "wrong"
+            problem = ". To fix it: ".join(filter(None, (verdict["message"], verdict["remedy"]))) if is_wrong else ""
+            values = (me["peer"], me["role"], me["engine"], status["phase"], me["message"], status["cluster_id"])
+            nodes = sum(1 for each in status["machines"] if each["alive"] and each["kind"] == "node")
+            peer, role, engine, phase, message, cluster_id = (str(value or "") for value in values)
+            return cls(peer, role, engine, phase, message, cluster_id, problem, nodes)
+        except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+            return cls()
+
+    @property
+    def is_ready(self) -> bool:
+        return self.engine == "ready" or self.role == "none"
+
+    def __str__(self) -> str:
+        if self.is_ready:
+            return f"ready ({self.role})"
+        return ": ".join(filter(None, (self.phase, self.message))) or "the agent does not answer"
+
+
+class Machine:
+    """A machine that the user named. `width` aligns its progress lines with those of the others."""
+
+    def __init__(self, connection: Connection, width: int) -> None:
+        self.ssh, self.name = connection, connection.destination
+        self.facts, self.status = Facts([]), AgentStatus()
+        self._width, self._said = width, ""
+
+    def say(self, text: object) -> None:
+        """Print a line of progress, unless it repeats the last one. The text may come from the machine."""
+        line = printable(str(text)[:MAX_LINE])
+        if line != self._said:
+            self._said = line
+            click.echo(f"{self.name:<{self._width}}  {line}")
+
+    async def inspect(self) -> None:
+        self.facts = Facts(await self.ssh.step("inspect", timeout=STATUS_TIMEOUT))
+        if self.facts.has("service"):
+            await self.refresh_status()
+
+    async def refresh_status(self) -> None:
+        self.status = AgentStatus.parse(Facts(await self.ssh.step("status", timeout=STATUS_TIMEOUT)).get("status"))
+
+    async def stage_kairos(self, archive: Archive) -> None:
+        """Copy, verify and test Kairos in the staging directory, unless the machine already has this build."""
+        await self.ssh.step("begin", archive.build)
+        if archive.build not in (self.facts.get("build"), self.facts.get("staged-build")):
+            self.say(f"copying Kairos {archive.build}")
+            await self.ssh.upload(archive.path, f"{STAGE}/kairos.tar.gz")
+            await self.ssh.step("unpack", archive.sha256)
+
+    async def can_download_k3s(self, version: str, url: str) -> bool:
+        return Facts(await self.ssh.step("check_k3s_download", version, url)).has("download")
+
+    async def stage_k3s(self, files: Sequence[Path]) -> None:
+        await self.ssh.step("begin_k3s")
+        for file in files:
+            self.say(f"copying {file.name}")
+            await self.ssh.upload(file, f"{STAGE}/k3s/{file.name}")
+            await self.ssh.step("verify", f"{STAGE}/k3s/{file.name}", await asyncio.to_thread(sha256_of, file))
+
+    async def stage_config(self, files: Mapping[str, str]) -> None:
+        """Copy configuration files, by name, and validate them together with the machine's own."""
+        for name, text in files.items():
+            await self.ssh.upload(text.encode(), f"{STAGE}/config/{name}")
+        await self.ssh.step("validate")
+
+    async def commit(self) -> None:
+        self.say("installing the service")
+        await self.ssh.step("commit")
+        self.status = AgentStatus()
+
+
+async def on_each(
+    machines: Sequence[Machine], work: Callable[[Machine], Awaitable[None]]
+) -> dict[Machine, KairosError]:
+    """Do some work on all machines in parallel, and return the errors. One machine's error does not stop the others."""
+    errors: dict[Machine, KairosError] = {}
+    slots = asyncio.Semaphore(PARALLEL)
+
+    async def attempt(machine: Machine) -> None:
+        async with slots:
+            try:
+                await work(machine)
+            except KairosError as error:
+                errors[machine] = error
+
+    async with asyncio.TaskGroup() as tasks:
+        for machine in machines:
+            tasks.create_task(attempt(machine))
+    return {machine: errors[machine] for machine in machines if machine in errors}
+
+
+def raise_for(errors: Mapping[Machine, object], outcome: str) -> None:
+    """Raise DeployError with the outcome and one line for each machine, if there is any error."""
+    if errors:
+        lines = (f"  {machine.name}: {printable(str(error)[:MAX_LINE])}" for machine, error in errors.items())
+        raise DeployError("\n".join([outcome, *lines]))

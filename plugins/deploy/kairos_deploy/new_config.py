@@ -1,0 +1,156 @@
+"""Creates the commented configuration file of a new cluster, and has the options that describe the cluster."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from ipaddress import IPv4Network
+from pathlib import Path
+from typing import Any
+
+import click
+
+from kairos_core import ConfigError, load_yaml, new_cloud_config
+from kairos_deploy.config_file import RELEASE, ConfigFile
+from kairos_deploy.processes import DeployError, run_kairos
+
+_OPTIONS = (
+    click.option(
+        "--config",
+        "-c",
+        "path",
+        type=click.Path(path_type=Path, dir_okay=False),
+        help="The cluster's configuration file.  [default: ~/.config/kairos/kairos.yaml]",
+    ),
+    click.option("--nodes", type=click.IntRange(1, 1999), metavar="N", help="Number of machines at the start."),
+    click.option("--masters", type=click.IntRange(1, 9), metavar="N", help="Number of masters; odd.  [default: 1]"),
+    click.option("--name", help="Name of the cluster, and of its kubectl context.  [default: kairos]"),
+    click.option("--dns/--no-dns", default=None, help="Provide DNS names such as node-2.kairos.  [default: no-dns]"),
+    click.option("--engine", envvar="KAIROS_ENGINE", help="Kubernetes engine: k3s, k0s or kubeadm.  [default: k3s]"),
+    click.option("--k3s-version", metavar="VERSION", help="A k3s version, or a channel to look up.  [default: stable]"),
+    click.option("--k3s-url", envvar="KAIROS_K3S_URL", metavar="URL", help="A mirror of k3s' releases."),
+    click.option("--k3s-channel-url", envvar="KAIROS_K3S_CHANNEL_URL", metavar="URL", help="A mirror of its channels."),
+)
+
+
+def cluster_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the option --config, and one option for each field of `Choices`."""
+    for option in reversed(_OPTIONS):
+        command = option(command)
+    return command
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Choices:
+    """What the user chose for the cluster. None means no choice."""
+
+    nodes: int | None = None
+    masters: int | None = None
+    name: str | None = None
+    dns: bool | None = None
+    engine: str | None = None
+    k3s_version: str | None = None
+    k3s_url: str | None = None
+    k3s_channel_url: str | None = None
+
+    def check(self) -> None:
+        """Raise ConfigError if the choices for a new cluster contradict each other."""
+        masters = self.masters or 1
+        if masters % 2 == 0:
+            raise ConfigError(f"{masters} masters survive no more failures than {masters - 1}. Choose an odd number.")
+        if masters > (self.nodes or masters):
+            raise ConfigError(f"{masters} masters need at least {masters} machines, not {self.nodes}.")
+        if self.name is not None and not re.fullmatch(r"[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?", self.name):
+            raise ConfigError(
+                f"{self.name!a} is not a valid name. Use at most 32 lowercase letters, digits and hyphens."
+            )
+        if self.k3s_version and self.engine not in (None, "k3s"):
+            raise ConfigError(f"--k3s-version does not apply to {self.engine}, which runs the installed version.")
+
+    def check_against(self, config: ConfigFile) -> None:
+        """Raise ConfigError if a choice differs from an existing file, which options never change."""
+        summary, pinned = config.summary, config.install_setting("version")
+        actual = {
+            "nodes": summary.nodes,
+            "masters": summary.masters,
+            "name": summary.network_id,
+            "dns": summary.dns,
+            "engine": summary.engine,
+            **({"k3s_version": pinned} if pinned and RELEASE.fullmatch(self.k3s_version or "") else {}),
+        }
+        for key, value in actual.items():
+            if getattr(self, key) not in (None, value):
+                raise ConfigError(
+                    f"--{key.replace('_', '-')} is {getattr(self, key)}, but {config.path} has {value}. Omit the "
+                    "option, edit that file, or name a new file with --config for another cluster."
+                )
+
+
+async def resolve_k3s_version(wanted: str, channel_url: str | None) -> str:
+    """Return a k3s version as it is, or the current version of a release channel. Raises DeployError."""
+    if RELEASE.fullmatch(wanted):
+        return wanted
+    try:
+        return (await run_kairos("k3s", "resolve", f"--channel-url={channel_url or ''}", "--", wanted)).stdout.strip()
+    except DeployError as error:
+        raise DeployError(f"{error} Or name a version, such as: --k3s-version v1.36.3+k3s1") from None
+
+
+def new_config(
+    path: Path, choices: Choices, peers: Sequence[str] = (), avoid: Sequence[IPv4Network] = ()
+) -> ConfigFile:
+    """Create a token, and an operator key if there is none. Return the file without saving it. Raises KairosError.
+
+    `choices.k3s_version` must be a version or None. The VPN's subnet overlaps none of the networks in `avoid`.
+    """
+    base = load_yaml(new_cloud_config(choices.nodes or 1, avoid))
+    lines = (*_network_lines(base["p2p"], choices, peers), *_engine_lines(base.get("k3s", {}).get("args", ()), choices))
+    return ConfigFile.parse(path, "\n".join(lines))
+
+
+def _network_lines(p2p: dict[str, Any], choices: Choices, peers: Sequence[str]) -> Iterator[str]:
+    yield "#cloud-config"
+    yield "# Every machine gets this file as /etc/kairos/kairos.yaml. After an edit: kairos deploy --update HOST..."
+    yield "# To list all settings with their defaults: kairos config --all FILE\n"
+    yield "p2p:"
+    yield f"  # SECRET: anyone with this token can join. It sets the election's quorum for --nodes {choices.nodes}."
+    yield f"  network_token: {p2p['network_token']}"
+    yield "  # The name of the cluster, and of its kubectl context. Do not change it later."
+    yield f"  network_id: {json.dumps(choices.name or 'kairos')}"
+    if choices.nodes == 1:
+        yield "  # Start alone. Remove this line on machines that you add without kairos deploy."
+        yield "  minimum_nodes: 1"
+    yield "  # DNS names such as node-2.kairos, for machines and pods."
+    yield f"  dns: {json.dumps(bool(choices.dns))}"
+    yield "  # Machines find each other by mDNS, by BitTorrent's public DHT, and at these addresses."
+    yield f"  peers: {json.dumps(list(peers))}"
+    yield "  disable_dht: false"
+    yield "  vpn:"
+    yield "    # Addresses of the machines in the VPN. No machine may use this network for anything else."
+    yield f"    subnet: {p2p['vpn']['subnet']}"
+    yield "    # Close Kubernetes' ports to everything but the VPN. Needs nftables."
+    yield "    firewall: true"
+    yield "  # Masters in addition to the first. With 2, the cluster survives the loss of one. Set it before the start."
+    masters = choices.masters or 1
+    lines = ("auto:", "  ha:", f"    master_nodes: {masters - 1 or 2}")
+    yield from (f"  {'' if masters > 1 else '# '}{line}" for line in lines)
+    yield "  plugins:"
+    yield f"    engine: {json.dumps(choices.engine or 'k3s')}"
+
+
+def _engine_lines(arguments: Sequence[str], choices: Choices) -> Iterator[str]:
+    if choices.engine not in (None, "k3s"):
+        for argument in arguments:
+            yield f"\n# This many nodes need a larger pod network. Set the engine's to {argument.partition('=')[2]}."
+        return
+    yield "\nk3s:"
+    yield "  # More flags for the masters, such as --disable=traefik."
+    yield f"  args: {json.dumps(list(arguments))}"
+    if choices.k3s_version:
+        yield "  install:"
+        yield "    # Pinned, so that a machine that joins later is never newer than the masters."
+        yield f"    version: {choices.k3s_version}"
+        if choices.k3s_url:
+            yield f"    url: {json.dumps(choices.k3s_url)}"

@@ -1,0 +1,114 @@
+"""Runs programs on this machine with bounded output and time."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+from asyncio.subprocess import PIPE, Process
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
+from dataclasses import dataclass, field
+
+from kairos_core import KairosError, printable
+
+KAIROS = (sys.executable, "-P", "-m", "kairos_core.cli")
+"""The command line of this installation of Kairos."""
+
+MAX_OUTPUT = 8 << 20
+"""Bytes that are kept of each output stream. The status of a thousand nodes has less than 1 MB."""
+
+MAX_QUOTED = 600
+"""Characters of a program's error output that a message quotes."""
+
+
+class DeployError(KairosError):
+    """A step of the deployment failed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Output:
+    """The result of a program. Its output may contain secrets and terminal escape sequences."""
+
+    code: int
+    stdout: str = field(repr=False)
+    stderr: str
+
+    @property
+    def reason(self) -> str:
+        """The end of the error output, as one printable line."""
+        lines = [line.strip().removeprefix("Error: ") for line in self.stderr.splitlines() if line.strip()]
+        return printable(" ".join(lines[-4:]))[-MAX_QUOTED:] or f"exit code {self.code}"
+
+
+@asynccontextmanager
+async def started(command: Sequence[str], *, may_prompt: bool = False) -> AsyncIterator[Process]:
+    """Start a program with pipes, and kill it on exit. It gets the terminal only with `may_prompt`.
+
+    Raises DeployError.
+    """
+    try:
+        process = await asyncio.create_subprocess_exec(
+            *command, stdin=PIPE, stdout=PIPE, stderr=PIPE, start_new_session=not may_prompt
+        )
+    except OSError as error:
+        raise DeployError(f"cannot run {command[0]}: {error.strerror}. Install it on this machine.") from None
+    try:
+        yield process
+    finally:
+        if process.returncode is None:
+            with suppress(ProcessLookupError):
+                (os.kill if may_prompt else os.killpg)(process.pid, signal.SIGKILL)
+        # Process has no close(), and wait() would block while a surviving child holds one of the pipes.
+        process._transport.close()  # type: ignore[attr-defined]
+        await process.wait()
+
+
+async def run(command: Sequence[str], stdin: Iterable[bytes] = (), timeout: float | None = None) -> Output:
+    """Run a program to completion. Raises DeployError."""
+    async with started(command) as process:
+        try:
+            async with asyncio.timeout(timeout):
+                _, stdout, stderr = await asyncio.gather(
+                    _feed(process, stdin), read_text(process.stdout), read_text(process.stderr)
+                )
+                return Output(await process.wait(), stdout, stderr)
+        except TimeoutError:
+            raise DeployError(f"{os.path.basename(command[0])} did not finish within {timeout:g} s") from None
+
+
+async def run_kairos(*arguments: str) -> Output:
+    """Run a `kairos` command on this machine. Raises DeployError with the command's message if it fails."""
+    output = await run((*KAIROS, *arguments))
+    if output.code:
+        raise DeployError(output.reason)
+    return output
+
+
+@contextmanager
+def interruptible() -> Iterator[None]:
+    """Let Ctrl-C end a prompt. asyncio's handler only cancels a task, which a blocking read does not notice."""
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, previous)
+
+
+async def read_text(stream: asyncio.StreamReader | None) -> str:
+    """Read a stream to its end, and return the first MAX_OUTPUT bytes as text."""
+    assert stream is not None
+    kept = bytearray()
+    while chunk := await stream.read(1 << 16):
+        kept += chunk[: MAX_OUTPUT - len(kept)]
+    return kept.decode(errors="replace")
+
+
+async def _feed(process: Process, chunks: Iterable[bytes]) -> None:
+    assert process.stdin is not None
+    with suppress(ConnectionError):  # the program has exited, and its error output says why
+        for chunk in chunks:
+            process.stdin.write(chunk)
+            await process.stdin.drain()
+    process.stdin.close()

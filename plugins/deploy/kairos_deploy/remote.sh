@@ -1,0 +1,206 @@
+# The steps that `kairos deploy` runs as root on a machine. It appends a call to this text, and pipes it to `sh -s`.
+# The machine has only a POSIX shell and the programs that `inspect` looks for.
+# shellcheck shell=sh
+set -eu
+umask 022
+export LC_ALL=C PATH="$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
+ROOT=/opt/kairos
+STAGE=$ROOT/.deploy # everything is copied here first, and installed only when all machines have it
+
+say() { printf 'kairos:%s=%s\n' "$1" "$2"; }
+has() { command -v "$1" >/dev/null 2>&1; }
+has_service() { [ -e /etc/systemd/system/kairos.service ] || [ -e /etc/init.d/kairos ]; }
+
+fail() {
+    echo "$*" >&2
+    exit 1
+}
+
+installed_kairos() {
+    for program in "$ROOT/current/bin/kairos" "$ROOT/bin/kairos" "$(command -v kairos)"; do
+        if [ -x "$program" ]; then break; fi
+    done
+    "${program:-kairos}" "$@"
+}
+
+staged_kairos() {
+    if [ -d "$STAGE/kairos" ]; then "$STAGE/kairos/bin/kairos" "$@"; else "$ROOT/current/bin/kairos" "$@"; fi
+}
+
+service_control() {
+    if [ -d /run/systemd/system ]; then systemctl "$1" kairos; else rc-service kairos "$1"; fi
+}
+
+# -- Steps that change nothing ---------------------------------------------------------------------------------
+
+inspect() {
+    say system "$(uname -s)"
+    say machine "$(uname -m)"
+    say boot "$(cat /proc/sys/kernel/random/boot_id 2>/dev/null)"
+    for program in tar gzip sha256sum sed df k3s k0s kubeadm kubelet; do
+        if has "$program"; then say "program.$program" "$(command -v "$program")"; fi
+    done
+    if [ -d /run/systemd/system ] || [ -d /run/openrc ]; then say has init; fi
+    if [ -c /dev/net/tun ]; then say has tun; fi
+    if has_memory_cgroup; then say has memory-cgroup; fi
+    if has k3s; then say k3s "$(k3s --version 2>/dev/null | sed -n '1s/.* version \([^ ]*\).*/\1/p')"; fi
+    while read -r _ network _ _ _ _ _ mask _; do say route "$network/$mask"; done </proc/net/route || true
+    for directory in "$ROOT" /var/lib/kairos /etc/kairos /usr/local/bin; do inspect_disk "$directory"; done
+    inspect_kubernetes
+    inspect_kairos
+}
+
+has_memory_cgroup() {
+    [ -d /sys/fs/cgroup/memory ] && return
+    case " $(cat /sys/fs/cgroup/cgroup.controllers 2>/dev/null) " in *" memory "*) ;; *) return 1 ;; esac
+}
+
+inspect_disk() {
+    existing=$1
+    while [ ! -d "$existing" ]; do existing=$(dirname "$existing"); done
+    if [ ! -w "$existing" ]; then say read-only "$existing"; fi
+    say "disk.$1" "$(df -Pk "$existing" | sed -n 2p)"
+}
+
+inspect_kubernetes() {
+    for path in /etc/systemd/system/k3s.service /etc/systemd/system/k3s-agent.service /etc/init.d/k3s \
+        /etc/init.d/k3s-agent /var/lib/rancher/k3s/server/db /var/lib/rancher/k3s/agent/kubelet.kubeconfig \
+        /var/lib/rancher/rke2/agent /var/lib/k0s/pki /etc/kubernetes/kubelet.conf; do
+        if [ -e "$path" ]; then say kubernetes "$path"; fi
+    done
+}
+
+inspect_kairos() {
+    if has_service; then say has service; fi
+    if [ -e /var/lib/kairos/left ]; then say has left; fi
+    if [ -e "$STAGE/installing" ]; then say has unfinished; fi
+    if [ -d "$ROOT/k3s" ]; then say has brought-k3s; fi
+    say build "$(cat "$ROOT/current/BUILD" 2>/dev/null)"
+    say staged-build "$(cat "$STAGE/kairos/BUILD" 2>/dev/null)"
+    for file in /var/lib/kairos/election-*.json; do
+        if [ -f "$file" ]; then say election "${file##*/election-}"; fi
+    done
+    for directory in /etc/kairos /usr/local/cloud-config /oem; do
+        for file in "$directory"/*.yaml "$directory"/*.yml "$directory/cloud-config"; do
+            if [ -f "$file" ]; then
+                say file "$file"
+                sed 's/^/kairos:line=/' "$file"
+                echo
+            fi
+        done
+    done
+}
+
+status() { say status "$(installed_kairos status --json --api unix:///run/kairos/api.sock | tr -d '\n')"; }
+
+# -- Steps that change only the staging directory --------------------------------------------------------------
+
+# begin BUILD: keeps the copy of Kairos from an interrupted run, if it is that build.
+begin() {
+    mkdir -p "$ROOT"
+    (umask 077 && mkdir -p "$STAGE")
+    if [ "$(cat "$STAGE/kairos/BUILD" 2>/dev/null)" != "$1" ]; then rm -rf "$STAGE/kairos"; fi
+    rm -rf "$STAGE/config" "$STAGE/unpacking" "$STAGE/k3s"
+    mkdir "$STAGE/config"
+}
+
+# verify FILE SHA256
+verify() {
+    found=$(sha256sum <"$1")
+    if [ "${found%% *}" != "$2" ]; then
+        rm -f "$1"
+        fail "${1##*/} was damaged in transit, and was deleted. Run the command again."
+    fi
+}
+
+# unpack SHA256
+unpack() {
+    verify "$STAGE/kairos.tar.gz" "$1"
+    mkdir "$STAGE/unpacking"
+    tar -xzof "$STAGE/kairos.tar.gz" -C "$STAGE/unpacking"
+    rm "$STAGE/kairos.tar.gz"
+    "$STAGE/unpacking/kairos/bin/kairos" self test >/dev/null || fail "Kairos does not run on this machine."
+    mv "$STAGE/unpacking/kairos" "$STAGE/kairos"
+}
+
+# check_k3s_download VERSION URL: uses the proxy of the agent's environment file, if there is one.
+check_k3s_download() {
+    for name in HTTPS_PROXY HTTP_PROXY NO_PROXY SSL_CERT_FILE; do
+        value=$(sed -n "s/^$name=\"\{0,1\}\([^\"]*\).*/\1/p" /etc/kairos/agent.env 2>/dev/null) || true
+        if [ -n "$value" ]; then export "$name=$value"; fi
+    done
+    if staged_kairos k3s download --check --url "$2" "$1"; then say has download; fi
+}
+
+begin_k3s() { mkdir "$STAGE/k3s"; }
+
+# Validates the files in the order in which the agent will merge them.
+validate() {
+    mkdir "$STAGE/config/merged"
+    for file in /etc/kairos/*.yaml /etc/kairos/*.yml /etc/kairos/cloud-config "$STAGE"/config/*.yaml; do
+        if [ -f "$file" ]; then ln -sf "$file" "$STAGE/config/merged/"; fi
+    done
+    set -- "$STAGE/config/merged"
+    for directory in /usr/local/cloud-config /oem; do
+        if [ -d "$directory" ]; then set -- "$@" "$directory"; fi
+    done
+    staged_kairos validate "$@" >/dev/null
+}
+
+discard() {
+    if [ -e "$STAGE/installing" ]; then return; fi
+    rm -rf "$STAGE"
+    rmdir "$ROOT" 2>/dev/null || true
+}
+
+# -- Steps that change the machine -----------------------------------------------------------------------------
+
+start() { service_control start >/dev/null; }
+
+# commit: installs what is staged. If that fails on a new machine, nothing stays behind.
+commit() {
+    trap '' HUP PIPE # finish even if the connection breaks
+    had_service=false had_kairos=false
+    if has_service; then had_service=true; fi
+    if [ -e "$ROOT/current" ]; then had_kairos=true; fi
+    : >>"$STAGE/installing" # lists the files to remove on failure
+    if [ ! -e /etc/kairos/agent.env ]; then echo /etc/kairos/agent.env >>"$STAGE/installing"; fi
+    if log=$(install_staged 2>&1); then
+        rm -rf "$STAGE"
+        return
+    fi
+    if ! $had_service; then undo >/dev/null 2>&1 || true; fi
+    fail "$log"
+}
+
+# Runs in a condition, where `set -e` has no effect.
+install_staged() {
+    if [ -d "$STAGE/kairos" ]; then "$STAGE/kairos/bin/kairos" self activate --no-test --no-restart >/dev/null || return; fi
+    if [ -d "$STAGE/k3s" ]; then rm -rf "$ROOT/k3s" && mv "$STAGE/k3s" "$ROOT/k3s" || return; fi
+    mkdir -p /etc/kairos || return
+    for file in "$STAGE"/config/*.yaml; do
+        target=/etc/kairos/${file##*/}
+        if [ -f "$target" ] && [ "$(sha256sum <"$file")" = "$(sha256sum <"$target")" ]; then continue; fi
+        if [ -f "$target" ]; then cp -p "$target" "$target.before-deploy" || return; fi
+        echo "$target" >>"$STAGE/installing"
+        cp -p "$file" "$target.new" && sync "$target.new" && mv "$target.new" "$target" || return
+    done
+    "$ROOT/current/bin/kairos" install >/dev/null || return
+    if $had_service; then service_control restart; fi
+}
+
+undo() {
+    if $had_kairos; then
+        "$ROOT/current/bin/kairos" uninstall
+    else
+        "$ROOT/current/bin/kairos" self deactivate
+        build=$(cat "$STAGE/kairos/BUILD") && rm -rf "${ROOT:?}/${build:?}" "$ROOT/k3s"
+    fi
+    while read -r file; do
+        rm -f "$file" "$file.new"
+        if [ -f "$file.before-deploy" ]; then mv "$file.before-deploy" "$file"; fi
+    done <"$STAGE/installing"
+    rm -rf "$STAGE"
+    rmdir "$ROOT"
+}

@@ -1,0 +1,159 @@
+"""Runs commands as root on another machine, through the user's own `ssh` and the machine's `sudo`.
+
+Scripts, files and passwords travel on standard input, so no secret is ever an argument. Source: ssh_config(5), sudo(8).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import shlex
+import socket
+from collections.abc import Iterable, Iterator
+from contextlib import AsyncExitStack, suppress
+from functools import partial
+from importlib.resources import files
+from itertools import chain
+from pathlib import Path
+
+from kairos_deploy.processes import DeployError, Output, read_text, run, started
+
+LOGIN_TIMEOUT = 60.0
+"""Seconds for a login without prompts, including jump hosts."""
+
+STEP_TIMEOUT = 600.0
+"""Seconds for one step of remote.sh. Unpacking Kairos onto a slow SD card takes a minute or two."""
+
+Report = list[tuple[str, str]]
+"""The keys and values that a step of remote.sh printed, in order. The values are untrusted."""
+
+_MARK = "kairos:"
+# No part starts with a hyphen or has a shell's special characters: ssh puts both parts into a ProxyCommand.
+_DESTINATION = re.compile(r"(ssh://)?(\w[\w.+@-]*@)?[\w:\[][\w.:%+\[\]-]*", re.ASCII)
+_OPTIONS = ("ClearAllForwardings=yes", "RemoteCommand=none", "ConnectTimeout=15", "ServerAliveInterval=15")
+_NO_PASSWORDS = ("PasswordAuthentication=no", "KbdInteractiveAuthentication=no")
+# The session ends with our standard input, so the connection cannot outlive this process.
+_HOLD = f"sh -c 'echo; echo {_MARK}`id -u` $SSH_CONNECTION; exec cat >/dev/null'"
+
+
+class PromptNeededError(DeployError):
+    """The login might succeed if ssh could ask about a new host key, or for the passphrase of a key."""
+
+
+class SudoPasswordError(DeployError):
+    """sudo needs a password."""
+
+
+def checked_destination(text: str) -> str:
+    """Return a destination if ssh cannot mistake any of it for an option or a command. Raises ValueError."""
+    if not _DESTINATION.fullmatch(text):
+        raise ValueError(f"{text!a} is not a valid host. Write HOST, USER@HOST or ssh://USER@HOST:PORT.")
+    if re.fullmatch(r"[^:/]+:\d+", text):
+        raise ValueError(f"ssh accepts a port only in a URL. Write ssh://{text}.")
+    return text
+
+
+class Connection:
+    """One SSH login, which all commands for a machine share."""
+
+    def __init__(self, destination: str, control_socket: Path) -> None:
+        self.destination = checked_destination(destination)
+        self.server_address = ""  # the address at which the machine received the login
+        self._socket, self._stack = control_socket, AsyncExitStack()
+        self._sudo, self._password = "", b""
+
+    async def open(self, *, may_prompt: bool = False) -> None:
+        """Log in. With `may_prompt`, ssh may ask about a host key or a passphrase. Raises DeployError."""
+        options = (*(_NO_PASSWORDS if may_prompt else ("BatchMode=yes",)), "ControlMaster=yes", "ControlPersist=no")
+        await self.close()
+        master = await self._stack.enter_async_context(started(self._ssh(options, _HOLD), may_prompt=may_prompt))
+        errors = asyncio.create_task(read_text(master.stderr))
+        self._stack.callback(errors.cancel)
+        assert master.stdout is not None
+        try:
+            async with asyncio.timeout(None if may_prompt else LOGIN_TIMEOUT):
+                async for line in master.stdout:
+                    if line.startswith(_MARK.encode()):
+                        uid, *connection = line.decode(errors="replace").split()
+                        self._sudo = "" if uid == f"{_MARK}0" else "sudo -n "
+                        self.server_address = "".join(connection[2:3])
+                        return
+                raise _login_error(self.destination, Output(await master.wait(), "", await errors))
+        except (TimeoutError, ValueError):  # ValueError: an endless line
+            raise DeployError(f"the login gave no shell. Check that this works: ssh {self.destination} id") from None
+
+    async def close(self) -> None:
+        await self._stack.aclose()
+
+    async def check_sudo(self, password: str | None = None) -> None:
+        """Check that commands can run as root, and keep the password for them. Raises DeployError."""
+        if password is not None:
+            # With -k, sudo reads the password every time, so the command never receives it as input.
+            self._sudo, self._password = "sudo -S -k -p '' ", f"{password}\n".encode()
+        output = await self._as_root("true", (), LOGIN_TIMEOUT)
+        if output.code == 0:
+            return
+        if output.code == 127:
+            raise DeployError("sudo is not installed. Install it, or log in as root.")
+        if password is None and "password" in output.stderr:
+            raise SudoPasswordError(
+                "sudo needs a password. Run this command on a terminal, allow this user sudo with NOPASSWD, or log in "
+                "as root."
+            )
+        raise DeployError(f"sudo failed: {output.reason}. Allow this user sudo, or log in as root.")
+
+    async def step(self, *call: str, timeout: float = STEP_TIMEOUT) -> Report:
+        """Call a function of remote.sh as root. Raises DeployError."""
+        # The braces keep the shell from running a call that a broken connection has cut short.
+        script = f"{files(__package__).joinpath('remote.sh').read_text()}\n{{ {shlex.join(call)}; }} </dev/null\n"
+        output = await self._as_root("sh -s", [script.encode()], timeout)
+        if output.code:
+            raise DeployError(output.reason)
+        lines = (line.removeprefix(_MARK) for line in output.stdout.split("\n") if line.startswith(_MARK))
+        return [line.partition("=")[::2] for line in lines]
+
+    async def upload(self, source: Path | bytes, target: str) -> None:
+        """Write a file that only root can read. Raises DeployError."""
+        command = shlex.join(["sh", "-c", f"umask 077 && cat >{shlex.quote(target)}"])
+        output = await self._as_root(command, [source] if isinstance(source, bytes) else _chunks(source), None)
+        if output.code:
+            raise DeployError(f"cannot write {target}: {output.reason}")
+
+    async def dialed_address(self) -> str:
+        """Return the IP address that ssh connects to, or "" if it uses a jump host or a proxy."""
+        output = await run(["ssh", "-G", "--", self.destination], timeout=LOGIN_TIMEOUT)
+        settings = dict(line.partition(" ")[::2] for line in output.stdout.splitlines())
+        if "hostname" in settings and not settings.keys() & {"proxyjump", "proxycommand"}:
+            with suppress(OSError, UnicodeError):
+                found = await asyncio.to_thread(socket.getaddrinfo, settings["hostname"], None)
+                return str(found[0][4][0])
+        return ""
+
+    async def _as_root(self, command: str, stdin: Iterable[bytes], timeout: float | None) -> Output:
+        ssh = self._ssh(("BatchMode=yes", "ControlMaster=no"), f"{self._sudo}{command}")
+        output = await run(ssh, chain([self._password], stdin), timeout)
+        if output.code == 255:
+            raise DeployError(f"the SSH connection was lost ({output.reason}). Run the command again to continue.")
+        return output
+
+    def _ssh(self, options: Iterable[str], command: str) -> list[str]:
+        flags = (f"-o{option}" for option in (*options, *_OPTIONS))
+        return ["ssh", "-T", "-x", "-S", str(self._socket), *flags, "--", self.destination, command]
+
+
+def _chunks(file: Path) -> Iterator[bytes]:
+    with file.open("rb") as stream:
+        yield from iter(partial(stream.read, 1 << 18), b"")
+
+
+def _login_error(destination: str, output: Output) -> DeployError:
+    text = output.stderr
+    if "IDENTIFICATION HAS CHANGED" in text:
+        return DeployError(f"its host key has changed. For the details, run: ssh {destination}")
+    if "Host key verification failed" in text:
+        return PromptNeededError(f"its host key is unknown. Check and accept it once: ssh {destination}")
+    if re.search(r"Permission denied \(.*(password|keyboard-interactive)", text):
+        return PromptNeededError(f"it asks for a password. Install your SSH key there: ssh-copy-id {destination}")
+    if "Permission denied (" in text:
+        return PromptNeededError("it accepts none of your SSH keys. Check the user name, and load the key: ssh-add")
+    return DeployError(f"cannot log in: {output.reason.rstrip('.')}. Check that this works: ssh {destination} id")

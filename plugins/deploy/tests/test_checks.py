@@ -1,0 +1,116 @@
+"""The checks of host names, of a machine's facts and of its status. tests/system/deploy has real machines."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from ipaddress import IPv4Network
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+from kairos_deploy.archives import find_archive
+from kairos_deploy.config_file import ConfigFile
+from kairos_deploy.facts import NEEDED_MB, Facts, find_problems
+from kairos_deploy.k3s_supply import choose_version
+from kairos_deploy.machine import AgentStatus, Machine
+from kairos_deploy.new_config import Choices
+from kairos_deploy.processes import MAX_OUTPUT, DeployError, run
+from kairos_deploy.ssh import Connection, checked_destination
+
+from kairos_core.cli import kairos
+from kairos_testing.agents import Network
+
+CONFIG = ConfigFile.parse(Path("kairos.yaml"), Network.new(3).cloud_config())
+OWN_STATE = ("election", f"{CONFIG.summary.network[:8]}-kairos.json")
+FIT = [
+    *(("system", "Linux"), ("machine", "aarch64"), ("has", "init"), ("has", "tun"), ("has", "memory-cgroup")),
+    *((f"program.{tool}", f"/bin/{tool}") for tool in ("tar", "gzip", "sha256sum", "sed", "df")),
+]
+
+
+def file(text: str) -> list[tuple[str, str]]:
+    return [("file", "/oem/90.yaml"), *(("line", line) for line in text.splitlines())]
+
+
+@pytest.mark.parametrize("host", ["node", "pi@10.0.0.11", "a@corp.example@node", "fe80::1%eth0", "ssh://pi@[::1]:22"])
+def test_the_usual_forms_of_a_destination_are_accepted(host: str) -> None:
+    assert checked_destination(host) == host
+
+
+@pytest.mark.parametrize(
+    "host",
+    ["-oProxyCommand=true", "pi@-oX", "ssh://-oX", "a b", "$(true)", "`true`", "a;b", "\x1b[2J", "a\n", "", "a:22"],
+)
+def test_a_host_that_ssh_could_misread_is_rejected_before_anything_runs(host: str, tmp_path: Path) -> None:
+    result = CliRunner(env={"PATH": str(tmp_path)}).invoke(kairos, ["deploy", "--", host], color=True)
+    assert (result.exit_code, "\x1b" in result.output) == (2, False)
+
+
+@pytest.mark.parametrize(
+    ("more", "without", "message"),
+    [
+        ([], ("has", "init"), "neither systemd nor OpenRC"),
+        ([], ("has", "tun"), "modprobe tun"),
+        ([], ("has", "memory-cgroup"), "cgroup_enable=memory"),
+        ([], ("program.tar", "/bin/tar"), "it lacks tar"),
+        ([("read-only", "/opt")] * 2, None, "/opt is read-only"),
+        ([("has", "left")], None, "kairos join"),
+        ([("election", "00000000-kairos.json")], None, "state of another network"),
+        (file(CONFIG.text + "  network_id: other"), None, "token of another network"),
+        (file("p2p:\n  network_token: x"), None, "its configuration is invalid"),
+        ([(f"disk.{path}", "/dev/a 9999999 1 716800 9% /") for path in NEEDED_MB], None, "/ has 700 MB free"),
+    ],
+    ids=range(10),
+)
+def test_an_unfit_machine_has_one_problem(more: list, without: tuple | None, message: str) -> None:
+    [problem] = find_problems(Facts([each for each in FIT if each != without] + more), "k3s", CONFIG)
+    assert message in problem
+
+
+def test_a_node_of_this_cluster_and_files_without_a_token_are_no_problem() -> None:
+    node = [*FIT, OWN_STATE, ("kubernetes", "/etc/init.d/k3s"), *file(CONFIG.text)]
+    assert list(find_problems(Facts(node), "k3s", CONFIG)) == []
+    other_settings = file('# network_token: x\np2p:\n  network_token: ""\nusers: []')
+    assert list(find_problems(Facts([*FIT, *other_settings]), "k3s", None)) == []
+
+
+def test_an_engine_that_downloads_nothing_must_be_installed() -> None:
+    [problem] = find_problems(Facts(FIT), "kubeadm", None)
+    assert "lacks kubeadm and kubelet" in problem
+
+
+def test_routes_are_read_without_default_routes_and_invalid_lines() -> None:
+    lines = ["Destination/Mask", "00000000/00000000", "0001A8C0/00FFFFFF", "00/00", ""]
+    assert list(Facts([("route", line) for line in lines]).routes) == [IPv4Network("192.168.1.0/24")]
+
+
+@pytest.mark.parametrize("text", ["", "[]", '{"me": 1}', "[" * 100_000], ids=range(4))
+def test_an_invalid_status_counts_as_no_answer(text: str) -> None:
+    assert AgentStatus.parse(text) == AgentStatus()
+
+
+async def test_an_unpinned_cluster_gets_the_version_of_its_nodes_and_never_that_of_a_channel() -> None:
+    node, new = (Machine(Connection(name, Path(name)), 4) for name in ("node", "new"))
+    node.facts = Facts([("kubernetes", "/etc/init.d/k3s"), ("k3s", "v1.30.1+k3s1")])
+    choices = Choices(k3s_channel_url="file:///nonexistent")
+    assert await choose_version([node, new], choices, CONFIG, has_cluster=True) == "v1.30.1+k3s1"
+    with pytest.raises(DeployError, match="pins no k3s version"):
+        await choose_version([new], choices, CONFIG, has_cluster=True)
+
+
+async def test_a_release_without_an_archive_for_the_cpu_is_reported(tmp_path: Path) -> None:
+    (tmp_path / "kairos-0.2.0-linux-amd64.tar.gz").touch()
+    with pytest.raises(DeployError, match=r"linux-arm64\.tar\.gz, and has 0"):
+        await find_archive("arm64", tmp_path, tmp_path)
+
+
+async def test_the_output_and_the_time_of_a_program_are_limited() -> None:
+    assert len((await run(["head", "-c", str(2 * MAX_OUTPUT), "/dev/zero"])).stdout) == MAX_OUTPUT
+    with pytest.raises(DeployError, match="did not finish"):
+        await run(["sh", "-c", "sleep 600; true"], timeout=0.1)
+
+
+def test_agents_import_only_the_entry_module_of_the_plugin() -> None:
+    code = "import sys, kairos_deploy; print([name for name in sys.modules if name.startswith('kairos_deploy.')])"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "[]\n"

@@ -1,0 +1,135 @@
+"""`kairos init`, and the pinning of the k3s version in an existing file."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from ipaddress import IPv4Network
+from pathlib import Path
+
+import pytest
+import yaml
+from click.testing import CliRunner, Result
+from kairos_deploy import init_command
+from kairos_deploy.config_file import ConfigFile, default_path
+from kairos_deploy.new_config import Choices, new_config
+
+from kairos_core import ConfigError
+from kairos_core.cli import kairos
+from kairos_testing.agents import Network
+from kairos_testing.releases import Releases, served
+
+VERSION = "v1.99.1+k3s1"
+P2P = f"p2p:\n  network_token: {Network.new(3).token}\n"
+
+
+@pytest.fixture(autouse=True)
+def mirror(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Releases]:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setenv("KAIROS_OPERATOR_KEY", str(tmp_path / "operator.key"))
+    with served() as releases:
+        releases.files["/stable"] = VERSION.encode()
+        monkeypatch.setenv("KAIROS_K3S_CHANNEL_URL", releases.url)
+        yield releases
+
+
+def init(*arguments: str) -> Result:
+    return CliRunner().invoke(kairos, ["init", *arguments], catch_exceptions=False)
+
+
+def written() -> ConfigFile:
+    config = ConfigFile.read(default_path())
+    assert config is not None
+    assert config.summary.warnings == ()
+    return config
+
+
+def test_the_default_file_is_private_and_pins_the_stable_k3s(tmp_path: Path) -> None:
+    assert "recovery phrase" in init().output
+    config = written()
+    assert (config.summary.nodes, config.summary.masters, config.install_setting("version")) == (3, 1, VERSION)
+    assert config.path.stat().st_mode & 0o777 == 0o600
+    assert (tmp_path / "operator.key").exists()
+
+
+def test_an_existing_file_is_never_replaced() -> None:
+    init("--engine=kubeadm")
+    before = written().text
+    assert "was not changed" in init().output
+    assert "--masters is 3, but" in init("--cloud-init", "--masters=3").output
+    assert written().text == before
+
+
+def test_options_become_settings_and_a_named_version_needs_no_lookup(mirror: Releases) -> None:
+    init("--nodes=300", "--masters=5", "--name=edge", "--dns", "--k3s-version=v1.30.1+k3s2")
+    config = written()
+    assert (config.summary.quorum, config.summary.masters, config.summary.network_id) == (151, 5, "edge")
+    assert (config.summary.dns, config.install_setting("version"), mirror.asked) == (True, "v1.30.1+k3s2", [])
+    assert "--cluster-cidr=" in config.text
+
+
+def test_a_single_node_does_not_wait_for_a_second_one() -> None:
+    init("--nodes=1", "--engine=kubeadm")
+    assert written().summary.nodes_to_start == 1
+    created = CliRunner().invoke(kairos, ["create-config", "--nodes=1"]).stdout
+    assert ConfigFile.parse(Path("created"), created[created.index("#cloud-config") :]).summary.nodes_to_start == 1
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["--masters=2"], "Choose an odd number"),
+        (["--nodes=2", "--masters=3"], "need at least 3 machines"),
+        (["--engine=k0s", "--k3s-version=stable"], "does not apply to k0s"),
+        (["--engine=k3z"], "k3z"),
+        (["--k3s-version=nightly"], "Or name a version"),
+        (["--engine=kubeadm", "--name=a\nb: c"], "not a valid name"),
+        (["--release-url=https://mirror.example"], "needs --cloud-init"),
+    ],
+)
+def test_invalid_choices_write_no_file(arguments: list[str], message: str) -> None:
+    result = init(*arguments)
+    assert result.exit_code
+    assert message in result.output
+    assert not default_path().exists()
+
+
+def test_only_the_questions_that_options_leave_open_are_asked() -> None:
+    with CliRunner().isolation(input="5\n2\n3\n\nlatest\ny\n"):
+        chosen = init_command._ask(Choices(name="edge"))
+    assert chosen == Choices(nodes=5, masters=3, engine="k3s", k3s_version="latest", name="edge", dns=True)
+
+
+def test_the_user_data_contains_the_existing_file_and_no_secret_in_its_commands() -> None:
+    init("--engine=kubeadm")
+    data = yaml.safe_load(init("--cloud-init", "--release-url=https://mirror.example/a;b/").stdout)
+    [file], [script] = data["write_files"], data["runcmd"]
+    assert (yaml.safe_load(file["content"]), file["permissions"]) == (yaml.safe_load(written().text), "0600")
+    assert script.startswith("from='https://mirror.example/a;b'\n")
+    assert yaml.safe_load(file["content"])["p2p"]["network_token"] not in script
+
+
+def test_the_vpn_subnet_avoids_the_networks_of_the_machines() -> None:
+    taken = IPv4Network("10.0.0.0/8")
+    subnet = new_config(Path("new"), Choices(nodes=3), avoid=[taken]).summary.vpn_subnet
+    assert subnet is not None
+    assert not subnet.overlaps(taken)
+
+
+@pytest.mark.parametrize(
+    "section",
+    [
+        "",
+        "k3s:\n    args: [--disable=traefik]\n",
+        "k3s:  # masters\n  install:\n    url: https://mirror.example\n",
+        "k3s:\n  args: []\n  install:\n    channel: stable\n",
+    ],
+)
+def test_pinning_a_version_keeps_the_comments_of_a_file(section: str) -> None:
+    pinned = ConfigFile.parse(Path("file"), f"# mine\n{section}{P2P}").with_k3s_version(VERSION)
+    assert (pinned.install_setting("version"), pinned.install_setting("channel")) == (VERSION, "")
+    assert pinned.text.startswith("# mine\n")
+
+
+def test_a_file_that_cannot_be_edited_safely_is_left_to_the_user() -> None:
+    with pytest.raises(ConfigError, match=r"Set k3s\.install\.version to"):
+        ConfigFile.parse(Path("file"), f"{P2P}k3s: {{args: [--disable=traefik]}}\n").with_k3s_version(VERSION)

@@ -1,0 +1,104 @@
+"""`kairos k3s`: looks up and downloads k3s releases, for machines that have no internet access."""
+
+from __future__ import annotations
+
+import hashlib
+import platform
+import threading
+from collections.abc import Callable
+from pathlib import Path
+
+import click
+
+from kairos_core import EngineError, printable
+from kairos_engine_k3s import release
+from kairos_engine_k3s.binary import InvalidReleaseError
+from kairos_engine_k3s.download import Downloader, Timeouts
+
+_QUICK = Timeouts(silence=8.0, pauses=())
+"""The limits of --check: a machine without internet access should fail within seconds."""
+
+
+def _checked_by(check: Callable[[str], str]) -> Callable[[click.Context, click.Parameter, str], str]:
+    def callback(_context: click.Context, _parameter: click.Parameter, value: str) -> str:
+        try:
+            return check(value)
+        except ValueError as error:
+            raise click.BadParameter(str(error)) from None
+
+    return callback
+
+
+_mirror = _checked_by(release.checked_mirror_url)
+
+
+@click.group()
+def k3s() -> None:
+    """Look up and download k3s releases."""
+
+
+@k3s.command()
+@click.argument("channel", default=release.STABLE, callback=_checked_by(release.checked_channel))
+@click.option("--channel-url", default="", envvar="KAIROS_K3S_CHANNEL_URL", callback=_mirror, help="A channel mirror.")
+def resolve(channel: str, channel_url: str) -> None:
+    """Print the current version of a release CHANNEL (default: stable)."""
+    url = release.channel_url(channel_url or release.CHANNELS, channel)
+    click.echo(Downloader(threading.Event()).channel(url, "Check the channel's name and its URL."))
+
+
+@k3s.command()
+@click.argument("version", callback=_checked_by(release.checked_version))
+@click.argument("directory", type=click.Path(path_type=Path, file_okay=False), default=Path())
+@click.option("--arch", default=platform.machine, help="amd64, arm64 or armv7l.  [default: this machine's]")
+@click.option("--url", default="", envvar="KAIROS_K3S_URL", callback=_mirror, help="A mirror of k3s' releases.")
+@click.option("--check", is_flag=True, help="Only check that this machine can reach the release.")
+def download(version: str, directory: Path, arch: str, url: str, check: bool) -> None:
+    """Download and verify k3s and its container images, and print their paths.
+
+    DIRECTORY (default: the current one) then works as k3s.install.source. An interrupted download resumes.
+    """
+    assets, downloader = release.assets_of(arch), Downloader(threading.Event(), _QUICK if check else None)
+    advice = f"Is there a {version} for {arch}? Check the version and the mirror."
+    sums_url = release.asset_url(url or release.RELEASES, version, assets.sums)
+    text = downloader.text(sums_url, advice)
+    sums = release.parse_sums(text)
+    if assets.program not in sums:
+        raise EngineError(f"{sums_url} has no checksum of {assets.program}, so it cannot be verified. {advice}")
+    if check:
+        return
+
+    def fetch(name: str) -> None:
+        file, draft = directory / name, directory / f".{name}.part"
+        if not _has_digest(file, sums[name]):
+            downloader.file(release.asset_url(url or release.RELEASES, version, name), draft, sums[name], advice)
+            draft.replace(file)
+        click.echo(file)
+
+    try:
+        fetch(assets.program)
+        (directory / assets.sums).write_text(text)
+        click.echo(directory / assets.sums)
+        _fetch_images(fetch, [name for name in assets.images if name in sums])
+    except OSError as error:
+        raise EngineError(f"cannot write to {directory}: {error.strerror}. Choose another directory.") from None
+
+
+def _fetch_images(fetch: Callable[[str], None], names: list[str]) -> None:
+    """Download the first archive of images, or warn: a mirror need not have any. Raises InvalidReleaseError."""
+    reason = "The checksum file lists none."
+    try:
+        if names:
+            fetch(names[0])
+            return
+    except InvalidReleaseError:
+        raise
+    except EngineError as error:
+        reason = printable(error)
+    click.echo(f"Warning: no container images were downloaded, so the machines need a registry. {reason}", err=True)
+
+
+def _has_digest(file: Path, digest: str) -> bool:
+    if not file.is_file():
+        return False
+    with file.open("rb") as stream:
+        return hashlib.file_digest(stream, "sha256").hexdigest() == digest

@@ -1,0 +1,55 @@
+"""`kairos k3s`, with a release server on loopback."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+from kairos_core.cli import kairos
+from kairos_testing.releases import Releases, served
+
+VERSION, SUMS, IMAGES = "v1.99.1+k3s1", "sha256sum-arm64.txt", "k3s-airgap-images-arm64.tar.zst"
+PLACE = "/v1.99.1%2Bk3s1"
+
+
+@pytest.fixture
+def releases() -> Iterator[Releases]:
+    with served() as releases:
+        releases.add(VERSION, "k3s-arm64", b"program", SUMS)
+        releases.add(VERSION, IMAGES, b"images", SUMS)
+        yield releases
+
+
+def download(releases: Releases, directory: Path, *more: str) -> Result:
+    arguments = ["k3s", "download", VERSION, str(directory), "--arch=arm64", f"--url={releases.url}", *more]
+    return CliRunner().invoke(kairos, arguments, catch_exceptions=False)
+
+
+def test_a_release_for_another_cpu_is_downloaded_once(releases: Releases, tmp_path: Path) -> None:
+    for _ in range(2):
+        listed = download(releases, tmp_path).stdout.splitlines()
+        assert listed == [str(tmp_path / name) for name in ("k3s-arm64", SUMS, IMAGES)]
+    assert ((tmp_path / IMAGES).read_bytes(), len(releases.asked_for(IMAGES))) == (b"images", 1)
+
+
+@pytest.mark.parametrize("name", ["k3s-arm64", IMAGES])
+def test_a_damaged_file_is_an_error_and_is_not_kept(releases: Releases, tmp_path: Path, name: str) -> None:
+    releases.files[f"{PLACE}/{name}"] = b"damaged"
+    result = download(releases, tmp_path)
+    assert (result.exit_code, "is damaged" in result.output, list(tmp_path.glob(f"*{name}*"))) == (1, True, [])
+
+
+def test_a_mirror_without_images_gives_a_warning(releases: Releases, tmp_path: Path) -> None:
+    del releases.files[f"{PLACE}/{IMAGES}"]
+    result = download(releases, tmp_path)
+    assert (result.exit_code, "need a registry" in result.output) == (0, True)
+
+
+def test_the_check_downloads_only_the_checksums(releases: Releases, tmp_path: Path) -> None:
+    assert download(releases, tmp_path, "--check").exit_code == 0
+    assert ([path for path, _ in releases.asked], list(tmp_path.iterdir())) == ([f"{PLACE}/{SUMS}"], [])
+    releases.files.clear()
+    assert download(releases, tmp_path, "--check").exit_code == 1

@@ -1,0 +1,162 @@
+"""A laptop with an ordinary user, and machines that this user reaches with a real ssh and sudo."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+import platform
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from kairos_testing.k3s import install_fake_k3s
+from kairos_testing.kubernetes.cache import cache_directory
+from kairos_testing.lab import Lab, Machine, Output, Process
+from kairos_testing.lab.sshd import add_user, start_sshd
+
+ROOT = Path(__file__).parents[3]
+ARCH = {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()]
+UID = 4242
+TIMEOUT = 600.0
+K3S = "v1.99.1+k3s1"
+
+# Gives the user a way to these paths through a closed directory such as /root, and to nothing else there.
+_EXPOSE = """\
+closed=$1; shift
+for path; do mkdir -p "/run/exposed$path"; mount --rbind "$path" "/run/exposed$path"; done
+mount --rbind "/run/exposed$closed" "$closed"
+"""
+
+_FAKE_KUBECTL = f"""\
+#!/bin/sh
+exec {sys.executable} -m kairos_testing.k3s kubectl --kubeconfig ~/.kube/config "$1" "$2"
+"""
+
+_USER_MANAGER = f"""\
+[Service]
+User=admin
+Type=notify
+Delegate=yes
+Environment=XDG_RUNTIME_DIR=/run/user/{UID}
+ExecStart=/lib/systemd/systemd --user
+KillMode=mixed
+"""
+
+
+def built_archive() -> Path:
+    """Build the archive for this CPU, or take it from the cache."""
+    command = [str(ROOT / "run"), "dist", "--archive", ARCH]
+    return Path(subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout.strip())
+
+
+class Site:
+    """The machines are known to ssh as 10.0.0.11, 10.0.0.12 and so on, as in the README, and by their names."""
+
+    def __init__(self, lab: Lab, laptop: Machine, home: str, archive: Path) -> None:
+        self.lab, self.laptop, self.home = lab, laptop, home
+        self.archive = archive
+        self.mirror = laptop.path(f"{home}/mirror")
+        self.env = {
+            "HOME": home,
+            "XDG_RUNTIME_DIR": f"/run/user/{UID}",
+            "TMPDIR": f"/run/user/{UID}",
+            "KAIROS_K3S_URL": f"file://{home}/mirror",
+            "KAIROS_K3S_CHANNEL_URL": f"file://{home}/mirror",
+            **{name: os.environ[name] for name in ("KAIROS_VENV", "KAIROS_CONSTRAINTS") if name in os.environ},
+        }
+
+    def file(self, name: str) -> Path:
+        """Return the path of a file in the user's home directory."""
+        return self.laptop.path(f"{self.home}/{name}")
+
+    def command(self, script: str) -> tuple[str, ...]:
+        as_user = ("setpriv", f"--reuid={UID}", f"--regid={UID}", "--clear-groups")
+        return (*as_user, "sh", "-c", f"cd; PATH=$HOME/bin:$PATH; {script}")
+
+    async def sh(self, script: str, *, check: bool = True) -> Output:
+        """Run shell commands as the user."""
+        return await self.laptop.run(*self.command(script), env=self.env, check=check, timeout=TIMEOUT)
+
+    async def start(self, script: str) -> Process:
+        return await self.laptop.start(*self.command(f"exec {script}"), env=self.env)
+
+    async def add(self, name: str, *, sudo: str = "NOPASSWD: ALL", is_known: bool = True) -> Machine:
+        """Add a machine with sshd and the user pi."""
+        machine = await self.lab.add(name)
+        await machine.run("sh", "-c", "rm -rf /opt/kairos /usr/local/bin/kairos /usr/local/bin/k3s")  # in the overlay
+        await add_user(machine, "pi", UID, self.file(".ssh/id_ed25519.pub").read_text())
+        machine.path("/etc/sudoers").write_text(f"root ALL=(ALL) ALL\npi ALL=(ALL) {sudo}\n")
+        host_key = await start_sshd(machine)
+        with self.file(".ssh/known_hosts").open("a") as known_hosts:
+            known_hosts.write(host_key if is_known else "")
+        with self.file(".ssh/config").open("a") as config:
+            config.write(f"Host {name} 10.0.0.{9 + machine.link.host}\n  HostName {machine.ipv4}\n  User pi\n")
+        return machine
+
+    async def start_user_manager(self) -> None:
+        """Start the user's systemd, as a login does."""
+        self.laptop.path("/etc/systemd/system/user-manager.service").write_text(_USER_MANAGER)
+        await self.laptop.run("systemctl", "start", "user-manager", timeout=TIMEOUT)
+
+    def publish_fake_k3s(self) -> Path:
+        """Put a fake k3s release into the laptop's mirror, as the stable one. Return the release's directory."""
+        self.file("bin/kubectl").write_text(_FAKE_KUBECTL)
+        self.file("bin/kubectl").chmod(0o755)
+        fake = install_fake_k3s(self.lab.directory / "fake")
+        script = f'#!/bin/sh\n[ "$1" = --version ] && exec echo "k3s version {K3S} (fake)"\nexec {fake} "$@"\n'
+        name = "k3s" if ARCH == "amd64" else f"k3s-{ARCH}"
+        files = {name: script.encode(), f"k3s-airgap-images-{ARCH}.tar": b"no images"}
+        sums = "".join(f"{hashlib.sha256(content).hexdigest()}  {name}\n" for name, content in files.items())
+        (self.mirror / K3S).mkdir(parents=True)
+        for name, content in (files | {f"sha256sum-{ARCH}.txt": sums.encode()}).items():
+            (self.mirror / K3S / name).write_bytes(content)
+        (self.mirror / "stable").write_text(K3S)
+        return self.mirror / K3S
+
+
+@pytest.fixture
+async def site() -> AsyncIterator[Site]:
+    archive = await asyncio.to_thread(built_archive)
+    async with Lab(systemd=True) as lab:
+        laptop = await lab.add("laptop")
+        site = Site(lab, laptop, await add_user(laptop, "admin", UID), archive)
+        await laptop.run("install", "-d", "-m700", f"-o{UID}", f"/run/user/{UID}")
+        await asyncio.to_thread(_share_build_cache, archive, laptop.directory / f"disk{site.home}/.cache")
+        await _expose(laptop, {ROOT, Path(sys.prefix), Path(sys.base_prefix)})
+        await site.sh(
+            "ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519 && touch .ssh/config .ssh/known_hosts && mkdir bin && "
+            f"git config --global safe.directory {shlex.quote('*')}"
+        )
+        yield site
+
+
+def _share_build_cache(archive: Path, target: Path) -> None:
+    """Give the user the host's build results, because the lab has no way to a package mirror."""
+    source = cache_directory() / "dist"
+    inputs = (
+        path for kind in (f"debian-{ARCH}", f"runtime-{ARCH}", "kairos") for path in source.glob(f"{kind}/[!.]*/*")
+    )
+    for file in filter(Path.is_file, (*inputs, archive)):
+        copy = target / "kairos/dist" / file.relative_to(source)
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        try:
+            os.link(file, copy)
+        except OSError:  # another file system
+            shutil.copy(file, copy)
+    for directory, _, _ in os.walk(target):
+        os.chown(directory, UID, UID)
+
+
+async def _expose(machine: Machine, paths: set[Path]) -> None:
+    closed: dict[Path, list[str]] = {}
+    for path in sorted(paths):
+        if parents := [parent for parent in path.parents if not parent.stat().st_mode & 0o001]:
+            closed.setdefault(parents[-1], []).append(str(path))
+    for parent, inside in closed.items():
+        await machine.run("sh", "-ec", _EXPOSE, "-", str(parent), *inside)

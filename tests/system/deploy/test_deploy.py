@@ -1,0 +1,278 @@
+"""`kairos deploy` with real sshd, sudo and systemd, from a laptop without root."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import re
+import shlex
+import signal
+import sys
+from pathlib import Path
+
+import pytest
+import yaml
+
+from kairos_testing.agents import Network
+from kairos_testing.kubernetes import fetch_kubernetes
+from kairos_testing.kubernetes.kubectl import eventually
+from kairos_testing.lab import Machine
+
+pytestmark = [pytest.mark.system, pytest.mark.timeout(1500)]
+
+ROOT = Path(__file__).parents[3]
+TIMEOUT = 600.0
+CONFIG = ".config/kairos/kairos.yaml"
+
+# Types each answer when its prompt appears on a terminal: PROMPT ANSWER... -- COMMAND...
+ON_A_TERMINAL = """
+import os, pty, sys
+at = sys.argv.index("--")
+dialog, seen = sys.argv[1:at], b""
+def read(terminal):
+    global seen
+    data = os.read(terminal, 4096)
+    seen += data
+    if dialog and dialog[0].encode() in seen:
+        os.write(terminal, dialog[1].encode() + b"\\n")
+        del dialog[:2]
+    return data
+sys.exit(os.waitstatus_to_exitcode(pty.spawn(sys.argv[at + 1 :], read)))
+"""
+
+
+async def snapshot(machine: Machine) -> str:
+    """Return the files that a deployment may write, with their change times, and the agent's process id."""
+    places = "/opt/kairos /etc/kairos /usr/local/bin /etc/systemd/system"
+    script = f"find {places} -maxdepth 2 ! -type d -printf '%p %C@\\n' | sort; systemctl show -p MainPID kairos"
+    return (await machine.run("sh", "-c", f"{script}; ls -d /opt/kairos", check=False)).stdout
+
+
+def readme_commands() -> list[str]:
+    section = (ROOT / "README.md").read_text().partition("\n## A real cluster")[2].partition("\n## ")[0]
+    return [line for block in re.findall(r"```sh\n(.*?)```", section, re.DOTALL) for line in block.splitlines()]
+
+
+def lines_by_host(text: str) -> dict[str, str]:
+    return dict(re.findall(r"^  (\S+): (.*)$", text, re.MULTILINE))
+
+
+async def hide_python(machine: Machine) -> None:
+    script = """
+        for file in /usr/bin/python* /usr/local/bin/python* "$@"; do
+            if [ -f "$file" ]; then mount --bind /dev/null "$(readlink -f "$file")"; fi
+        done
+        for directory in /usr/lib/python3*; do [ ! -d "$directory" ] || mount -t tmpfs tmpfs "$directory"; done
+    """
+    await machine.run("sh", "-ec", script, "-", sys.executable)
+    assert (await machine.run("sh", "-c", f"{sys.executable} -V || /usr/bin/python3 -V", check=False)).code
+
+
+async def test_the_readme_commands_set_up_real_kubernetes_on_machines_without_python(site):
+    distribution = await asyncio.to_thread(fetch_kubernetes)
+
+    async def prepare(machine: Machine) -> None:
+        await distribution.install(machine)
+        machine.path("/etc/kairos/lab.yaml").write_text(yaml.safe_dump({"kubeadm": distribution.settings()}))
+        await hide_python(machine)
+
+    async def ready_nodes() -> list[str]:
+        return re.findall(r"^(\S+) +Ready ", (await site.sh("kubectl get nodes")).stdout, re.MULTILINE)
+
+    machines = [await site.add(f"node-{number}") for number in (1, 2, 3)]
+    await asyncio.gather(*map(prepare, machines))
+    await site.laptop.run("install", "-m755", str(distribution.kubectl), f"{site.home}/bin/kubectl")
+    site.env["KAIROS_ENGINE"] = "kubeadm"
+    commands = readme_commands()
+    assert len(commands) <= 3
+    script = "\n".join(["set -e", f"cd {shlex.quote(str(ROOT))}", *commands])
+
+    first = await site.sh(script)
+    assert "runs in the background" in first.stdout
+    assert await ready_nodes() == ["node-1", "node-2", "node-3"]
+    direct = await site.sh(
+        f"kubectl --server https://{machines[0].ipv4}:6443 --request-timeout 1s version", check=False
+    )
+    assert direct.code, "the firewall closes the API on the LAN"
+
+    async def state() -> list[object]:
+        files = [site.file(name).stat().st_mtime_ns for name in (CONFIG, ".kube/config")]
+        return [*await asyncio.gather(*map(snapshot, machines)), *files]
+
+    before = await state()
+    assert (await site.sh(script)).stdout.count("already installed\n") == 3
+    assert await state() == before
+
+    await prepare(await site.add("node-4"))
+    await site.sh(f"{ROOT}/run deploy pi@10.0.0.14")
+    assert await ready_nodes() == ["node-1", "node-2", "node-3", "node-4"]
+    assert await state() == before
+
+
+async def test_each_unfit_machine_gets_one_message_and_no_machine_is_changed(site):
+    shims = {
+        "riscv": ("uname", '[ "$1" = -m ] && echo riscv64 || echo Linux'),
+        "noisy": ("uname", r"printf '\033]0;title\007\033[2J'"),
+    }
+    names = ["fit", "down", "password", "no-sudo", "full", "has-k3s", "foreign", *shims]
+    machines = {name: await site.add(name) for name in names}
+    machines["sudo-password"] = await site.add("sudo-password", sudo="ALL")
+    machines["unknown"] = await site.add("unknown", is_known=False)
+    await machines["down"].run("systemctl", "stop", "sshd")
+    machines["password"].path("/var/lib/home/pi/.ssh/authorized_keys").unlink()
+    machines["no-sudo"].path("/var/lib/home/pi/.ssh/authorized_keys").write_text(
+        'command="PATH=/var/lib/home/pi; eval \\"$SSH_ORIGINAL_COMMAND\\"" '
+        + site.file(".ssh/id_ed25519.pub").read_text()
+    )
+    await machines["no-sudo"].run("ln", "-s", "/bin/sh", "/bin/cat", "/usr/bin/id", "/var/lib/home/pi")
+    await machines["full"].run("mount", "-t", "tmpfs", "-o", "size=20m", "tmpfs", "/opt")
+    machines["has-k3s"].path("/etc/systemd/system/k3s.service").write_text("[Unit]\n")
+    token = Network.new(3).token
+    machines["foreign"].path("/etc/kairos/old.yaml").write_text(f"p2p:\n  network_token: {token}")
+    for name, (program, script) in shims.items():
+        machines[name].path(f"/usr/local/bin/{program}").write_text(f"#!/bin/sh\n{script}\n")
+        machines[name].path(f"/usr/local/bin/{program}").chmod(0o755)
+    before = await asyncio.gather(*map(snapshot, machines.values()))
+
+    result = await site.sh(f"kairos deploy {' '.join(machines)} pi@10.0.0.11", check=False)
+
+    expected = {
+        "down": "Connection refused",
+        "password": "ssh-copy-id password",
+        "no-sudo": "sudo is not installed",
+        "full": "/opt has 20 MB free",
+        "has-k3s": "k3s-uninstall.sh",
+        "foreign": "/etc/kairos/old.yaml has the token of another network",
+        "riscv": "Linux on riscv64",
+        "noisy": r"\x1b]0;title\x07\x1b[2J",
+        "sudo-password": "sudo needs a password",
+        "unknown": "its host key is unknown",
+        "pi@10.0.0.11": "the same machine as fit",
+    }
+    messages = lines_by_host(result.stderr)
+    assert (result.code, messages.keys()) == (1, expected.keys()), result.stderr
+    assert {host: text for host, text in messages.items() if expected[host] not in text} == {}
+    assert "\x1b" not in result.stdout + result.stderr
+    assert token[-40:] not in result.stdout + result.stderr
+    assert await asyncio.gather(*map(snapshot, machines.values())) == before
+    assert not site.file(".config").exists()
+
+
+async def test_a_damaged_file_or_a_failed_installation_leaves_nothing_behind(site):
+    good, bad = await site.add("good"), await site.add("bad")
+    release = site.publish_fake_k3s()
+    before = [await snapshot(good), await snapshot(bad)]
+
+    async def fails(command: str, message: str) -> None:
+        result = await site.sh(f"kairos deploy {command}", check=False)
+        assert (result.code, message in result.stderr) == (1, True), result.stderr
+        assert [await snapshot(good), await snapshot(bad)] == before
+
+    archive = site.archive
+    site.file("release").mkdir()
+    site.file(f"release/{archive.name}").write_bytes(archive.read_bytes()[:1000])
+    site.file("release/SHA256SUMS").write_text(f"{hashlib.sha256(archive.read_bytes()).hexdigest()}  {archive.name}\n")
+    await fails("--release release good bad", "does not match SHA256SUMS")
+
+    images = next(release.glob("*.tar"))
+    images.write_bytes(b"damaged")
+    await fails("good", "is damaged: its SHA-256 is")
+    images.write_bytes(b"no images")
+
+    bad.path("/run/cat").write_text('#!/bin/sh\n[ $# = 0 ] && exec sed 1000d\nexec /bin/cat "$@"\n')  # loses data
+    bad.path("/run/cat").chmod(0o755)
+    bad.path("/etc/sudoers").write_text("Defaults secure_path=/run:/usr/bin:/bin\npi ALL=(ALL) NOPASSWD: ALL\n")
+    await fails("good bad", "bad: kairos.tar.gz was damaged in transit")
+    assert not site.file(CONFIG).exists()
+    bad.path("/run/cat").unlink()
+
+    await bad.run("mount", "--bind", "-o", "ro", "/etc/systemd/system", "/etc/systemd/system")
+    await fails("bad", "the service could not be started")
+
+
+async def test_an_interrupted_deployment_resumes_and_a_machine_is_added_after_a_rotation(site):
+    """One machine forms a cluster alone. The machines cannot reach the mirror, so k3s is brought along."""
+    first, second = await site.add("first"), await site.add("second")
+    version = site.publish_fake_k3s().name
+    interrupted = await site.start("kairos deploy first")
+    async with asyncio.timeout(TIMEOUT):
+        while "cannot download k3s" not in interrupted.last_lines():
+            assert interrupted.is_running, interrupted.last_lines()
+            await asyncio.sleep(0.02)
+    assert await interrupted.kill(signal.SIGTERM) == 1
+    assert "Run the same command again" in interrupted.last_lines()
+    assert not (await site.laptop.run("pgrep", "-u", "admin", "-f", "ssh|bridge", check=False)).stdout
+
+    resumed = await site.sh("kairos deploy first")
+    assert "copying Kairos" not in resumed.stdout
+    assert "first  ready (master)" in resumed.stdout
+    assert not first.path("/opt/kairos/.deploy").exists()
+    assert list(first.path("/var/lib/rancher/k3s/agent/images").glob("k3s-airgap-images-*.tar"))
+    assert first.path("/etc/kairos/kairos.yaml").stat().st_mode & 0o777 == 0o600
+    config = yaml.safe_load(site.file(CONFIG).read_text())
+    assert (config["k3s"]["install"]["version"], config["p2p"]["peers"]) == (version, [f"{first.ipv4}:7373"])
+    assert "server: https://127.0.0.1:" in site.file(".kube/config").read_text()
+
+    await site.sh("kairos rotate --yes")
+    (site.mirror / "stable").write_text("v2.0.0+k3s1")
+    await site.start_user_manager()
+    added = await site.sh("kairos deploy second --bridge service")
+    assert "approved with the operator key" in added.stdout
+    assert "second  ready (worker)" in added.stdout
+    assert version in (await second.run("/usr/local/bin/k3s", "--version")).stdout
+    await site.laptop.run("systemctl", "restart", "user-manager", timeout=TIMEOUT)
+    assert "second" in (await eventually(lambda: site.sh("kubectl get nodes"), 90)).stdout
+    for machine in (first, second):  # sudo logs each command line
+        journal = (await machine.run("journalctl", "-o", "cat")).stdout
+        assert "COMMAND=" in journal
+        assert config["p2p"]["network_token"][-40:] not in journal
+
+
+@pytest.mark.thorough
+async def test_a_machine_behind_a_jump_host_is_deployed_after_prompts_and_updated(site):
+    await site.add("jump")
+    node = await site.add("node", sudo="ALL", is_known=False)
+    await node.run("sh", "-c", "echo pi:open-sesame | chpasswd")
+    site.file(".ssh/config").write_text(f"Host node\n  ProxyJump jump\n{site.file('.ssh/config').read_text()}")
+    site.publish_fake_k3s()
+    await site.start_user_manager()
+    dialog = ["(yes/no", "yes", "sudo password on node", "open-sesame", "as a service", "y"]
+    result = await site.sh(shlex.join([sys.executable, "-c", ON_A_TERMINAL, *dialog, "--", "kairos", "deploy", "node"]))
+    assert "runs as a service" in result.stdout
+    assert "open-sesame" not in result.stdout + (await node.run("journalctl", "-o", "cat")).stdout
+
+    node.path("/etc/sudoers").write_text("pi ALL=(ALL) NOPASSWD: ALL\n")
+    site.file(CONFIG).write_text(site.file(CONFIG).read_text().replace("dns: false", "dns: true"))
+    before = await snapshot(node)
+    assert "--update replaces it" in (await site.sh("kairos deploy node")).stdout
+    assert await snapshot(node) == before
+    await site.sh("kairos deploy --update node")
+    assert node.path("/etc/kairos/kairos.yaml").read_text() == site.file(CONFIG).read_text()
+    assert "node.kairos" in (await eventually(lambda: node.run("grep", "kairos", "/etc/hosts"), 60)).stdout
+
+
+@pytest.mark.thorough
+async def test_kairos_from_an_archive_deploys_itself_and_its_cloud_init_data_adds_a_machine(site):
+    first, second = await site.add("first"), await site.add("second")
+    release, archive = site.publish_fake_k3s(), site.archive
+    served = site.lab.directory / "published"
+    served.mkdir()
+    await site.laptop.run("cp", "-r", f"{site.home}/mirror/{release.name}", str(archive), str(served))
+    await site.laptop.run(
+        "sh", "-c", f"cd {served} && sha256sum *.tar.gz >SHA256SUMS && tar -xf *.tar.gz -C {site.home}"
+    )
+    (served / "install.sh").write_bytes(site.file("kairos/share/install.sh").read_bytes())
+    await site.laptop.start(sys.executable, "-m", "http.server", "--directory", str(served), "8000")
+    url = site.env["KAIROS_K3S_URL"] = f"http://{site.laptop.ipv4}:8000"
+
+    result = await site.sh("kairos/bin/kairos init --nodes 1 && kairos/bin/kairos deploy first --bridge none")
+    assert "copying k3s" not in result.stdout
+    assert "Start it, and leave it running: kairos bridge" in result.stdout
+    assert first.path("/opt/kairos").joinpath("current/BUILD").read_text() == site.file("kairos/BUILD").read_text()
+
+    site.file(CONFIG).write_text(site.file(CONFIG).read_text().replace("  minimum_nodes: 1\n", ""))
+    data = yaml.safe_load((await site.sh(f"kairos init --cloud-init --release-url {url}")).stdout)
+    for file in data["write_files"]:
+        second.path(file["path"]).write_text(file["content"])
+    await second.run("sh", "-c", "\n".join(data["runcmd"]), timeout=TIMEOUT)
+    assert "second  ready (worker)" in (await site.sh("kairos deploy second")).stdout
