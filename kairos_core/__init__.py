@@ -29,17 +29,21 @@ _EXPORTS = {
     "crypto.identity": "Identity is_signed_by",
     "crypto.keyring": "NetworkKey",
     "crypto.seal": "seal_for unseal",
+    "datastore.compatibility": "check_restorable version_numbers",
+    "datastore.files": "SnapshotFiles",
+    "datastore.operations": "datastore_errors finish_in_thread",
     "deprecation": "keep_old_names",
     "drops": "Drop",
     "errors": (
-        "ConfigError ControlError EngineError KairosError NetworkError PluginError ProtocolError StoreError "
-        "TransportError"
+        "ConfigError ControlError EngineError ExternalDatastoreError KairosError NetworkError PluginError "
+        "ProtocolError StoreError TransportError"
     ),
     "guest_access": "GuestAccess read_guests write_guests",
     "hookspecs": "Register hookimpl",
     "host": "netlink",
     "host.commands": "locate_program",
     "host.connections": "close_connections",
+    "host.files": "sync_to_disk",
     "firewall.guest_filter": "FilteredGuest GuestFilter",
     "host.lan_interfaces": "is_lan_interface",
     "host.listening_ports": "Port check_ports",

@@ -33,11 +33,17 @@ from kairos_core.crypto.identity import is_signed_by as is_signed_by
 from kairos_core.crypto.keyring import NetworkKey as NetworkKey
 from kairos_core.crypto.seal import seal_for as seal_for
 from kairos_core.crypto.seal import unseal as unseal
+from kairos_core.datastore.compatibility import check_restorable as check_restorable
+from kairos_core.datastore.compatibility import version_numbers as version_numbers
+from kairos_core.datastore.files import SnapshotFiles as SnapshotFiles
+from kairos_core.datastore.operations import datastore_errors as datastore_errors
+from kairos_core.datastore.operations import finish_in_thread as finish_in_thread
 from kairos_core.deprecation import keep_old_names as keep_old_names
 from kairos_core.drops import Drop as Drop
 from kairos_core.errors import ConfigError as ConfigError
 from kairos_core.errors import ControlError as ControlError
 from kairos_core.errors import EngineError as EngineError
+from kairos_core.errors import ExternalDatastoreError as ExternalDatastoreError
 from kairos_core.errors import KairosError as KairosError
 from kairos_core.errors import NetworkError as NetworkError
 from kairos_core.errors import PluginError as PluginError
@@ -54,6 +60,7 @@ from kairos_core.hookspecs import hookimpl as hookimpl
 from kairos_core.host import netlink as netlink
 from kairos_core.host.commands import locate_program as locate_program
 from kairos_core.host.connections import close_connections as close_connections
+from kairos_core.host.files import sync_to_disk as sync_to_disk
 from kairos_core.host.lan_interfaces import is_lan_interface as is_lan_interface
 from kairos_core.host.listening_ports import Port as Port
 from kairos_core.host.listening_ports import check_ports as check_ports

@@ -59,6 +59,16 @@ class EngineError(KairosError):
     """Kubernetes cannot be installed, started or queried."""
 
 
+class ExternalDatastoreError(EngineError):
+    """The cluster's data is in an external database, which Kairos neither backs up nor restores."""
+
+    def __init__(self, setting: str = "p2p.auto.ha.external_db") -> None:
+        super().__init__(
+            f"the cluster's data is in an external database ({setting}), which Kairos does not back up or restore. "
+            "Use the database's own tools."
+        )
+
+
 class ServiceError(KairosError):
     """The agent's service cannot be installed, started, stopped or removed on this machine."""
 

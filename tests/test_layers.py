@@ -38,6 +38,7 @@ LAYERS = [
     "overlay",
     "service",
     "kubernetes",
+    "datastore",
     "registry",
     "runtime",
     "agent",

@@ -42,11 +42,17 @@ def write_whole(file: Path, content: bytes) -> None:
     except OSError:
         Path(temporary).unlink(missing_ok=True)
         raise
-    directory = os.open(file.parent, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
+    sync_to_disk(file.parent)
+
+
+def sync_to_disk(*paths: Path) -> None:
+    """Make the content of these files, or the entries of these directories, survive a power cut. Raises OSError."""
+    for path in paths:
+        descriptor = os.open(path, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
 
 
 def _files(paths: Sequence[Path], defaults: Sequence[Path]) -> Iterator[Path]:

@@ -46,8 +46,9 @@ class Snapshot:
 class Datastore(ABC):
     """The cluster's datastore, as seen from this machine. `Engine.datastore` returns it.
 
-    All methods raise EngineError. A snapshot is a directory of regular files, without subdirectories. The files contain
-    the cluster's keys, so they have the mode 0600, and the directory 0700.
+    All methods raise EngineError, and those that need the data raise ExternalDatastoreError if an external database
+    has it. They also work in a process that has applied no plan. A snapshot is a directory of regular files, without
+    subdirectories. The files contain the cluster's keys, so they have the mode 0600, and the directory 0700.
     """
 
     @abstractmethod
@@ -67,18 +68,32 @@ class Datastore(ABC):
         """
 
     @abstractmethod
+    async def stop_api(self) -> None:
+        """Stop this master's API server and datastore until the next `Engine.apply`, even across a reboot.
+
+        The data stays in place, and other pods keep running. Does nothing on a worker.
+        """
+
+    @abstractmethod
+    async def set_aside(self) -> None:
+        """Call `stop_api` and move this master's data aside, so that the machine can join a restored cluster.
+
+        Nothing is deleted. Does nothing on a worker.
+        """
+
+    @abstractmethod
     async def check(self, snapshot: Snapshot) -> None:
         """Raise EngineError if this machine cannot restore the snapshot, such as a newer version's. Changes nothing."""
 
     @abstractmethod
-    async def restore(self, directory: Path, snapshot: Snapshot, plan: NodePlan) -> None:
-        """Make this machine the only master of the snapshot's cluster. `Engine.apply(plan)` then starts that cluster.
+    async def restore(self, directory: Path, snapshot: Snapshot, plan: NodePlan) -> NodePlan:
+        """Make this machine the only master of the snapshot's cluster, and return the plan that starts that cluster.
 
         The machine may be a worker, a master, or without Kubernetes; its network must be attached. `plan` is a first
-        master's, without `join` and `rejoin`. The cluster keeps the masters' join token of the snapshot, whatever
-        `plan.cluster_token` is. The files are verified before anything changes, and are not modified. Existing data is
-        moved aside, never deleted. After an interruption, call this again. Never call it again after `apply`, since
-        that would discard the writes in between, and never while `apply` runs.
+        master's, without `join` and `rejoin`. The result is that plan with the snapshot's `cluster_token` and
+        `worker_token`, which later plans must have too. The files are verified before anything changes, and are not
+        modified. Existing data is moved aside, never deleted. After an interruption, call this again. Never call it
+        again after `Engine.apply`, since that would discard the writes in between.
         """
 
     async def check_growth(self) -> None:  # noqa: B027 - etcd accepts more members as it is

@@ -7,6 +7,7 @@ The record is `state.json` in the engine's state directory. An existing file tha
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import os
 import time
@@ -16,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core.errors import EngineError
+from kairos_core.host.files import sync_to_disk
 from kairos_core.service.definition import File, Home, log_file
 from kairos_core.service.environment import parse_environment
 
@@ -110,9 +112,12 @@ class Disk:
         Nothing happens when it does not exist. Raises EngineError.
         """
         path = self.path(name)
-        retired = path.with_name(f"{path.name}.until-{time.strftime('%Y%m%d-%H%M%S')}")
+        stem = f"{path}.until-{time.strftime('%Y%m%d-%H%M%S')}"
+        names = (Path(f"{stem}-{number}" if number else stem) for number in itertools.count())
         try:
+            retired = next(each for each in names if not each.exists())
             path.rename(retired)
+            sync_to_disk(path.parent)
         except FileNotFoundError:
             return None
         except OSError as error:

@@ -10,14 +10,21 @@ check and more on a lab machine.
 from __future__ import annotations
 
 import asyncio
+import json
+import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 
-from kairos_core.errors import EngineError
+from kairos_core.datastore.compatibility import check_restorable
+from kairos_core.datastore.files import SnapshotFiles
+from kairos_core.errors import EngineError, ExternalDatastoreError
 from kairos_core.host.lan_addresses import lan_attachment
 from kairos_core.interfaces import Engine, EngineService
+from kairos_core.interfaces.datastore import Datastore, Snapshot
 from kairos_core.model import Attachment, EngineState, EngineStatus, Join, NodePlan, Role
 from kairos_core.settings import SecretStr
+from kairos_testing.database_files import read_database, write_database
 
 CLUSTER_TOKEN = "conformance-cluster-token"
 
@@ -163,6 +170,8 @@ class FakeCluster:
     token: str = ""
     nodes: dict[str, Role] = field(default_factory=dict)
     expelled: set[str] = field(default_factory=set)  # removed nodes that still run; they rejoin after a restart
+    uid: str = field(default_factory=lambda: str(uuid.uuid4()), kw_only=True)
+    objects: dict[str, str] = field(default_factory=dict, kw_only=True)  # data for tests to write, back up and restore
 
 
 class FakeService(EngineService):
@@ -254,5 +263,57 @@ class FakeEngine(Engine):
     async def service(self) -> FakeService | None:
         return self._service if self._plan is not None else None
 
+    def datastore(self) -> Datastore | None:
+        return FakeDatastore(self)
+
     def _is_admitted(self, join: Join) -> bool:
         return join.token.get_secret_value() == self.cluster.token
+
+
+class FakeDatastore(Datastore):
+    """The datastore of a fake engine. Its snapshots are real SQLite files with the content of the `FakeCluster`.
+
+    A restore overwrites that object, which the other engines of the cluster share.
+    """
+
+    def __init__(self, engine: FakeEngine) -> None:
+        self._engine, self._cluster = engine, engine.cluster
+
+    async def snapshot(self, directory: Path) -> Snapshot:
+        plan, cluster = self._master_plan(), self._cluster
+        if plan is None:
+            raise EngineError("only a master can take a snapshot, and this machine is not one.")
+        if plan.datastore is not None:
+            raise ExternalDatastoreError
+        async with SnapshotFiles.create(directory, "sqlite") as files:
+            content = json.dumps({"nodes": cluster.nodes, "objects": cluster.objects})
+            write_database(directory / "sqlite.db", cluster.uid, content)
+            files.write("token", cluster.token.encode())
+            return await files.finish("fake", await self._engine.installed() or "", plan.node_name)
+
+    async def final_snapshot(self, directory: Path) -> Snapshot:
+        await self.stop_api()
+        return await self.snapshot(directory)
+
+    async def stop_api(self) -> None:
+        if self._master_plan() is not None:
+            await self._engine._service.stop()
+
+    async def set_aside(self) -> None:
+        await self.stop_api()
+
+    async def check(self, snapshot: Snapshot) -> None:
+        check_restorable(snapshot, "fake", await self._engine.installed())
+
+    async def restore(self, directory: Path, snapshot: Snapshot, plan: NodePlan) -> NodePlan:
+        await self.check(snapshot)
+        files, cluster = await SnapshotFiles.verified(directory, snapshot), self._cluster
+        content = json.loads(read_database(directory / "sqlite.db"))
+        cluster.uid, cluster.token = snapshot.cluster_uid, files.read("token").decode()
+        cluster.nodes = {name: Role(role) for name, role in content["nodes"].items()}
+        cluster.objects = content["objects"]
+        return replace(plan, cluster_token=SecretStr(cluster.token), worker_token=None)
+
+    def _master_plan(self) -> NodePlan | None:
+        plan = self._engine._plan
+        return plan if plan is not None and plan.role.is_master else None

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import logging
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
 from kairos_core import (
+    Datastore,
     Disk,
     DiskState,
     Engine,
@@ -47,20 +49,30 @@ from kairos_engine_k3s.dual_stack import stable_ipv6
 from kairos_engine_k3s.flannel import pod_networks
 from kairos_engine_k3s.health import HealthChecker
 from kairos_engine_k3s.installer import Installer
-from kairos_engine_k3s.launch import AGENT_TOKEN, HOME, Launch, block_of, launch_of, launch_on, token_of, with_token
+from kairos_engine_k3s.launch import (
+    AGENT_TOKEN,
+    ARGUMENTS,
+    HOME,
+    ISOLATED_LOG,
+    MEMORY,
+    Launch,
+    block_of,
+    launch_of,
+    launch_on,
+    token_of,
+    with_token,
+)
 from kairos_engine_k3s.log_patterns import JOURNAL
 from kairos_engine_k3s.manifests import emptied_files
 from kairos_engine_k3s.partial_download import remove_partial_downloads
 from kairos_engine_k3s.preflight import examine, examine_launches, inbound_of
 from kairos_engine_k3s.preview import steps_of
+from kairos_engine_k3s.server_directory import ServerDirectory, recover
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 from kairos_engine_k3s.teardown import tear_down
 from kairos_engine_k3s.tokens import TokenState, authority, next_token, password, shared_token
 
 _log = logging.getLogger(__name__)
-
-MEMORY = f"{HOME.state}/tokens.json"
-"""The file that stores the last known join tokens, to distinguish a newer token from an older one."""
 
 NODE_FINALIZER = "wrangler.cattle.io/node"
 """The finalizer with which k3s' leader deletes a node's password and its CoreDNS entry (pkg/node/controller.go). In k3s
@@ -100,6 +112,7 @@ class K3sEngine(Engine):
     async def apply(self, plan: NodePlan) -> None:
         await asyncio.to_thread(self._launch_of, plan)  # reject an invalid plan before changing anything
         async with self._changing:
+            await recover(self._disk, self._supervisor)
             program = await self._installer.provide_program()
             await asyncio.to_thread(link_kubectl, self._disk)
             launch, tokens = await asyncio.to_thread(self._resolve_token, plan)
@@ -109,14 +122,16 @@ class K3sEngine(Engine):
             state = await asyncio.to_thread(self._disk.state)
             if state.service and state.service != launch.service:
                 await self._supervisor.stop(state.service)
-                if not launch.is_server:
-                    await asyncio.to_thread(self._retire_server, state.data_directory)
+            was_server = state.service == "k3s" or ServerDirectory(self._disk, state.data_directory).kind
+            if state.data_directory and was_server and not launch.is_server:
+                await asyncio.to_thread(self._retire_server, state.data_directory)
             self._launch, self._host = launch, plan.attachment.endpoint or plan.attachment.node_ip
             emptied = emptied_files(state.files, launch.manifests, launch.data_directory) if launch.is_server else ()
+            saved = (File(ARGUMENTS, json.dumps(launch.arguments)),) if launch.is_server else ()
             wanted = WantedService(
                 name=launch.service,
                 read_at_start=self._supervisor.files(launch.definition, program),
-                read_later=(*launch.manifests, *emptied),
+                read_later=(*launch.manifests, *emptied, *saved),
                 compared=self._supervisor.files(launch.lasting, program),
                 has_news=has_news,
                 data_directory=launch.data_directory,
@@ -221,6 +236,20 @@ class K3sEngine(Engine):
         )
         return service if service.name else None
 
+    def datastore(self) -> Datastore:
+        from kairos_engine_k3s.datastore import EngineParts, K3sDatastore  # noqa: PLC0415 - loads SQLite
+
+        return K3sDatastore(
+            EngineParts(
+                disk=self._disk,
+                supervisor=self._supervisor,
+                installer=self._installer,
+                settings=self._server,
+                changing=self._changing,
+                launch_of=self._launch_of,
+            )
+        )
+
     def _resolve_token(self, plan: NodePlan) -> tuple[Launch, TokenState]:
         """Put the current join token into the k3s start configuration. Return it with the token state to save."""
         before = TokenState.decode(self._disk.read(MEMORY))
@@ -322,7 +351,7 @@ class K3sEngine(Engine):
         """Remove the remaining files that Kairos created: binary, images, kubeconfig, log and saved state."""
         remove_partial_downloads(self._disk.path(PROGRAM).parent)
         unlink_kubectl(self._disk)
-        for name in (state.program, state.images, state.kubeconfig, MEMORY):
+        for name in (state.program, state.images, state.kubeconfig, MEMORY, ISOLATED_LOG):
             if name:
                 self._disk.remove(name)
         self._disk.forget()

@@ -64,6 +64,15 @@ _LONGEST_NAME = 253
 _NAME = re.compile(r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*")
 HOME = Home(state="/var/lib/kairos/engine_k3s", settings="/etc/rancher/k3s")
 
+MEMORY = f"{HOME.state}/tokens.json"
+"""The file that stores the last known join tokens, to distinguish a newer token from an older one."""
+
+ARGUMENTS = f"{HOME.state}/server-arguments.json"
+"""The file that stores a server's arguments, for snapshots in a process that has applied no plan."""
+
+ISOLATED_LOG = f"{HOME.state}/datastore.log"
+"""The log of the last k3s that ran outside the service, for a final snapshot, a restore or a conversion."""
+
 
 @dataclass(frozen=True, slots=True)
 class Launch:

@@ -218,7 +218,7 @@ async def test_a_former_k3s_server_can_rejoin_as_a_server(machine: Make) -> None
     await engine.apply(changing.plan(Role.WORKER, join))
     await reached(engine, EngineState.READY)
     [kept] = (changing.root / "var/lib/rancher/k3s").glob("server.until-*")
-    assert (kept / "db/state.json").exists()
+    assert (kept / "db/etcd").exists()
     assert not (changing.root / "var/lib/rancher/k3s/server/db").exists()
     await engine.apply(changing.plan(Role.HA, join))
     await reached(engine, EngineState.READY)

@@ -186,7 +186,6 @@ async def test_a_deleted_first_master_creates_a_second_cluster_if_it_knows_no_ot
     assert await _members(first) == ["first"], "a second cluster"
     assert await _members(second) == ["second"]
     await (await engine.service()).stop()
-    (first.root / "var/lib/rancher/k3s/server/db/state.json").rename(first.root / "elsewhere")
     shutil.rmtree(first.root / "var/lib/rancher/k3s/server/db")
     with pytest.raises(EngineError, match=r"its data in .* is gone"):
         await engine.apply(first.plan(Role.CLUSTER_INIT))

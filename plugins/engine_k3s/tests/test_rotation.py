@@ -41,9 +41,9 @@ async def started_again(engine: Engine) -> None:
 
 async def knows_the_rotation(machine: Any) -> None:
     """Wait until a token rotation reaches a server's etcd. Until then, the new token cannot decrypt etcd's data."""
-    state = machine.root / "var/lib/rancher/k3s/server/db/state.json"
+    state = machine.root / "var/lib/rancher/k3s/server/db/etcd/member/snap/db"
     async with asyncio.timeout(20):
-        while "rotations" not in state.read_text():  # noqa: ASYNC110 - a file has no event
+        while b"rotations" not in state.read_bytes():  # noqa: ASYNC110 - a file has no event
             await asyncio.sleep(0.05)
 
 

@@ -1,4 +1,4 @@
-"""The commands of the fake `k3s`: server, agent, token rotate, kubectl and --version."""
+"""The commands of the fake `k3s`: server, agent, token rotate, etcd-snapshot, kubectl and --version."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ _USAGE = f"""NAME:
 USAGE:
    k3s server|agent [OPTIONS]
    k3s token rotate [--token TOKEN] [--new-token TOKEN]
+   k3s etcd-snapshot save [--data-dir DIRECTORY] [--dir DIRECTORY] [--name NAME]
    k3s kubectl get nodes [-o json|wide|name] | drain NAME | delete node NAME | get --raw PATH
    k3s kubectl create -f FILE | get KIND [NAME] | label KIND NAME KEY=VALUE | delete KIND NAME
    k3s --version
@@ -36,11 +37,8 @@ def main() -> int:
             f"{os.environ.get('KAIROS_STAND_IN_NAME', 'k3s')} version {VERSION}"
         )  # like k3s, print the executable's name
         return 0
-    if command == "kubectl":
-        from kairos_testing.k3s.kubectl import kubectl
-
-        root = Path(os.environ.get("KAIROS_STAND_IN_ROOT") or "/")
-        return kubectl(argv, root / "etc/rancher/k3s/k3s.yaml")
+    if command == "kubectl" or [command, *argv[:1]] == ["etcd-snapshot", "save"]:
+        return _run_client(command, argv)
     if [command, *argv[:1]] == ["token", "rotate"]:
         command, argv = "rotate", argv[1:]
     elif command not in ("server", "agent"):
@@ -57,6 +55,17 @@ def main() -> int:
         log("fatal", f"open {error.filename}: {error.strerror}")
         return 1
     return _run(command, options)
+
+
+def _run_client(command: str, argv: list[str]) -> int:
+    root = Path(os.environ.get("KAIROS_STAND_IN_ROOT") or "/")
+    if command == "kubectl":
+        from kairos_testing.k3s.kubectl import kubectl
+
+        return kubectl(argv, root / "etc/rancher/k3s/k3s.yaml")
+    from kairos_testing.k3s.datastore import save_snapshot
+
+    return save_snapshot(argv[1:], root)
 
 
 def _run(command: str, options: Options) -> int:

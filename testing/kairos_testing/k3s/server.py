@@ -13,7 +13,7 @@ from http import HTTPStatus
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from kairos_testing.k3s import VERSION
+from kairos_testing.k3s import VERSION, objects
 from kairos_testing.k3s.access import Access, JoinRefusal, Unreachable
 from kairos_testing.k3s.agent import BEAT, join_token
 from kairos_testing.k3s.api import UNHEALTHY, Api, ErrorAnswer
@@ -58,9 +58,7 @@ class Server:
         self._tls = self._directory / "tls"
         self._forget_membership()
         self._store = open_store(options, self._directory)
-        self._kind = self._store.kind or kind_of(options)
-        if self._kind == "sqlite" and options.is_set("cluster-init"):
-            self._kind = "etcd"  # k3s migrates a single server to etcd when started with --cluster-init
+        self._kind = kind_of(options, self._directory)
         etcd = ("etcd",) if self._kind == "etcd" else ()
         check_interface(options)
         self._me = heartbeat_of(options, self._places, ("control-plane", *etcd, "master"))
@@ -106,6 +104,7 @@ class Server:
         password = password or secrets.token_hex(16)
         fresh = self._authorities() if self._store.is_new else {}
         kept = self._store.initialise(self._kind, password, fresh)
+        objects.answer(self._store, "GET", "/api/v1/namespaces", {})  # creates the built-in namespaces
         for name, text in kept.items():
             write_private(self._tls / name, text)
         found = authority_hash(kept["server-ca.crt"])
@@ -175,6 +174,8 @@ class Server:
             return False
         if listed == url:
             return True
+        if self._kind == "sqlite":  # after a restore, the data names the previous server
+            self._store.reset_members(self._me.name, url)
         if self._kind == "etcd" and self._options.value("server") and not self._is_taken_in(url, stop):
             return False
         self._store.add_member(self._me.name, url)
@@ -260,9 +261,8 @@ class Server:
         """
         if self._tombstone.exists():
             log("info", "tombstone file has been detected, removing data dir to rejoin the cluster")
-            state = self._directory / "db" / "state.json"
-            state.rename(state.with_name(f"etcd-old-{time.time_ns()}"))
-            self._tombstone.unlink()
+            data = self._tombstone.parent
+            data.rename(data.with_name(f"etcd-old-{time.time_ns()}"))
 
     def _authorities(self) -> dict[str, str]:
         """Return the CAs for a new cluster. Reuse any CAs on disk (they outlive the datastore), or create new ones."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from kairos_testing.k3s.datastore import ETCD, prepare_database
 from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.log import Fatal
 from kairos_testing.k3s.store import Store
@@ -21,24 +22,24 @@ def check(options: Options) -> None:
         )
     if options.value("cluster-reset-restore-path") and not resets:
         raise Fatal("invalid flag use; --cluster-reset required with --cluster-reset-restore-path")
-    if options.value("cluster-reset-restore-path"):
-        raise Fatal("the fake k3s cannot restore a snapshot")
     mode = options.value("egress-selector-mode", "agent")
     if mode not in ("agent", "cluster", "pod", "disabled"):
         raise Fatal(f"invalid egress-selector-mode {mode}")
 
 
-def kind_of(options: Options) -> str:
+def kind_of(options: Options, directory: Path | None = None) -> str:
+    """Return the kind of datastore. As in k3s, existing etcd data in the server's directory is used without a flag."""
     if options.value("datastore-endpoint"):
         return "external"
-    return "etcd" if options.is_set("cluster-init") or options.value("server") else "sqlite"
+    has_data = directory is not None and (directory / ETCD).exists()
+    return "etcd" if has_data or options.is_set("cluster-init") or options.value("server") else "sqlite"
 
 
 def open_store(options: Options, directory: Path) -> Store:
     """Open the datastore that the options name. Raises Fatal."""
     endpoint = options.value("datastore-endpoint")
     if not endpoint:
-        return Store(directory / "db" / "state.json", shared=False)
+        return Store(prepare_database(options, directory), shared=False)
     scheme, _, path = endpoint.partition("://")
     if scheme != "sqlite" or not path:
         driver = f"{scheme}://" if path else "this endpoint"

@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from kairos_testing.database_files import read_database, write_database
 from kairos_testing.k3s.log import Fatal
 from kairos_testing.k3s.pair import Pair, write_private
 
@@ -39,6 +40,7 @@ class Store:
 
     def __init__(self, path: Path, *, shared: bool, clock: Callable[[], float] = time.monotonic) -> None:
         self._path, self.shared, self._clock = path, shared, clock
+        self._has_real_format = not shared and path.suffix != ".json"
         self._lock = threading.RLock()
         self._advanced: dict[str, float] = {}
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -63,7 +65,7 @@ class Store:
                     "Error: preparing server: failed to bootstrap cluster data: bootstrap data already found and "
                     "encrypted with different token"
                 )
-            if kind == "etcd":  # k3s migrates a single SQLite server that is started with --cluster-init
+            if kind == "etcd":  # after a conversion from SQLite
                 state["kind"] = kind
             return dict(state["secrets"])
 
@@ -233,7 +235,14 @@ class Store:
                     self._advanced[name] = self._clock()
                 self._ages[name] = _age(node)
             if not read_only and self._lasting() != before:
-                write_private(self._path, json.dumps(self._state))
+                self._write()
+
+    def _write(self) -> None:
+        if self._has_real_format:
+            namespace = self._state["records"].get("namespaces//kube-system", {}).get("object") or {}
+            write_database(self._path, namespace.get("metadata", {}).get("uid", ""), json.dumps(self._state))
+        else:
+            write_private(self._path, json.dumps(self._state))
 
     def _lasting(self) -> str:
         """Serialize the state to detect changes. Heartbeat counts are omitted unless other servers read them."""
@@ -245,7 +254,8 @@ class Store:
     def _read(self) -> dict[str, Any]:
         empty: dict[str, Any] = {"nodes": {}, "members": {}, "cordons": {}, "addons": {}, "records": {}}
         try:
-            return {**empty, **json.loads(self._path.read_text())}
+            text = read_database(self._path) if self._has_real_format else self._path.read_text()
+            return {**empty, **json.loads(text)}
         except FileNotFoundError:
             return empty
 

@@ -390,7 +390,7 @@ def test_joining_fails_if_the_url_does_not_match_the_server_certificate(
 
 
 def has_heard_of_the_rotation(node: Node) -> bool:
-    return "rotations" in (node.root / "var/lib/rancher/k3s/server/db/state.json").read_text()
+    return b"rotations" in (node.root / "var/lib/rancher/k3s/server/db/etcd/member/snap/db").read_bytes()
 
 
 def started_again(node: Node, *argv: str, **environment: str) -> None:

@@ -1,0 +1,38 @@
+"""Runs operations on a datastore's files outside the event loop, and reports their failures."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import ParamSpec, TypeVar
+
+from kairos_core.errors import EngineError
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+async def finish_in_thread(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    """Run blocking work in a thread. If the caller is cancelled, wait for the work, so that no file changes later."""
+    task = asyncio.ensure_future(asyncio.to_thread(work, *args, **kwargs))
+    try:
+        return await asyncio.shield(task)
+    except asyncio.CancelledError:
+        await asyncio.gather(task, return_exceptions=True)
+        raise
+
+
+@contextmanager
+def datastore_errors(action: str) -> Iterator[None]:
+    """Turn OSError, and ValueError for damaged data, into EngineError. `action` completes the word "cannot"."""
+    try:
+        yield
+    except OSError as error:
+        is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+        place = f"{error.filename}: " if error.filename else ""
+        reason = "the disk is full. Free some space, and try again" if is_full else f"{place}{error.strerror or error}"
+        raise EngineError(f"cannot {action}: {reason}.") from None
+    except ValueError as error:
+        raise EngineError(f"cannot {action}: {error}.") from None

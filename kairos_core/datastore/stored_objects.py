@@ -1,0 +1,61 @@
+"""How Kubernetes stores objects and numbers their versions, in etcd and in SQLite. No I/O."""
+
+from __future__ import annotations
+
+import json
+
+SYSTEM_NAMESPACE = "/registry/namespaces/kube-system"
+"""The key of the object whose UID identifies a cluster."""
+
+_REVISIONS_PER_SECOND, _MIN_STEP = 100_000, 1_000_000
+_PROTOBUF = b"k8s\0"
+
+
+def restored_revision(latest: int, unix_now: float) -> int:
+    """Return the revision at which a restored datastore continues. `latest` is the snapshot's last revision.
+
+    Running kubelets and controllers have seen later revisions than the snapshot's, and would ignore all changes up to
+    those. A much higher revision makes them list their objects again. It follows the clock, so that a second restore
+    of the same snapshot is ahead of the first. Source: etcd.io, op-guide/recovery, "Revision Difference".
+    """
+    return max(latest + _MIN_STEP, int(unix_now * _REVISIONS_PER_SECOND))
+
+
+def uid_of(stored: bytes | None) -> str:
+    """Return the UID of the stored namespace kube-system. Raises ValueError.
+
+    Source: kubernetes.io, reference/using-api/api-concepts, "Kubernetes Protobuf encoding".
+    """
+    if not stored:
+        raise ValueError("it contains no Kubernetes cluster")
+    try:
+        if stored.startswith(_PROTOBUF):  # Unknown.raw, Namespace.metadata, ObjectMeta.uid
+            uid = protobuf_field(protobuf_field(protobuf_field(stored[len(_PROTOBUF) :], 2), 1), 5).decode()
+        else:
+            uid = json.loads(stored)["metadata"]["uid"]
+    except (ValueError, KeyError, TypeError):
+        uid = ""
+    if not (isinstance(uid, str) and uid and uid.isprintable()):
+        raise ValueError("the namespace kube-system in it is damaged or encrypted")
+    return uid
+
+
+def protobuf_field(message: bytes, wanted: int) -> bytes:
+    """Return a field of bytes, or b"". The message may have only such fields and integers. Raises ValueError."""
+    position = 0
+    while position < len(message):
+        tag, position = _varint(message, position)
+        size, position = _varint(message, position)
+        if tag == wanted << 3 | 2:
+            return message[position : position + size]
+        position += size if tag & 7 == 2 else 0
+    return b""
+
+
+def _varint(message: bytes, start: int) -> tuple[int, int]:
+    value = 0
+    for index, byte in enumerate(message[start : start + 10]):
+        value |= (byte & 0x7F) << 7 * index
+        if byte < 0x80:
+            return value, start + index + 1
+    raise ValueError("a record is damaged")

@@ -1,0 +1,253 @@
+"""The datastore of k3s, SQLite or etcd: snapshots, restores, and the conversion from SQLite to etcd."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import shutil
+import socket
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from kairos_core import (
+    Datastore,
+    Disk,
+    EngineError,
+    ExternalDatastoreError,
+    NodePlan,
+    SecretStr,
+    Snapshot,
+    SnapshotFiles,
+    Supervisor,
+    argument_value,
+    check_restorable,
+    datastore_errors,
+    finish_in_thread,
+    version_numbers,
+)
+from kairos_engine_k3s.binary import MISSING, find_program, program_version
+from kairos_engine_k3s.configuration import read_configuration
+from kairos_engine_k3s.installer import Installer
+from kairos_engine_k3s.isolated import IsolatedServer
+from kairos_engine_k3s.launch import AGENT_TOKEN, ARGUMENTS, ISOLATED_LOG, MEMORY, Launch, launch_on
+from kairos_engine_k3s.server_directory import ETCD, SQLITE, ServerDirectory, recover
+from kairos_engine_k3s.settings import ServerSettings
+from kairos_engine_k3s.snapshots import OPTIONAL, REQUIRED, TIMEOUT, fill_server, reset_etcd, save_etcd
+from kairos_engine_k3s.tokens import TokenState, password, shared_token
+
+CONVERTS_SINCE = (1, 22, 2)
+"""The first k3s that converts SQLite. Older ones start an empty cluster (docs.k3s.io, datastore/ha-embedded)."""
+
+REPLAY_TIMEOUT = 45.0
+"""Seconds that etcd gets to apply its log before a final snapshot. Without a quorum, all of this time passes."""
+
+_NODE_PASSWORD = "etc/rancher/node/password"  # noqa: S105 - a path
+_AGENT_PASSWORD = "agent-token"  # noqa: S105 - a file name
+_log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EngineParts:
+    """What the datastore shares with its engine. `changing` is held while the service or its data changes."""
+
+    disk: Disk
+    supervisor: Supervisor
+    installer: Installer
+    settings: ServerSettings
+    changing: asyncio.Lock
+    launch_of: Callable[[NodePlan], Launch]
+
+
+class K3sDatastore(Datastore):
+    """The datastore of the k3s on this machine."""
+
+    def __init__(self, parts: EngineParts) -> None:
+        self._parts, self._disk = parts, parts.disk
+
+    async def snapshot(self, directory: Path) -> Snapshot:
+        launch, server = self._installed_server()
+        async with SnapshotFiles.create(directory, server.kind or "") as files:
+            if files.kind == "sqlite":
+                await files.add_database(server.path / SQLITE)
+            else:
+                await save_etcd(files, self._program(), server.path, launch.port, directory / "scratch")
+            return await self._finish(files, launch, server)
+
+    async def final_snapshot(self, directory: Path) -> Snapshot:
+        async with self._parts.changing:
+            await self._recover()
+            launch, server = self._installed_server()
+            await self._parts.supervisor.stop(launch.service)
+            if server.kind == "etcd":
+                # k3s may exit before etcd has written its last changes from its log to its database file.
+                with datastore_errors("take a snapshot"):
+                    if not await self._isolated(launch).run_until_ready(timeout=REPLAY_TIMEOUT):
+                        _log.warning("etcd has no quorum; the snapshot contains the changes that this member knows")
+            return await self._stopped_snapshot(directory, launch, server)
+
+    async def stop_api(self) -> None:
+        async with self._parts.changing:
+            if self._disk.state().service == "k3s":
+                await self._parts.supervisor.stop("k3s")
+
+    async def set_aside(self) -> None:
+        await self.stop_api()
+        async with self._parts.changing:
+            await self._recover()
+            data = self._disk.state().data_directory
+            if data and ServerDirectory(self._disk, data).kind:
+                with datastore_errors("move the data of k3s aside"):
+                    async with ServerDirectory(self._disk, data).replacement():
+                        pass
+
+    async def check(self, snapshot: Snapshot) -> None:
+        program, install = find_program(self._disk.root), self._parts.settings.install
+        check_restorable(snapshot, "k3s", install.version or (await program_version(program) if program else None))
+        if program is None and install.source is None and not install.is_download:
+            raise EngineError(MISSING)
+
+    async def restore(self, directory: Path, snapshot: Snapshot, plan: NodePlan) -> NodePlan:
+        _check_is_ours(self._parts.launch_of(plan))
+        await self.check(snapshot)
+        files = await SnapshotFiles.verified(directory, snapshot)
+        async with self._parts.changing:
+            version = await program_version(await self._parts.installer.provide_program())
+            check_restorable(snapshot, "k3s", version)
+            with datastore_errors("restore this backup"):
+                files.require(REQUIRED)
+                token, agents = (files.read(name).decode().strip() for name in ("token", _AGENT_PASSWORD))
+                plan = replace(plan, cluster_token=SecretStr(token), worker_token=SecretStr(agents) if agents else None)
+                launch = self._parts.launch_of(plan)
+                if files.kind == "sqlite" and launch.has_etcd:
+                    _check_converts(version)
+                files.check_space(self._disk.path(launch.data_directory), copies=4)
+                await self._replace(files, snapshot, launch)
+                if snapshot.node_name == _node_name(launch):  # the cluster knows this name by the old password
+                    await finish_in_thread(files.export_keys, self._disk.root, [_NODE_PASSWORD])
+            self._disk.remove(MEMORY)
+        return plan
+
+    async def check_growth(self) -> None:
+        try:
+            if self._installed_server()[1].kind == "sqlite":
+                _check_converts(await program_version(self._program()))
+        except ExternalDatastoreError:
+            return  # more masters can share that database
+
+    async def prepare_growth(self, plan: NodePlan) -> None:
+        async with self._parts.changing:
+            await self._recover()
+            await self.check_growth()
+            launch = self._parts.launch_of(plan)
+            server = ServerDirectory(self._disk, launch.data_directory)
+            if not launch.has_etcd or server.kind != "sqlite":
+                return
+            # The token may have been rotated since the plan was made. Without this variable, k3s reads its token file.
+            launch = replace(launch, environment={k: v for k, v in launch.environment.items() if k != "K3S_TOKEN"})
+            scratch = server.path.with_name("server.before-etcd")
+            try:
+                await self._parts.supervisor.stop(launch.service)
+                await finish_in_thread(shutil.rmtree, scratch, ignore_errors=True)
+                snapshot = await self._stopped_snapshot(scratch, launch, server)
+                with datastore_errors("convert SQLite to etcd"):
+                    files = SnapshotFiles(scratch, "sqlite")
+                    files.check_space(scratch, copies=4)
+                    await self._replace(files, snapshot, launch)
+            except EngineError as error:
+                raise EngineError(f"{str(error).rstrip('.')}. The cluster continues with SQLite.") from None
+            finally:
+                await finish_in_thread(shutil.rmtree, scratch, ignore_errors=True)
+                await self._parts.supervisor.start(launch.service)  # k3s uses the datastore that it finds
+
+    async def _replace(self, files: SnapshotFiles, snapshot: Snapshot, launch: Launch) -> None:
+        """Stop k3s and replace the server's directory. SQLite data is converted if the server must use etcd."""
+        if service := self._disk.state().service:
+            await self._parts.supervisor.stop(service)
+        await self._recover()
+        self._disk.remember(data_directory=launch.data_directory)
+        server = ServerDirectory(self._disk, launch.data_directory)
+        async with server.replacement():
+            await fill_server(files, server.path, self._isolated(launch))
+            if files.kind == "sqlite" and launch.has_etcd:
+                await self._convert(snapshot, launch, server)
+
+    async def _convert(self, before: Snapshot, launch: Launch, server: ServerDirectory) -> None:
+        """Convert SQLite to etcd in one run, since k3s would skip a failed conversion at its next start (k3s#3231)."""
+        k3s, scratch = self._isolated(launch), server.path / "converted"
+        if not await k3s.run_until_ready("--cluster-init", timeout=TIMEOUT):
+            raise k3s.failure(f"k3s did not convert SQLite to etcd within {TIMEOUT:.0f} s")
+        if (server.path / SQLITE).exists() or server.kind != "etcd":  # k3s renames the file after the last key
+            raise EngineError(f"k3s did not convert SQLite to etcd (see {k3s.log}).")
+        if (await self._stopped_snapshot(scratch, launch, server)).cluster_uid != before.cluster_uid:
+            raise EngineError(f"k3s started an empty cluster instead of converting SQLite to etcd (see {k3s.log}).")
+        # The conversion numbers the revisions from 1 again. A restore advances them, which running clients need.
+        await finish_in_thread(shutil.rmtree, server.path / "db")
+        await reset_etcd(SnapshotFiles(scratch, "etcd"), server.path, k3s)
+        await finish_in_thread(shutil.rmtree, scratch)
+
+    async def _stopped_snapshot(self, directory: Path, launch: Launch, server: ServerDirectory) -> Snapshot:
+        async with SnapshotFiles.create(directory, server.kind or "") as files:
+            await files.add_database(server.path / (SQLITE if files.kind == "sqlite" else ETCD))
+            return await self._finish(files, launch, server)
+
+    async def _finish(self, files: SnapshotFiles, launch: Launch, server: ServerDirectory) -> Snapshot:
+        files.add_keys(server.path, REQUIRED, OPTIONAL)
+        # Another master may have rotated the token, which this server's file shows only after its next start.
+        token = shared_token(files.read("token").decode().strip(), TokenState.decode(self._disk.read(MEMORY)))
+        files.write("token", f"{token}\n".encode())
+        files.add_keys(self._disk.root, (), [_NODE_PASSWORD])
+        if agents := launch.environment.get(AGENT_TOKEN):
+            files.write(_AGENT_PASSWORD, password(agents.get_secret_value()).encode())
+        return await files.finish("k3s", await program_version(self._program()), _node_name(launch))
+
+    async def _recover(self) -> None:
+        await recover(self._disk, self._parts.supervisor)
+
+    def _installed_server(self) -> tuple[Launch, ServerDirectory]:
+        """Return the saved start configuration and the directory of this machine's server. Raises EngineError."""
+        launch, arguments = launch_on(self._disk), self._disk.read(ARGUMENTS)
+        if launch is None or not launch.is_server:
+            raise EngineError("only a k3s server has the cluster's data, and none is installed on this machine.")
+        if arguments is None:
+            raise EngineError("this k3s server was set up by an older Kairos. Start the agent, and try again.")
+        configured = read_configuration(self._disk, self._parts.settings.in_force)
+        with datastore_errors(f"read {ARGUMENTS}"):
+            launch = replace(launch, arguments=tuple(json.loads(arguments)), configured=tuple(map(str, configured)))
+        _check_is_ours(launch)
+        server = ServerDirectory(self._disk, launch.data_directory)
+        if server.kind is None:
+            raise EngineError(f"this k3s server has no datastore in {server.path}/db. Use a master that is ready.")
+        return launch, server
+
+    def _isolated(self, launch: Launch) -> IsolatedServer:
+        return IsolatedServer(
+            program=self._program(),
+            arguments=launch.arguments,
+            environment={name: value.get_secret_value() for name, value in launch.environment.items()},
+            kubeconfig=self._disk.path(launch.kubeconfig),
+            log=self._disk.path(ISOLATED_LOG),
+        )
+
+    def _program(self) -> str:
+        program = find_program(self._disk.root)
+        if program is None:
+            raise EngineError(MISSING)
+        return program
+
+
+def _check_is_ours(launch: Launch) -> None:
+    if "K3S_DATASTORE_ENDPOINT" in launch.environment or argument_value(launch.effective, "datastore-endpoint"):
+        raise ExternalDatastoreError("p2p.auto.ha.external_db or --datastore-endpoint")
+
+
+def _check_converts(version: str) -> None:
+    if (version_numbers(version) or CONVERTS_SINCE) < CONVERTS_SINCE:
+        raise EngineError(
+            f"k3s {version} cannot convert SQLite to etcd, which several masters need. Upgrade k3s to v1.22.2 or later."
+        )
+
+
+def _node_name(launch: Launch) -> str:
+    return (argument_value(launch.effective, "node-name") or socket.gethostname()).lower()

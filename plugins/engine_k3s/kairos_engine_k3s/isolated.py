@@ -1,0 +1,96 @@
+"""Runs a k3s server once, outside the service. It runs no pods, and only this machine can reach its API."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import subprocess
+import time
+from collections.abc import AsyncIterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from kairos_core import EngineError, server_health
+from kairos_engine_k3s.log_patterns import JOURNAL
+
+STOP_TIMEOUT = 30.0
+"""Seconds that k3s has to exit after SIGTERM before it is killed."""
+
+POLL = 0.25
+"""Seconds between two checks of the API server."""
+
+_ISOLATION = ("--bind-address=127.0.0.1", "--disable-agent")
+_PASSED_ON = ("PATH", "HOME", "LANG")
+_TAIL = 64 * 1024
+# Standard input is a pipe from the agent. If the agent is killed, the pipe closes, and k3s is killed too.
+_WITH_AGENT = 'exec 3<&0; { read -r _ <&3; kill -KILL 0; } & exec "$@" </dev/null 3<&-'
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class IsolatedServer:
+    """A k3s server command. `arguments` begin with `server`. `kubeconfig` is the file that k3s writes."""
+
+    program: str
+    arguments: Sequence[str]
+    environment: Mapping[str, str] = field(repr=False)
+    kubeconfig: Path
+    log: Path
+
+    async def run_to_end(self, *flags: str, timeout: float) -> str:
+        """Run k3s until it exits, and return the end of its log. Raises EngineError, OSError."""
+        async with self._running(flags) as process:
+            try:
+                await asyncio.wait_for(process.wait(), timeout)
+            except TimeoutError:
+                raise self.failure(f"k3s did not finish within {timeout:.0f} s") from None
+        return self._tail()
+
+    async def run_until_ready(self, *flags: str, timeout: float) -> bool:
+        """Run k3s until its API server is ready, then stop it. Return False after `timeout` seconds.
+
+        Raises EngineError if k3s exits by itself, and OSError.
+        """
+        deadline = time.monotonic() + timeout
+        async with self._running(flags) as process:
+            while time.monotonic() < deadline:
+                if process.returncode is not None:
+                    raise self.failure("k3s has exited")
+                with contextlib.suppress(FileNotFoundError):
+                    if not (await server_health(self.kubeconfig.read_text())).trouble:
+                        return True
+                await asyncio.sleep(POLL)
+        return False
+
+    def failure(self, what: str) -> EngineError:
+        """Return an error with the last line of the log, without secrets."""
+        secrets = [value for name, value in self.environment.items() if "TOKEN" in name]
+        last = JOURNAL.blotted(self._tail().strip().rpartition("\n")[2], secrets)
+        return EngineError(f"{what}: {last[-300:] or 'no output'} (see {self.log})")
+
+    @contextlib.asynccontextmanager
+    async def _running(self, flags: Sequence[str]) -> AsyncIterator[asyncio.subprocess.Process]:
+        environment = {name: os.environ[name] for name in _PASSED_ON if name in os.environ} | dict(self.environment)
+        command = ("/bin/sh", "-c", _WITH_AGENT, "k3s", self.program, *self.arguments, *_ISOLATION, *flags)
+        self.log.parent.mkdir(parents=True, exist_ok=True)
+        output = os.open(self.log, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+        reader, writer = os.pipe()
+        with contextlib.ExitStack() as stack:
+            for descriptor in (output, reader, writer):
+                stack.callback(os.close, descriptor)
+            process = await asyncio.create_subprocess_exec(
+                *command, stdin=reader, stdout=output, stderr=subprocess.STDOUT, env=environment, start_new_session=True
+            )
+            try:
+                yield process
+            finally:
+                for number in (signal.SIGTERM, signal.SIGKILL):
+                    with contextlib.suppress(ProcessLookupError, TimeoutError):
+                        process.send_signal(number)
+                        await asyncio.wait_for(process.wait(), STOP_TIMEOUT)
+
+    def _tail(self) -> str:
+        with self.log.open("rb") as file:
+            file.seek(max(0, file.seek(0, os.SEEK_END) - _TAIL))
+            return file.read().decode(errors="replace")

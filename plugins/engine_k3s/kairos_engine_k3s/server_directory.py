@@ -1,0 +1,93 @@
+"""The directory in which a k3s server keeps its datastore and keys, and how it is replaced safely.
+
+During a replacement the old directory is `server.previous`. While that exists, the new directory is incomplete and no
+client has used it, so going back loses nothing.
+"""
+
+from __future__ import annotations
+
+import logging
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from kairos_core import Disk, Supervisor, datastore_errors, finish_in_thread, sync_to_disk
+
+SQLITE, ETCD = "db/state.db", "db/etcd/member/snap/db"
+"""The database files below the server's directory."""
+
+_log = logging.getLogger(__name__)
+
+
+class ServerDirectory:
+    """The directory `server` in k3s' data directory. Stop k3s before changing it."""
+
+    def __init__(self, disk: Disk, data_directory: str) -> None:
+        self._disk, self._name = disk, f"{data_directory}/server"
+        self.path, self._previous = disk.path(self._name), disk.path(f"{self._name}.previous")
+
+    @property
+    def kind(self) -> str | None:
+        """The kind of datastore on the disk, or None. As in k3s, etcd has priority."""
+        return next((kind for kind, name in (("etcd", ETCD), ("sqlite", SQLITE)) if (self.path / name).exists()), None)
+
+    @property
+    def is_interrupted(self) -> bool:
+        """True if a replacement has begun, and has neither finished nor been undone."""
+        return self._previous.exists()
+
+    @asynccontextmanager
+    async def replacement(self) -> AsyncIterator[None]:
+        """Provide an empty directory, apart from the manifests. If the block fails, put the old directory back.
+
+        Otherwise the old directory is kept under another name. Raises OSError, EngineError.
+        """
+        try:
+            await finish_in_thread(self._begin)
+            yield
+        except BaseException:
+            await finish_in_thread(self._go_back)
+            raise
+        await finish_in_thread(self._commit)
+
+    def recover(self) -> None:
+        """Undo a replacement that a crash or power cut has interrupted. Raises EngineError."""
+        if self.is_interrupted:
+            kept = self._disk.retire(self._name)  # someone may have started k3s with it by hand
+            _log.warning("a restore or conversion was interrupted, and is undone; its files are in %s", kept)
+            with datastore_errors(f"put {self._previous} back"):
+                self._go_back()
+
+    def _begin(self) -> None:
+        self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self.path.rename(self._previous)
+        sync_to_disk(self.path.parent)
+        self.path.mkdir(mode=0o700)
+        if (self._previous / "manifests").is_dir():
+            shutil.copytree(self._previous / "manifests", self.path / "manifests", symlinks=True)
+
+    def _go_back(self) -> None:
+        if self.is_interrupted:
+            if self.path.exists():
+                shutil.rmtree(self.path)
+            self._previous.rename(self.path)
+            sync_to_disk(self.path.parent)
+
+    def _commit(self) -> None:
+        sync_to_disk(*(path for path in self.path.rglob("*") if path.is_file() or path.is_dir()), self.path)
+        if any(self._previous.iterdir()):
+            kept = self._disk.retire(f"{self._name}.previous")
+            _log.warning("the previous data of this k3s server is kept in %s", kept)
+        else:
+            self._previous.rmdir()
+            sync_to_disk(self.path.parent)
+
+
+async def recover(disk: Disk, supervisor: Supervisor) -> None:
+    """Undo an interrupted replacement of the installed server's directory, if there is one. Raises EngineError."""
+    state = await finish_in_thread(disk.state)
+    server = ServerDirectory(disk, state.data_directory)
+    if state.data_directory and server.is_interrupted:
+        if state.service:
+            await supervisor.stop(state.service)
+        await finish_in_thread(server.recover)

@@ -1,0 +1,74 @@
+"""What a snapshot of k3s contains, and how its data is taken from k3s and given back.
+
+Source: docs.k3s.io, datastore/backup-restore and cli/etcd-snapshot; k3s-io/k3s pkg/daemons/config/types.go.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import zipfile
+from pathlib import Path
+
+from kairos_core import API_PORT, EngineError, SnapshotFiles, finish_in_thread, run_program
+from kairos_engine_k3s.isolated import IsolatedServer
+from kairos_engine_k3s.server_directory import ETCD, SQLITE
+
+TIMEOUT = 900.0
+"""Seconds for k3s to save, restore or convert a datastore. Gigabytes on a memory card take minutes."""
+
+REQUIRED = ("token", *(f"tls/{name}-ca.{part}" for name in ("server", "client") for part in ("crt", "key")))
+OPTIONAL = (
+    *(f"tls/{name}-ca.{part}" for name in ("request-header", "etcd/server", "etcd/peer") for part in ("crt", "key")),
+    *("tls/service.key", "cred/passwd", "cred/ipsec.psk", "cred/encryption-config.json", "cred/encryption-state.json"),
+)
+"""The files below the server's directory that k3s cannot create again. It issues all other certificates itself."""
+
+_RESET_DONE = "restart without --cluster-reset"
+
+
+async def save_etcd(files: SnapshotFiles, program: str, server: Path, port: int, scratch: Path) -> None:
+    """Add a snapshot of the running etcd. `scratch` is for temporary files. Raises EngineError, OSError."""
+    command = [program, "etcd-snapshot", "save", f"--data-dir={server.parent}", f"--dir={scratch}", "--name=kairos"]
+    # Since 2024 this command asks the running server, and older releases reject the flag for its address.
+    if port != API_PORT and "--etcd-server" in (await run_program(*command[:3], "--help"))[1]:
+        command.append(f"--etcd-server=https://127.0.0.1:{port}")
+    await finish_in_thread(scratch.mkdir, mode=0o700)
+    await run_program(*command, "--s3=false", timeout=TIMEOUT)
+    await finish_in_thread(_collect, files, scratch)
+
+
+async def fill_server(files: SnapshotFiles, server: Path, k3s: IsolatedServer) -> None:
+    """Write a snapshot into an empty server directory. Raises EngineError, OSError, ValueError."""
+    for path in await finish_in_thread(files.export_keys, server, (*REQUIRED, *OPTIONAL)):
+        os.utime(path, (0, 0))  # k3s exits if a file differs from its copy in the datastore and is newer (k3s#4910)
+    if files.kind == "sqlite":
+        await files.export_data(server / SQLITE)
+    else:
+        await reset_etcd(files, server, k3s)
+
+
+async def reset_etcd(files: SnapshotFiles, server: Path, k3s: IsolatedServer) -> None:
+    """Create an etcd with the snapshot's data, whose only member is this server. Raises like `fill_server`."""
+    copy = server / "restored-snapshot"
+    await files.export_data(copy)
+    flags = ("--cluster-init", "--cluster-reset", f"--cluster-reset-restore-path={copy}")
+    log = await k3s.run_to_end(*flags, timeout=TIMEOUT)
+    if _RESET_DONE not in log or not (server / ETCD).exists():  # the exit code differs between releases
+        raise k3s.failure("k3s could not restore the etcd snapshot")
+    copy.unlink()
+
+
+def _collect(files: SnapshotFiles, scratch: Path) -> None:
+    saved = next(scratch.glob("kairos*"), None)
+    if saved is None:
+        raise EngineError("k3s reported success, but saved no etcd snapshot. See: kairos engine logs")
+    if saved.suffix == ".zip":  # with etcd-snapshot-compress
+        try:
+            with zipfile.ZipFile(saved) as archive:
+                saved = Path(archive.extract(archive.infolist()[0], scratch))
+        except (zipfile.BadZipFile, IndexError):
+            raise ValueError("k3s wrote a damaged archive") from None
+    files.add_etcd_snapshot(saved)
+    shutil.rmtree(scratch)
+    shutil.rmtree(scratch.with_name(".metadata"), ignore_errors=True)  # k3s may write this beside the directory

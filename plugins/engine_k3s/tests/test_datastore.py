@@ -1,0 +1,124 @@
+"""Snapshots, restores and the conversion to etcd, with the fake k3s."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kairos_core import EngineError, EngineState, ExternalDatastoreError, Role, SecretStr
+from kairos_testing.datastores import check_datastore, check_move, datastore_of
+from kairos_testing.machines import begun, joined, knows, reached
+
+Make = Callable[[str], Any]
+SERVER = "var/lib/rancher/k3s/server"
+
+pytestmark = pytest.mark.system
+
+
+def alter_k3s(machine: Any, case: str) -> None:
+    """Add a branch of a shell `case` statement on the arguments to the machine's fake k3s."""
+    program = machine.root / "usr/local/bin/k3s"
+    program.write_text(program.read_text().replace("\nexec ", f'\ncase "$*" in {case} ;; esac\nexec '))
+
+
+async def cluster_uid(engine: Any, directory: Path) -> tuple[str, str]:
+    """Wait until the master is ready, and return its kind of datastore and its cluster's UID."""
+    await reached(engine, EngineState.READY)
+    snapshot = await datastore_of(engine).snapshot(directory / "probe")
+    shutil.rmtree(directory / "probe")
+    return snapshot.kind, snapshot.cluster_uid
+
+
+@pytest.mark.parametrize("role", [Role.MASTER, Role.CLUSTER_INIT])
+async def test_the_datastore_keeps_the_contract(machine: Make, tmp_path: Path, role: Role) -> None:
+    master = machine("master")
+    engine, _ = await begun(master, role=role)
+    await check_datastore(engine, master.plan(role), tmp_path)
+    assert len(list((master.root / SERVER).parent.glob("server.previous.until-*/db"))) == 2
+
+
+@pytest.mark.parametrize("role", [Role.MASTER, pytest.param(Role.CLUSTER_INIT, marks=pytest.mark.thorough)])
+async def test_a_worker_takes_over_from_its_master(machine: Make, tmp_path: Path, role: Role) -> None:
+    await check_move(machine, tmp_path, role)
+
+
+async def test_a_reinstalled_master_gets_its_node_password_and_the_workers_token(machine: Make, tmp_path: Path) -> None:
+    master = machine("master")
+    engine, plan = master.engine(), replace(master.plan(Role.MASTER), worker_token=SecretStr("for-workers"))
+    await engine.apply(plan)
+    before = await reached(engine, EngineState.READY)
+    snapshot = await datastore_of(engine).snapshot(tmp_path / "backup")
+    await engine.remove()
+    shutil.rmtree(master.root / "etc/rancher", ignore_errors=True)
+    await engine.apply(await datastore_of(engine).restore(tmp_path / "backup", snapshot, master.plan(Role.MASTER)))
+    assert (await reached(engine, EngineState.READY)).worker_token == before.worker_token
+
+
+async def test_a_second_master_joins_after_the_conversion_to_etcd(machine: Make, tmp_path: Path) -> None:
+    first = machine("first")
+    engine, join = await begun(first, role=Role.MASTER)
+    _, uid = await cluster_uid(engine, tmp_path)
+    for _ in range(2):
+        await datastore_of(engine).prepare_growth(first.plan(Role.CLUSTER_INIT))
+    await engine.apply(first.plan(Role.MASTER))  # until the cluster has agreed on the new roles
+    assert await cluster_uid(engine, tmp_path) == ("etcd", uid)
+    await engine.apply(first.plan(Role.CLUSTER_INIT))
+    await reached(engine, EngineState.READY)
+    await knows(await joined(machine("second"), Role.HA, join), "first", "second")
+
+
+@pytest.mark.parametrize(
+    ("fault", "reason"),
+    [("rm {server}/db/state.db", "started an empty cluster"), ("echo out of memory; exit 1", "out of memory")],
+    ids=["empty", "exit"],
+)
+async def test_a_failed_conversion_goes_back_to_sqlite(machine: Make, tmp_path: Path, fault: str, reason: str) -> None:
+    master = machine("master")
+    engine, _ = await begun(master, role=Role.MASTER)
+    before = await cluster_uid(engine, tmp_path)
+    alter_k3s(master, f"*--cluster-init*) {fault.format(server=master.root / SERVER)}")
+    with pytest.raises(EngineError, match=f"{reason}.* continues with SQLite"):
+        await datastore_of(engine).prepare_growth(master.plan(Role.CLUSTER_INIT))
+    assert await cluster_uid(engine, tmp_path) == before
+    assert [path.name for path in (master.root / SERVER).parent.glob("server*")] == ["server"]
+
+
+async def test_an_old_k3s_is_not_asked_to_convert(machine: Make) -> None:
+    master = machine("master")
+    engine, _ = await begun(master, role=Role.MASTER)
+    pid = master.pid()
+    alter_k3s(master, "--version) echo k3s version v1.22.1+k3s1; exit")
+    with pytest.raises(EngineError, match=r"Upgrade k3s to v1\.22\.2"):
+        await datastore_of(engine).prepare_growth(master.plan(Role.CLUSTER_INIT))
+    assert master.pid() == pid
+
+
+async def test_a_conversion_that_a_power_cut_interrupted_is_undone(machine: Make, tmp_path: Path) -> None:
+    master = machine("master")
+    engine, _ = await begun(master, role=Role.MASTER)
+    before, data, image = await cluster_uid(engine, tmp_path), (master.root / SERVER).parent, tmp_path / "image"
+    alter_k3s(master, f"*--cluster-reset*) cp -a {data} {image}; exit 1")
+    with pytest.raises(EngineError, match="could not restore"):
+        await datastore_of(engine).prepare_growth(master.plan(Role.CLUSTER_INIT))
+    await datastore_of(engine).stop_api()
+    await asyncio.to_thread(shutil.rmtree, data)
+    await asyncio.to_thread(image.rename, data)
+    await engine.apply(master.plan(Role.MASTER))
+    assert await cluster_uid(engine, tmp_path) == before
+
+
+async def test_an_external_database_is_not_backed_up(machine: Make, tmp_path: Path) -> None:
+    master = machine("master")
+    engine, database = master.engine(), SecretStr(f"sqlite://{tmp_path}/external")
+    await engine.apply(replace(master.plan(Role.MASTER), datastore=database))
+    await reached(engine, EngineState.READY)
+    with pytest.raises(ExternalDatastoreError, match="database's own tools"):
+        await datastore_of(engine).final_snapshot(tmp_path / "backup")
+    await datastore_of(engine).check_growth()
+    assert (await engine.status()).state is EngineState.READY

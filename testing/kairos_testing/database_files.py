@@ -1,0 +1,59 @@
+"""Database files for the fakes, in the real formats: k3s' SQLite table for a name that ends in `.db`, else etcd's.
+
+Each file has the namespace kube-system where Kubernetes stores it, and the fake's own state under one other key.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+from kairos_core.datastore.bolt import BoltFile, create_bolt_file
+from kairos_core.datastore.stored_objects import SYSTEM_NAMESPACE, protobuf_field
+
+_STATE = "/registry/fake/state"
+_TABLE = (
+    "CREATE TABLE kine (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT, created INTEGER, deleted INTEGER, "
+    "create_revision INTEGER, prev_revision INTEGER, lease INTEGER, value BLOB, old_value BLOB)"
+)
+
+
+def write_database(path: Path, cluster_uid: str, state: str) -> None:
+    """Replace a database file atomically. Only its owner can read it."""
+    values = {SYSTEM_NAMESPACE: json.dumps({"metadata": {"uid": cluster_uid}}).encode(), _STATE: state.encode()}
+    path.parent.mkdir(parents=True, exist_ok=True)
+    draft = path.with_name(f"{path.name}.{os.getpid()}.new")
+    with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+        if path.suffix != ".db":
+            changes = {
+                revision.to_bytes(8) + b"_" + bytes(8): _field(1, key.encode()) + _field(5, value)
+                for revision, (key, value) in enumerate(values.items(), 2)
+            }
+            create_bolt_file(file, {b"key": changes, b"cluster": {b"clusterVersion": b"3.6.0"}})
+    if path.suffix == ".db":
+        with closing(sqlite3.connect(draft)) as connection, connection:
+            connection.executescript(f"PRAGMA synchronous = OFF; PRAGMA journal_mode = OFF; {_TABLE}")
+            connection.executemany("INSERT INTO kine (name, deleted, value) VALUES (?, 0, ?)", values.items())
+    draft.replace(path)
+
+
+def read_database(path: Path) -> str:
+    """Return the fake's state from a database file. Raises FileNotFoundError."""
+    with path.open("rb") as file:
+        if path.suffix != ".db":
+            values = {protobuf_field(each.value, 1): each.value for each in BoltFile(file).entries(b"key")}
+            return protobuf_field(values[_STATE.encode()], 5).decode()
+    with closing(sqlite3.connect(f"{path.absolute().as_uri()}?immutable=1", uri=True)) as connection:
+        return bytes(connection.execute("SELECT value FROM kine WHERE name = ?", (_STATE,)).fetchone()[0]).decode()
+
+
+def _field(number: int, content: bytes) -> bytes:
+    """Encode a Protobuf field of bytes."""
+    head, size = bytearray([number << 3 | 2]), len(content)
+    while size >= 0x80:
+        head.append(size & 0x7F | 0x80)
+        size >>= 7
+    return bytes([*head, size]) + content

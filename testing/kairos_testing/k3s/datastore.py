@@ -1,0 +1,69 @@
+"""The fake's database files: where they are, the conversion from SQLite to etcd, snapshots and restores.
+
+Source: k3s-io/k3s pkg/etcd/etcd.go (migrateFromSQLite, Restore); docs.k3s.io, cli/etcd-snapshot.
+"""
+
+from __future__ import annotations
+
+import argparse
+import hashlib
+import socket
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from kairos_testing.database_files import read_database, write_database
+from kairos_testing.k3s.flags import Options
+from kairos_testing.k3s.log import Fatal, log
+
+SQLITE, ETCD = "db/state.db", "db/etcd/member/snap/db"
+"""The database files below the server's directory."""
+
+_DIGEST = 32
+
+
+def prepare_database(options: Options, directory: Path) -> Path:
+    """Return the database file that a server uses, after a restore or conversion if the flags ask. Raises Fatal."""
+    sqlite, etcd = directory / SQLITE, directory / ETCD
+    if snapshot := options.value("cluster-reset-restore-path"):
+        _restore(Path(snapshot), directory)
+    elif options.is_set("cluster-init") and sqlite.exists() and not etcd.exists():
+        log("info", "Migrating content from sqlite to etcd")
+        write_database(etcd, "", read_database(sqlite))
+        sqlite.rename(f"{sqlite}.migrated")
+    return etcd if etcd.exists() or options.is_set("cluster-init") or options.value("server") else sqlite
+
+
+def save_snapshot(argv: Sequence[str], root: Path) -> int:
+    """Run `k3s etcd-snapshot save`, and return its exit code."""
+    parser = argparse.ArgumentParser(prog="k3s etcd-snapshot save")
+    parser.add_argument("--data-dir", type=Path, default=root / "var/lib/rancher/k3s")
+    parser.add_argument("--dir", type=Path)
+    parser.add_argument("--name", default="on-demand")
+    parser.add_argument("--s3", choices=["false"])
+    parser.add_argument("--etcd-server")
+    given = parser.parse_args(argv)
+    directory = given.dir or given.data_dir / "server/db/snapshots"
+    try:
+        content = (given.data_dir / "server" / ETCD).read_bytes()
+        directory.mkdir(mode=0o700, exist_ok=True)
+        file = directory / f"{given.name}-{socket.gethostname()}-{int(time.time())}"
+        file.touch(mode=0o600)
+        file.write_bytes(content + hashlib.sha256(content).digest())
+    except OSError as error:
+        log("fatal", f"{error.filename}: {error.strerror}")
+        return 1
+    log("info", f"Snapshot {file.name} saved.")
+    return 0
+
+
+def _restore(snapshot: Path, directory: Path) -> None:
+    content, etcd = snapshot.read_bytes(), directory / ETCD
+    if hashlib.sha256(content[:-_DIGEST]).digest() != content[-_DIGEST:]:
+        raise Fatal("starting kubernetes: preparing server: start managed database: snapshot has the wrong sha256")
+    if etcd.exists():
+        (directory / "db/etcd").rename(directory / f"db/etcd-old-{time.time_ns()}")
+    etcd.parent.mkdir(parents=True, exist_ok=True)
+    etcd.touch(mode=0o600)
+    etcd.write_bytes(content[:-_DIGEST])
+    (directory / "db/reset-flag").unlink(missing_ok=True)

@@ -1,0 +1,114 @@
+"""A snapshot's files are checked by content, and a failure leaves none of them behind."""
+
+import sqlite3
+import time
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from kairos_core import EngineError, Snapshot, SnapshotFiles, check_restorable, datastore_errors
+from kairos_core.datastore import etcd, files
+from kairos_core.datastore.bolt import BoltFile
+from kairos_core.datastore.stored_objects import restored_revision, uid_of
+from kairos_testing.database_files import read_database, write_database
+from kairos_testing.datastores import check_datastore
+from kairos_testing.engines import PLAN, FakeEngine
+
+KINDS = pytest.mark.parametrize("kind", ["sqlite", "etcd"])
+
+
+def database(directory: Path, kind: str, uid: str = "uid-1") -> Path:
+    path = directory / ("state.db" if kind == "sqlite" else "db")
+    write_database(path, uid, "x" * 20_000)
+    return path
+
+
+async def snapshot_of(source: Path, kind: str) -> Snapshot:
+    async with SnapshotFiles.create(source.parent / "snapshot", kind) as snapshot:
+        await snapshot.add_database(source)
+        return await snapshot.finish("k3s", "v1.35.1+k3s1", "edge-7")
+
+
+async def test_the_fake_engine_keeps_the_contract(tmp_path):
+    engine = FakeEngine()
+    await engine.apply(PLAN)
+    engine.cluster.objects["pin"] = "1234"
+    await check_datastore(engine, PLAN, tmp_path)
+    assert engine.cluster.objects == {"pin": "1234"}
+
+
+async def test_a_sqlite_snapshot_contains_the_write_ahead_log(tmp_path):
+    source = database(tmp_path, "sqlite")
+    with closing(sqlite3.connect(source, isolation_level=None)) as writer:
+        writer.execute("PRAGMA journal_mode = WAL")
+        writer.execute("UPDATE kine SET value = CAST('late' AS BLOB) WHERE name LIKE '%state'")
+        await snapshot_of(source, "sqlite")
+    assert read_database(tmp_path / "snapshot/sqlite.db") == "late"
+
+
+@KINDS
+@pytest.mark.parametrize("fault", ["no cluster", "truncated", "overwritten"])
+async def test_damaged_data_gives_no_snapshot(tmp_path, kind, fault):
+    source = database(tmp_path, kind, "" if fault == "no cluster" else "uid-1")
+    content = source.read_bytes()
+    changed = {"truncated": content[:-5000], "overwritten": content[:4200].ljust(len(content), b"\xff")}
+    source.write_bytes(changed.get(fault, content))
+    with pytest.raises(EngineError, match="cannot take a snapshot"):
+        await snapshot_of(source, kind)
+    assert list((tmp_path / "snapshot").iterdir()) == []
+
+
+@KINDS
+async def test_a_restored_datastore_continues_at_a_later_revision_with_the_same_data(tmp_path, kind):
+    source = database(tmp_path, kind)
+    snapshot = await SnapshotFiles.verified(tmp_path / "snapshot", await snapshot_of(source, kind))
+    target, earliest = tmp_path / "restored" / source.name, restored_revision(0, time.time())
+    await snapshot.export_data(target)
+    assert read_database(target) == read_database(source)
+    if kind == "etcd":
+        assert etcd.cluster_uid(target) == "uid-1"
+        with target.open("rb") as file:
+            [entry] = BoltFile(file).entries(b"meta")
+        assert etcd.REVISION.unpack(entry.value)[0] >= earliest
+    else:
+        with closing(sqlite3.connect(target)) as connection:
+            assert connection.execute("SELECT MAX(id) FROM kine").fetchone()[0] >= earliest
+
+
+def test_a_second_restore_of_a_snapshot_is_ahead_of_the_first_and_a_wrong_clock_still_advances():
+    now = 1_800_000_000.0
+    assert restored_revision(5, now + 60) > restored_revision(5, now) + 1_000_000
+    assert restored_revision(10**15, 0.0) > 10**15
+
+
+async def test_a_restore_is_refused_without_room_for_the_data(tmp_path, monkeypatch):
+    snapshot = await snapshot_of(database(tmp_path, "etcd"), "etcd")
+    monkeypatch.setattr(files, "SPARE_SPACE", 1 << 60)
+    with pytest.raises(EngineError, match="MiB are free"), datastore_errors("restore this backup"):
+        (await SnapshotFiles.verified(tmp_path / "snapshot", snapshot)).check_space(tmp_path / "new/data", copies=2)
+
+
+def test_a_full_disk_is_reported_as_such(tmp_path):
+    with pytest.raises(EngineError, match="the disk is full"), datastore_errors("take a snapshot"):
+        etcd.copy_stopped(database(tmp_path, "etcd"), Path("/dev/full"))
+
+
+def test_the_uid_is_read_from_a_namespace_in_protobuf():
+    metadata = b"\x0a\x0bkube-system\x38\x80\x01\x2a\x05uid-1"
+    namespace = b"\x0a%c%s" % (len(metadata), metadata)
+    assert uid_of(b"k8s\0\x0a\x04\x0a\x02v1\x12%c%s" % (len(namespace), namespace)) == "uid-1"
+
+
+@pytest.mark.parametrize(
+    ("installed", "is_accepted"),
+    [("v1.35.1+k3s2", True), ("v1.36.9+k3s1", True), ("v1.35.0+k3s1", False), ("v1.37.0", False), ("unknown", False)],
+)
+def test_a_restore_needs_the_same_version_or_an_upgrade_by_one_minor_version(installed, is_accepted):
+    snapshot = Snapshot(engine="k3s", version="v1.35.1+k3s1", kind="etcd", cluster_uid="uid-1", node_name="edge-7")
+    if is_accepted:
+        check_restorable(snapshot, "k3s", installed)
+        snapshot = replace(snapshot, engine="k0s")
+    with pytest.raises(EngineError, match="the backup is from"):
+        check_restorable(snapshot, "k3s", installed)
