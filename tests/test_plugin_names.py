@@ -28,6 +28,7 @@ SAME_WORD = {
     "cli/bridge.py": {"dht", "vpn"},  # EdgeVPN's flags, written as a Kairos file
     "cli/ignored_flags.py": {"mdns"},  # EdgeVPN's flags
     "cli/version.py": {"sqlite"},  # the library
+    "host/lan_interfaces.py": {"wireguard"},  # a kind of link
     "overlay/entries.py": {"vpn"},  # a topic of the ledger
     "trust/approvals.py": {"vpn"},  # a topic of the ledger
     "health/connectivity.py": {"relay"},  # a kind of path

@@ -54,7 +54,7 @@ def _machine(paths: tuple[Path, ...], *, has_agent: bool) -> list[dict[str, Any]
     try:
         documents = read_documents(paths)
     except ConfigError as error:
-        return [_document(Finding("configuration", Severity.WRONG, str(error), "kairos validate"))]
+        return [_document(Finding("configuration", Severity.WRONG, str(error)))]
     return [_document(finding) for finding in _check_machine(documents, has_agent=has_agent)] if documents else []
 
 
@@ -68,6 +68,7 @@ def _check_machine(documents: list[tuple[str, str]], *, has_agent: bool) -> Iter
         examine_peer_ports,
         examine_plugins,
         examine_service,
+        examine_traffic,
         look,
         possible_previews,
     )
@@ -79,12 +80,11 @@ def _check_machine(documents: list[tuple[str, str]], *, has_agent: bool) -> Iter
     try:
         config = with_network(parse_config(documents, plugins.sections()), plugins)
     except ConfigError as error:
-        yield from (
-            Finding("configuration", Severity.WRONG, line, "kairos validate") for line in str(error).splitlines()
-        )
+        yield from (Finding("configuration", Severity.WRONG, line) for line in str(error).splitlines())
         return
     if config.p2p is None:
-        yield Finding("configuration", Severity.WRONG, "the configuration has no p2p block", "kairos create-config")
+        remedy = "copy the p2p block from another node. For a new network: kairos create-config"
+        yield Finding("configuration", Severity.WRONG, "the configuration has no p2p block", remedy)
         return
     warnings = [Finding("configuration", Severity.NOTE, warning) for warning in config.warnings]
     files = "1 file is" if len(documents) == 1 else f"{len(documents)} files are"
@@ -92,6 +92,7 @@ def _check_machine(documents: list[tuple[str, str]], *, has_agent: bool) -> Iter
     previews, machine = possible_previews(config, plugins), look(documents, _STATE)
     yield from examine_machine(machine, config, previews)
     yield from examine_kubernetes_ports(machine, config, plugins, previews)
+    yield from examine_traffic(machine, config, previews)
     yield from examine_host_networks(config, plugins)
     yield from examine_image(Path(name) for name, _ in documents)
     yield examine_peer_ports(config)

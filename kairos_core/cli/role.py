@@ -7,6 +7,7 @@ import click
 from kairos_core.api.client import ApiClient
 from kairos_core.cli.options import api_option, checked_network, json_option, network_option
 from kairos_core.cli.output import format_columns, print_json
+from kairos_core.errors import ControlError
 from kairos_core.model import Role
 
 _FIELDS = ("name", "peer", "role", "address", "alive")
@@ -53,7 +54,10 @@ def set_role(node: str, wish: str, network_id: str | None, api: str | None, as_j
     if network_id:
         checked_network(client, network_id)
     if signer := Signer.find(client, "set a role"):
-        signer.send(signer.sign(ROLE, signer.subject(node)["peer"], {"role": "" if wish == "auto" else wish}))
+        peer = signer.subject(node)["peer"]
+        if wish != "auto" and Role(wish).is_master:
+            _refuse_second_master(client, peer)  # the agent refuses too, but only after the order has taken effect
+        signer.send(signer.sign(ROLE, peer, {"role": "" if wish == "auto" else wish}))
     answer = client.put({"role": wish}, "roles", node)  # also sent with a key: older versions read only this
     if as_json:
         print_json(answer)
@@ -61,6 +65,17 @@ def set_role(node: str, wish: str, network_id: str | None, api: str | None, as_j
         click.echo(f"The network decides the role of {answer['peer']}.")
     else:
         click.echo(f"{answer['peer']}: role set to {wish}")
+
+
+def _refuse_second_master(client: ApiClient, peer: str) -> None:
+    """Raise ControlError if another node is the only master of the cluster. With HA, no node has the role `master`."""
+    from kairos_core.cluster.roles import SECOND_MASTER
+
+    status = client.get("status")
+    if status["cluster_id"] and any(
+        each["role"] == Role.MASTER and each["peer"] != peer for each in status["machines"]
+    ):
+        raise ControlError(SECOND_MASTER)
 
 
 @role.command("spare")

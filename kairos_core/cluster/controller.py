@@ -400,8 +400,8 @@ def _why_no_role(view: View, decision: Decision) -> str:
         )
     if decision.masters is None and wish is not None and wish.is_master:
         return (
-            f"p2p.role is {wish}, but {decision.init.short} is the master and a second one needs p2p.auto.ha. "
-            "Enable HA on all nodes, or set this node's role to worker"
+            f"this node's role is set to {wish}, but {decision.init.short} is the master, and a second one needs a "
+            f"cluster created with p2p.auto.ha. To join as a worker: kairos role set {view.me.short} worker"
         )
     return "waiting for the first master to assign the HA masters"
 

@@ -238,6 +238,14 @@ def role_of(view: View, decision: Decision, peer: PeerId) -> Role | None:
     return None if waits else Role.WORKER
 
 
+SECOND_MASTER = (
+    "this cluster was created without p2p.auto.ha, so it has exactly one master. To get more, set "
+    "p2p.auto.ha.enable: true on all nodes, restart their agents, and replace the cluster with an empty one: "
+    "kairos cluster new-generation --force"
+)
+"""Why a cluster without HA refuses another master, and what works instead."""
+
+
 def _init_role(view: View, decision: Decision) -> Role | None:
     node = view.nodes.get(decision.init)
     if node is not None and node.incarnation != decision.incarnation:

@@ -313,13 +313,15 @@ class AgentControl(Control):
     def _check_may_set(self, peer: PeerId, role: Role | None) -> None:
         """Refuse a role change that the other nodes would ignore. Raises ControlError."""
         view, decision = self._reconciler.look(), self._reconciler.actions.decision
-        if role is None or decision is None or view.mandate is not None:
+        if role is None or decision is None:
             return
-        if not may_set(view, roles.masters(view, decision), self._driver.me, peer, role):
+        if view.mandate is None and not may_set(view, roles.masters(view, decision), self._driver.me, peer, role):
             raise ControlError(
                 "this machine is a worker, and a worker cannot promote or demote a master. Run the command on a "
                 "master, or on a machine that runs: kairos bridge"
             )
+        if role.is_master and decision.masters is None and peer != decision.init:
+            raise ControlError(roles.SECOND_MASTER)
 
     def order_book(self) -> OrderBook | None:
         return self._node.trust.book if self._node.trust else None

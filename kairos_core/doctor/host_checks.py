@@ -8,7 +8,7 @@ import shutil
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -17,19 +17,23 @@ from kairos_core.agent.firewall_job import port_filter_of
 from kairos_core.agent.plan_preview import plans_of, possible_roles, preview_roles
 from kairos_core.config import Config
 from kairos_core.doctor.file_permissions import Document, public_documents, secrecy
+from kairos_core.doctor.forwarding import examine_forwarding
+from kairos_core.doctor.route_conflicts import examine_routes
 from kairos_core.errors import ConfigError, KairosError
-from kairos_core.firewall.required_ports import examine_firewall, openings_of
-from kairos_core.firewall.rules import examine_closed, examine_open, is_own
-from kairos_core.host.lan_addresses import LanAddress, lan_addresses
+from kairos_core.firewall.iptables import read_all_rules
+from kairos_core.firewall.required_ports import MDNS, examine_firewall, openings_of
+from kairos_core.firewall.rules import examine_closed, examine_open, is_of_kairos
+from kairos_core.host.lan_addresses import LanAddress, attachment_of, is_linked, lan_addresses
 from kairos_core.host.listening_ports import Port, check_ports
-from kairos_core.host.nftables import find_nft, read_ruleset
+from kairos_core.host.nftables import find_nft
 from kairos_core.host.ufw import read_ufw
 from kairos_core.interfaces import Engine
-from kairos_core.model import EngineState, Finding, NodePlan, Preview, Severity
-from kairos_core.registry.builtin_names import overlay_port, wants_firewall
+from kairos_core.model import EngineState, Finding, NodePlan, Preview, Role, Severity
+from kairos_core.registry.builtin_names import overlay_port, overlay_settings, uses_multicast_dns, wants_firewall
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import PluginRegistry
 from kairos_core.registry.selection import selected_names
+from kairos_core.runtime.node_ip import saved_node_ip
 from kairos_core.service.systemd import examine_drop_ins
 
 BORN = 1735689600
@@ -57,20 +61,25 @@ class MachineFacts:
     public: Sequence[Document] = field(repr=False)  # the configuration files that every user may read
     ufw: str = ""  # the rule list of ufw
     has_nft: bool = field(default=True, kw_only=True)
+    has_carrier: bool = field(default=True, kw_only=True)
+    lost_node_ip: str = field(default="", kw_only=True)  # the saved node IP, if no interface has it any more
 
 
 def look(documents: Sequence[Document], state: Path) -> MachineFacts:
     """Gather the facts about this machine; `documents` are the files of its configuration."""
     existing = next(each for each in (state, *state.parents) if each.exists())
+    node_ip = saved_node_ip(state)
     return MachineFacts(
         lan=lan_addresses(),
         unix_now=time.time(),
         is_root=os.geteuid() == 0,
-        ruleset=read_ruleset(),
+        ruleset=read_all_rules(),
         free=shutil.disk_usage(existing).free,
         public=public_documents(documents),
         ufw=read_ufw(),
         has_nft=find_nft() is not None,
+        has_carrier=is_linked(),
+        lost_node_ip="" if attachment_of(node_ip).interface else node_ip,
     )
 
 
@@ -79,6 +88,7 @@ def examine_machine(
 ) -> Iterator[Finding]:
     """Run the core's checks on this machine and yield the findings. `previews` has an engine plan for each role."""
     yield _lan(machine)
+    yield from _node_ip(machine, config, previews)
     yield _clock(machine)
     yield secrecy(machine.public, config)
     yield _firewall(machine, config, previews)
@@ -95,6 +105,15 @@ def examine_kubernetes_ports(
             yield examine_closed(ports, machine.ruleset, has_nft=machine.has_nft)
         else:
             yield from examine_open(ports, machine.ruleset, machine.lan)
+
+
+def examine_traffic(
+    machine: MachineFacts, config: Config, previews: Sequence[tuple[NodePlan, Preview]]
+) -> Iterator[Finding]:
+    """Yield findings on the routes that the kernel chooses for the VPN, and on forwarded traffic."""
+    vpn = overlay_settings(config)
+    yield from examine_routes(vpn) if vpn else ()
+    yield from examine_forwarding(_of_others(machine), vpn, previews)
 
 
 def examine_peer_ports(config: Config) -> Finding:
@@ -114,7 +133,7 @@ def examine_plugins(config: Config, plugins: PluginRegistry) -> Iterator[Finding
     """Run the checks of the discovery, network and engine plugins that this machine would use; yield the findings."""
     assert config.p2p is not None
     yield from _discoveries(config, plugins)
-    for kind in (Kind.NETWORK, Kind.ENGINE):
+    for kind in (Kind.NETWORK,) if config.p2p.role is Role.NONE else (Kind.NETWORK, Kind.ENGINE):
         try:
             offers = plugins.select(kind, selected_names(kind, config, config.p2p, plugins))
         except KairosError as error:
@@ -199,9 +218,20 @@ def _plans(config: Config, plugins: PluginRegistry) -> tuple[NodePlan, ...]:
 def _lan(machine: MachineFacts) -> Finding:
     if not machine.lan:
         message = "no LAN interface has an address"
-        return Finding("LAN", Severity.WRONG, message, "plug in a cable, or start DHCP: ip address")
+        return Finding("LAN", Severity.WRONG, message, "plug in a cable, or start DHCP")
+    if not machine.has_carrier:
+        return Finding("LAN", Severity.WRONG, "no LAN interface has a link", "plug in a cable, or connect to Wi-Fi")
     shown = ", ".join(f"{each.host} on {each.interface}" for each in machine.lan[:4])
     return Finding("LAN", Severity.OK, shown)
+
+
+def _node_ip(machine: MachineFacts, config: Config, previews: Sequence[tuple[NodePlan, Preview]]) -> Iterator[Finding]:
+    """Report that Kubernetes uses a LAN address that this machine no longer has."""
+    vpn = overlay_settings(config)
+    if machine.lost_node_ip and machine.lan and previews and not (vpn and vpn.use):
+        message = f"Kubernetes uses the address {machine.lost_node_ip}, which this machine no longer has"
+        remedy = f"reserve that address in the DHCP server; or restart the agent to move to {machine.lan[0].host}"
+        yield Finding("node IP", Severity.WRONG, message, remedy)
 
 
 def _clock(machine: MachineFacts) -> Finding:
@@ -222,9 +252,23 @@ def _firewall(machine: MachineFacts, config: Config, previews: Sequence[tuple[No
     port = _peer_port(config) or USUAL_PORT
     # A dynamic port needs no rule: both ends send first, and the firewall allows replies.
     fixed = overlay_port(config)
-    openings = openings_of((f"{port}/tcp", f"{port}/udp", *([f"{fixed}/udp"] if fixed else [])), previews)
-    ruleset = machine.ruleset and [entry for entry in machine.ruleset if not is_own(entry)]
-    return examine_firewall(ruleset, machine.ufw, openings, machine.lan)
+    peers = (f"{port}/tcp", f"{port}/udp", *([f"{fixed}/udp"] if fixed else []))
+    vpn = overlay_settings(config)
+
+    def examine(*more: str) -> Finding:
+        openings = replace(openings_of((*peers, *more), previews), member=str(vpn.pool[1]) if vpn else "")
+        return examine_firewall(_of_others(machine), machine.ufw, openings, machine.lan)
+
+    found = examine(MDNS) if uses_multicast_dns(config) else examine()
+    has_other_discovery = config.p2p is not None and bool(config.p2p.peers or config.p2p.bootstrap)
+    if found.verdict is Severity.WRONG and has_other_discovery and examine().verdict is not Severity.WRONG:
+        return replace(found, verdict=Severity.NOTE)
+    return found
+
+
+def _of_others(machine: MachineFacts) -> Sequence[Mapping[str, Any]] | None:
+    """Return the firewall rules without the tables of Kairos, which drop only what the configuration forbids."""
+    return machine.ruleset and [entry for entry in machine.ruleset if not is_of_kairos(entry)]
 
 
 def _disk_space(machine: MachineFacts) -> Finding:

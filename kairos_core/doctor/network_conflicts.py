@@ -59,12 +59,16 @@ def examine_host_networks(
 
 
 def _lan(around: HostNetworks, taken: Sequence[KubernetesRange]) -> Iterator[Finding]:
-    """Report a LAN that overlaps the pod or Service networks."""
-    for address in around.lan:
+    """Report a LAN, or a network of containers, virtual machines or a VPN, that overlaps the pods or Services."""
+    lan = around.lan
+    for address in around.cards:
         for other in taken:
-            clash = "" if address.is_lone else other.clash(address.own.network)
+            network = address.own.network
+            is_own = address not in lan and other.who == "pods" and network.prefixlen > other.network.prefixlen
+            clash = "" if address.is_lone or is_own else other.clash(network)  # each node has a part of the pod range
             if clash:
-                message = f"the LAN {address.own.network} of {address.interface} {clash}, so traffic will be misrouted"
+                kind = "LAN" if address in lan else "network"
+                message = f"the {kind} {network} of {address.interface} {clash}, so traffic will be misrouted"
                 remedy = f"before the cluster starts, change that range on all masters with {other.way_out}"
                 yield Finding("addresses", Severity.WRONG, message, remedy)
 

@@ -3,23 +3,25 @@
 If Kubernetes uses the VPN, other nodes reach it only through the VPN interface, so all traffic from there is allowed.
 Pods and Services reach this machine from their own networks, with or without a VPN.
 
-Sources: docs.k3s.io, installation/requirements; firewall-cmd(1); ufw(8); nft(8).
+Source: docs.k3s.io, installation/requirements.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
 from ipaddress import ip_network
-from typing import Any
 
+from kairos_core.firewall.commands import Allowance, Blocker
+from kairos_core.firewall.commands import Ruleset as Ruleset  # noqa: PLC0414 - re-exported
 from kairos_core.host.lan_addresses import LanAddress
 from kairos_core.host.lan_interfaces import is_lan_interface
-from kairos_core.host.nftables import Packet, Passage, passage, shutting_chain
+from kairos_core.host.nftables import Packet, Passage, passages
 from kairos_core.host.ufw import is_let_in
 from kairos_core.model import API_PORT, Finding, NodePlan, Preview, Severity
 
-Ruleset = Sequence[Mapping[str, Any]]
+MDNS = "5353/udp"
+_MDNS_GROUPS = {4: "224.0.0.251", 6: "ff02::fb"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +35,7 @@ class RequiredPorts:
     interface: str = ""
     inside: tuple[str, ...] = ()
     networks: tuple[str, ...] = ()
+    member: str = field(default="", kw_only=True)  # a sample address of another node on that interface
 
 
 def openings_of(peers: Sequence[str], previews: Sequence[tuple[NodePlan, Preview]]) -> RequiredPorts:
@@ -52,97 +55,61 @@ def openings_of(peers: Sequence[str], previews: Sequence[tuple[NodePlan, Preview
 
 def examine_firewall(ruleset: Ruleset | None, ufw: str, openings: RequiredPorts, lan: Sequence[LanAddress]) -> Finding:
     """Return a finding that lists blocked ports, with the commands to open them. `ufw` is the text of ufw's rules."""
-    listed = ", ".join(openings.ports)
     if ruleset is None:
         message = "cannot read the firewall rules (this needs nft and root)"
+        listed = ", ".join(openings.ports)
         return Finding("firewall", Severity.NOTE, message, f"check that these ports are allowed: {listed}")
-    found = {name: _passage(ruleset, ufw, packet) for name, packet in _packets(openings, lan)}
-    blocked = [name for name, each in found.items() if each is Passage.SHUT]
-    if blocked:
-        chains = (shutting_chain(ruleset, packet) for _, packet in _packets(openings, lan))
-        chain = next(filter(None, chains), "inet filter input")
-        kind = _kind(ruleset)
-        who = kind if kind != "nftables" else f"the chain {chain!r} of nftables"
-        remedy = "; ".join(_COMMANDS[kind](openings, chain))
-        return Finding("firewall", Severity.WRONG, f"{who} blocks {', '.join(blocked)}", remedy)
-    if Passage.UNKNOWN in found.values():
-        message = f"the rules are too complex to check whether they allow these ports: {listed}"
-        return Finding("firewall", Severity.OK, message)
-    return Finding("firewall", Severity.OK, f"the required ports are allowed: {listed}")
+    allowed = Allowance(openings.ports, openings.interface, openings.networks, lan[0].interface if lan else "")
+    return examine_packets("firewall", ruleset, list(_packets(openings, lan)), allowed, ufw)
+
+
+def examine_packets(
+    check: str, ruleset: Ruleset, packets: Sequence[tuple[str, Packet]], allowed: Allowance, ufw: str = ""
+) -> Finding:
+    """Follow named sample packets through the loaded rules. The remedy covers every chain that drops one of them."""
+    names: dict[Passage, dict[str, None]] = {each: {} for each in Passage}
+    blockers: list[Blocker] = []
+    for name, packet in packets:
+        for chain, found in passages(ruleset, packet):
+            blocker = Blocker(chain, ruleset)
+            passage = found
+            if found is Passage.UNKNOWN and ufw and chain["hook"] == "input" and blocker.manager == "ufw":
+                is_open = is_let_in(ufw, packet, by_default=chain.get("policy") != "drop")
+                passage = Passage.OPEN if is_open else Passage.SHUT
+            names[passage][name] = None
+            if passage is Passage.SHUT and all(each.chain is not chain for each in blockers):
+                blockers.append(blocker)
+    if blockers:
+        who = list(dict.fromkeys(map(str, blockers)))
+        verb = f"block{'s' * (len(who) == 1)}{' forwarding of' * bool(packets[0][1].out)}"
+        commands = dict.fromkeys("; ".join(each.commands(allowed)) for each in blockers)
+        message = f"{' and '.join(who)} {verb} {', '.join(names[Passage.SHUT])}"
+        return Finding(check, Severity.WRONG, message, "; ".join(filter(None, commands)))
+    if names[Passage.UNKNOWN]:
+        message = f"the rules are too complex to tell whether they allow {', '.join(names[Passage.UNKNOWN])}"
+        return Finding(check, Severity.NOTE, message, "check them yourself: docs/how-to/firewall.md")
+    listed = ", ".join(allowed.ports or dict.fromkeys(name for name, _ in packets))
+    return Finding(check, Severity.OK, f"the loaded rules allow {listed}")
 
 
 def _packets(openings: RequiredPorts, lan: Sequence[LanAddress]) -> Iterator[tuple[str, Packet]]:
     """Yield a label and a sample packet for each kind of traffic that must be allowed."""
-    interface, source = (lan[0].interface, lan[0].host) if lan else ("", "")
+    interface, host = (lan[0].interface, lan[0].host) if lan else ("", "")
     for port in openings.ports:
-        yield port, Packet(*first_port(port), interface, source)
+        if port == MDNS:
+            group = _MDNS_GROUPS[6 if ":" in host else 4]
+            yield f"{port} (mDNS)", Packet("udp", 5353, interface, host, destination=group, source_port=5353)
+        else:
+            yield port, Packet(*first_port(port), interface, host, destination=host)
     for port in openings.inside:
-        yield f"{port} on {openings.interface}", Packet(*first_port(port), openings.interface)
+        packet = Packet(*first_port(port), openings.interface, openings.member, destination=openings.member)
+        yield f"{port} on {openings.interface}", packet
     for network in openings.networks:
-        first = ip_network(network, strict=False)[1]
-        yield f"pods and services ({network})", Packet("tcp", API_PORT, "cni0", str(first))
+        first = str(ip_network(network, strict=False)[1])
+        yield f"pods and services ({network})", Packet("tcp", API_PORT, "cni0", first, destination=first)
 
 
 def first_port(port: str) -> tuple[str, int]:
     """Return the protocol and the first number of a port or range such as "2379-2380/tcp"."""
     numbers, _, protocol = port.partition("/")
     return protocol, int(numbers.partition("-")[0])
-
-
-def _kind(ruleset: Ruleset) -> str:
-    """Return which firewall created the rules, from the table and chain names that firewalld and ufw use."""
-    if any(entry.get("table", {}).get("name") == "firewalld" for entry in ruleset):
-        return "firewalld"
-    chains = (str(entry.get("chain", {}).get("name")) for entry in ruleset)
-    return "ufw" if any(name.startswith("ufw-") for name in chains) else "nftables"
-
-
-def _passage(ruleset: Ruleset, ufw: str, packet: Packet) -> Passage:
-    """Return whether the firewall accepts a packet. If ufw's nftables rules are unclear, use its own rules file."""
-    found = passage(ruleset, packet)
-    if found is not Passage.UNKNOWN or _kind(ruleset) != "ufw" or not ufw:
-        return found
-    chains = [entry.get("chain", {}) for entry in ruleset]
-    is_strict = any(chain.get("hook") == "input" and chain.get("policy") == "drop" for chain in chains)
-    return Passage.OPEN if is_let_in(ufw, packet, by_default=not is_strict) else Passage.SHUT
-
-
-def _by_protocol(openings: RequiredPorts) -> dict[str, list[str]]:
-    ports: dict[str, list[str]] = {}
-    for port in openings.ports:
-        numbers, _, protocol = port.partition("/")
-        ports.setdefault(protocol, []).append(numbers)
-    return ports
-
-
-def _nftables(openings: RequiredPorts, chain: str) -> Iterator[str]:
-    insert = f"nft insert rule {chain}"
-    for protocol, ports in _by_protocol(openings).items():
-        yield f"{insert} {protocol} dport '{{ {', '.join(ports)} }}' accept"
-    if openings.interface:
-        yield f"{insert} iifname {openings.interface} accept"
-    for family, version in (("ip", 4), ("ip6", 6)):
-        networks = [each for each in openings.networks if ip_network(each).version == version]
-        if networks and chain.startswith((f"{family} ", "inet ")):
-            yield f"{insert} {family} saddr '{{ {', '.join(networks)} }}' accept"
-
-
-def _firewalld(openings: RequiredPorts, _: str) -> Iterator[str]:
-    command = "firewall-cmd --permanent"
-    yield " ".join((command, *(f"--add-port={port}" for port in openings.ports)))
-    if openings.interface:
-        yield f"{command} --zone=trusted --add-interface={openings.interface}"
-    if openings.networks:
-        yield " ".join((command, "--zone=trusted", *(f"--add-source={each}" for each in openings.networks)))
-    yield "firewall-cmd --reload"
-
-
-def _ufw(openings: RequiredPorts, _: str) -> Iterator[str]:
-    for protocol, ports in _by_protocol(openings).items():
-        yield f"ufw allow proto {protocol} to any port {','.join(ports).replace('-', ':')}"
-    if openings.interface:
-        yield f"ufw allow in on {openings.interface}"
-    yield from (f"ufw allow from {network}" for network in openings.networks)
-
-
-_COMMANDS = {"nftables": _nftables, "firewalld": _firewalld, "ufw": _ufw}

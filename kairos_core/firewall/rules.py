@@ -26,6 +26,8 @@ POD_INTERFACES = ("cni*", "kube-*", "flannel*", "cali*", "cilium*", "lxc*")
 INSTALL_NFT = "install the package nftables (for example: apt install nftables)"
 
 _CHECK = "VPN firewall"
+_OUTSIDE = "203.0.113.1"
+"""The address of sample packets from outside the VPN (RFC 5737). They are evaluated, not sent."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,6 +92,13 @@ def is_own(entry: Mapping[str, Any]) -> bool:
     return any(body.get("name" if kind == "table" else "table") == TABLE_NAME for kind, body in entry.items())
 
 
+def is_of_kairos(entry: Mapping[str, Any]) -> bool:
+    """Return whether an entry of `nft -j list ruleset` is any table of Kairos, or a part of one."""
+    return any(
+        str(body.get("name" if kind == "table" else "table")).startswith("kairos_") for kind, body in entry.items()
+    )
+
+
 def examine_closed(wanted: PortFilter, ruleset: Ruleset | None, *, has_nft: bool) -> Finding:
     """Return a finding on whether the rules are loaded, for a machine with `p2p.vpn.firewall` enabled."""
     if not has_nft:
@@ -99,7 +108,19 @@ def examine_closed(wanted: PortFilter, ruleset: Ruleset | None, *, has_nft: bool
             _CHECK, Severity.NOTE, "cannot check that Kubernetes' ports are closed", "run as root: kairos doctor"
         )
     if any("rule" in entry and is_own(entry) for entry in ruleset):
-        return Finding(_CHECK, Severity.OK, str(wanted))
+        packets = {
+            port: Packet(*first_port(port), "outside", _OUTSIDE, destination=_OUTSIDE) for port in wanted.inbound.ports
+        }
+        kept_open = wanted.inbound.api if wanted.endpoints else ()
+        ports = [
+            port
+            for port, each in packets.items()
+            if port not in kept_open and passage(ruleset, each) is not Passage.SHUT
+        ]
+        if not ports:
+            return Finding(_CHECK, Severity.OK, str(wanted))
+        message = f"the nftables table {TABLE} is loaded, but it leaves {', '.join(ports)} open"
+        return Finding(_CHECK, Severity.NOTE, message, "restart the agent, which loads it again")
     message = f"p2p.vpn.firewall is on, but the nftables table {TABLE} is not loaded"
     return Finding(_CHECK, Severity.NOTE, message, "start or restart the agent, which loads it")
 
@@ -107,7 +128,10 @@ def examine_closed(wanted: PortFilter, ruleset: Ruleset | None, *, has_nft: bool
 def examine_open(possible: PortFilter, ruleset: Ruleset | None, lan: Sequence[LanAddress]) -> Iterator[Finding]:
     """Yield a warning if Kubernetes' ports may be reachable at a public address of this machine."""
     for address in (each for each in lan if _address(each.host).is_global):
-        packets = {port: Packet(*first_port(port), address.interface) for port in possible.inbound.ports}
+        packets = {
+            port: Packet(*first_port(port), address.interface, destination=address.host)
+            for port in possible.inbound.ports
+        }
         ports = [port for port, packet in packets.items() if passage(ruleset or (), packet) is not Passage.SHUT]
         if ports:
             remedy = "set p2p.vpn.firewall: true and restart the agent"

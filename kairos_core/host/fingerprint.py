@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kairos_core.host.files import write_whole
-from kairos_core.host.lan_interfaces import is_lan_interface
+from kairos_core.host.lan_interfaces import has_lan_name
 
 logger = logging.getLogger(__name__)
 
@@ -47,7 +47,7 @@ def read_fingerprint(root: Path = Path("/")) -> Fingerprint:
     cards = set()
     for path in (root / "sys/class/net").glob("*/address"):
         try:
-            cards.add(path.read_text().strip() if is_lan_interface(path.parent.name) else _NO_MAC)
+            cards.add(path.read_text().strip() if has_lan_name(path.parent.name) else _NO_MAC)
         except OSError:  # the interface was just removed, or has no address
             continue
     system = hashlib.sha256(f"kairos machine {machine_id()}".encode()).hexdigest()[:32]

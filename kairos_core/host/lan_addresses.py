@@ -10,7 +10,7 @@ from ipaddress import IPv4Network, IPv6Network, ip_address
 from pathlib import Path
 
 from kairos_core.host import netlink
-from kairos_core.host.lan_interfaces import is_lan_interface
+from kairos_core.host.lan_interfaces import has_lan_name, is_lan_interface
 from kairos_core.host.netlink import interface_addresses
 from kairos_core.model import Address, Attachment
 
@@ -99,11 +99,14 @@ def attachment_of(host: str) -> Attachment:
 
 
 def lan_attachment_of(host: str) -> Attachment:
-    """Return the interface and node IP for a LAN address of this machine. Empty for others, such as an elastic IP."""
+    """Return the interface and node IP for a LAN address of this machine. Empty for others, such as an elastic IP.
+
+    Older versions chose the interface by its name alone, and a node keeps that address.
+    """
     usual = {address.host for address in lan_addresses()}
     for each in interface_addresses():
         is_own = host in usual or not each.is_lone
-        if str(each.own.ip) == host and is_own and is_lan_interface(each.interface):
+        if str(each.own.ip) == host and is_own and (is_lan_interface(each.interface) or has_lan_name(each.interface)):
             return Attachment(each.interface, host)
     return Attachment()
 

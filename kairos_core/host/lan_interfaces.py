@@ -1,12 +1,29 @@
-"""Defines which network interfaces count as LAN interfaces. No I/O.
+"""Decides which network interfaces connect to the local network, from the kind of link that the kernel reports.
 
-The name decides, because it shows which software created the interface. The kind does not: a container's `eth0` is a
-veth.
+Hardware does, and tunnels do not. A bridge does if hardware is attached to it. Only where the kind is ambiguous does
+the name decide: both ends of a veth pair look alike, but a container's end is called `eth0`.
 """
 
 from __future__ import annotations
 
 import re
+import socket
+import time
+from contextlib import suppress
+
+from kairos_core.host import netlink
+
+_PHYSICAL = frozenset(("", "bond", "team", "vlan", "macvlan", "ipvlan", "dsa", "ipoib"))
+"""Hardware, which has no kind, and the kinds that extend hardware. Source: ip-link(8)."""
+
+_TUNNELS = frozenset((
+    *("tun", "wireguard", "amneziawg", "ovpn", "ovpn-dco", "ppp", "xfrm", "vti", "vti6", "vxlan", "geneve"),
+    *("ipip", "sit", "ip6tnl", "gre", "gretap", "ip6gre", "ip6gretap", "erspan", "ip6erspan"),
+))  # fmt: skip
+_INTERNAL = frozenset(("bridge", "dummy", "ifb", "macvtap"))
+
+_REUSE = 0.05
+"""Seconds for which the list of uplinks is reused, so that a loop over all interfaces reads it once."""
 
 _NOT_LAN = re.compile(
     r"""
@@ -20,11 +37,58 @@ _NOT_LAN = re.compile(
     re.VERBOSE,
 )
 
+_kinds: dict[tuple[str, int], str] = {}  # by name and index; an interface never changes its kind
+_last_uplinks: list[tuple[float, frozenset[str]]] = []
+
 
 def is_lan_interface(name: str) -> bool:
-    """Return True if an interface with this name may connect to the local network.
+    """Return True if an interface may connect to the local network.
 
-    False for loopback, tunnels, and interfaces of containers, Kubernetes and virtual machines (`docker0`, `veth1a2b`,
-    `cni0`, `flannel.1`, `kairos0`). Such interfaces are not recognized if they have custom names.
+    False for loopback, tunnels, and the bridges and links of containers, Kubernetes and virtual machines. For an
+    interface that does not exist, the name decides.
     """
+    kind = _kind(name)
+    if kind is None or name == "lo":
+        return has_lan_name(name)
+    if kind in _PHYSICAL:
+        return True
+    if kind in _TUNNELS and kind != "tun":  # a tap device, whose kind is also "tun", may be a container's uplink
+        return False
+    return (kind not in (*_INTERNAL, "tun") and has_lan_name(name)) or name in _uplinks()
+
+
+def is_tunnel(name: str) -> bool:
+    """Return True if an interface is a tunnel, such as that of another VPN."""
+    return _kind(name) in _TUNNELS and not is_lan_interface(name)
+
+
+def has_lan_name(name: str) -> bool:
+    """Return False if a name is one that container, virtual machine or VPN software gives to its interfaces."""
     return _NOT_LAN.fullmatch(name) is None
+
+
+def _kind(name: str) -> str | None:
+    try:
+        key = name, socket.if_nametoindex(name)
+        if key not in _kinds:
+            indexes, links = socket.if_nameindex(), netlink.link_kinds()
+            _kinds.clear()
+            _kinds.update({(each, index): links[each][0] for index, each in indexes if each in links})
+    except OSError:
+        return None
+    return _kinds.get(key)
+
+
+def _uplinks() -> frozenset[str]:
+    """Return the bridges that have a hardware port, and the Ethernet interfaces that lead to the default gateway."""
+    for read_at, names in _last_uplinks:
+        if time.monotonic() < read_at + _REUSE:
+            return names
+    found: set[str] = set()
+    with suppress(OSError):
+        found |= {master for kind, master in netlink.link_kinds().values() if kind in _PHYSICAL}
+        gateways = {each.interface for each in netlink.routes() if each.gateway and not each.destination.prefixlen}
+        if gateways := {name for name in gateways - found if _kind(name) not in _PHYSICAL}:
+            found |= {each.name for each in netlink.interfaces() if each.name in gateways and each.is_multicast}
+    _last_uplinks[:] = [(time.monotonic(), frozenset(found))]
+    return frozenset(found)

@@ -1,6 +1,6 @@
-"""Evaluates whether this machine's nftables rules accept an incoming packet. Only `find_nft` and `read_ruleset` do I/O.
+"""Evaluates whether this machine's nftables rules accept a packet. Only `find_nft` and `read_ruleset` do I/O.
 
-Only simple matches are evaluated. If the result depends on others (marks, named sets, iptables matches), it is
+Only simple matches are evaluated. If the result depends on others (TCP flags, unconverted iptables matches), it is
 `UNKNOWN`. Source of the JSON format: libnftables-json(5).
 """
 
@@ -10,7 +10,8 @@ import json
 import shutil
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
 from enum import Enum
 from ipaddress import ip_address, ip_network
 from typing import Any
@@ -29,16 +30,25 @@ _ACCEPTED, _REFUSED, _CONTINUE = "accept", "drop", "continue"
 
 @dataclass(frozen=True, slots=True)
 class Packet:
-    """The first packet of a connection to a port of this machine. An empty interface or source means unknown."""
+    """The first packet of a connection, to this machine or through the interface `out`. "" means unknown."""
 
     protocol: str
     port: int
     interface: str = ""
     source: str = ""
+    _: KW_ONLY
+    destination: str = ""
+    out: str = ""
+    source_port: int = 40000
+    state: str = "new"  # "established" for a reply
+
+    @property
+    def version(self) -> int:
+        return 6 if ":" in self.source + self.destination else 4
 
 
 class Passage(Enum):
-    """Whether the firewall accepts a packet to a port of this machine."""
+    """Whether the firewall accepts a packet."""
 
     OPEN = "open"
     UNKNOWN = "unknown"
@@ -66,148 +76,189 @@ def read_ruleset() -> Sequence[Mapping[str, Any]] | None:
 
 
 def passage(ruleset: Sequence[Mapping[str, Any]], packet: Packet) -> Passage:
-    """Return whether the ruleset accepts a packet. The strictest input chain decides."""
-    rules = _rules(ruleset)
-    found = [_evaluate(rules, chain, packet) for chain in _inputs(ruleset)]
-    for each in (Passage.SHUT, Passage.UNKNOWN):
-        if each in found:
-            return each
-    return Passage.OPEN
+    """Return whether the ruleset accepts a packet. The strictest chain decides."""
+    found = [each for _, each in passages(ruleset, packet)]
+    return next((each for each in (Passage.SHUT, Passage.UNKNOWN) if each in found), Passage.OPEN)
 
 
 def shutting_chain(ruleset: Sequence[Mapping[str, Any]], packet: Packet) -> str | None:
     """Return the name of a chain that blocks a packet ("inet filter input"), or None."""
-    rules = _rules(ruleset)
-    for chain in _inputs(ruleset):
-        if _evaluate(rules, chain, packet) is Passage.SHUT:
-            return " ".join(_key(chain, "name"))
-    return None
+    return next(
+        (" ".join(_key(chain, "name")) for chain, each in passages(ruleset, packet) if each is Passage.SHUT), None
+    )
 
 
-def _inputs(ruleset: Sequence[Mapping[str, Any]]) -> Iterator[Mapping[str, Any]]:
-    for entry in ruleset:
-        chain = entry.get("chain", {})
-        if chain.get("hook") == "input" and chain.get("family") in ("ip", "inet"):
-            yield chain
-
-
-def _rules(ruleset: Sequence[Mapping[str, Any]]) -> Mapping[Chain, Sequence[Any]]:
-    """Return the nftables rules of each chain in order, each rule as a list of expressions."""
-    rules: dict[Chain, list[Any]] = {_key(entry["chain"], "name"): [] for entry in ruleset if "chain" in entry}
-    for entry in ruleset:
-        if "rule" in entry:
-            rules.setdefault(_key(entry["rule"], "chain"), []).append(entry["rule"].get("expr", []))
-    return rules
+def passages(ruleset: Sequence[Mapping[str, Any]], packet: Packet) -> Iterator[tuple[Mapping[str, Any], Passage]]:
+    """Yield each base chain that filters a packet, and whether it accepts the packet."""
+    walk, families = _Walk(ruleset, packet), ("inet", "ip" if packet.version == 4 else "ip6")
+    chains = [entry["chain"] for entry in ruleset if entry.get("chain", {}).get("family") in families]
+    for hook in ("prerouting", "forward" if packet.out else "input"):
+        for chain in (each for each in chains if each.get("hook") == hook and each.get("type") != "nat"):
+            verdicts = walk.verdicts(_key(chain, "name"), _DEPTH)
+            if _CONTINUE in verdicts:
+                policy = _ACCEPTED if chain.get("policy", "accept") == "accept" else _REFUSED
+                verdicts = verdicts - {_CONTINUE} | {policy}
+            yield (
+                chain,
+                Passage.UNKNOWN if len(verdicts) > 1 else Passage.SHUT if _REFUSED in verdicts else Passage.OPEN,
+            )
 
 
 def _key(entry: Mapping[str, Any], name: str) -> Chain:
     return str(entry.get("family")), str(entry.get("table")), str(entry.get(name))
 
 
-def _evaluate(rules: Mapping[Chain, Sequence[Any]], chain: Mapping[str, Any], packet: Packet) -> Passage:
-    """Simulate how an nftables base chain handles a packet, considering every verdict that the packet may get."""
-    verdicts = _verdicts(rules, _key(chain, "name"), packet, _DEPTH)
-    if _CONTINUE in verdicts:
-        verdicts = verdicts - {_CONTINUE} | {_ACCEPTED if chain.get("policy", "accept") == "accept" else _REFUSED}
-    return Passage.UNKNOWN if len(verdicts) > 1 else Passage.OPEN if verdicts == {_ACCEPTED} else Passage.SHUT
-
-
-def _verdicts(rules: Mapping[Chain, Sequence[Any]], chain: Chain, packet: Packet, depth: int) -> frozenset[str]:
-    """Return the possible verdicts of a chain on a packet: accept, drop, or continue in the calling chain."""
-    if chain not in rules or not depth:
-        return frozenset((_ACCEPTED, _REFUSED, _CONTINUE))
-    found: frozenset[str] = frozenset()
-    for expressions in rules[chain]:
-        applies, verdict, target = _parse_rule(expressions, packet)
-        if applies is False or verdict is None:
-            continue
-        if verdict in ("jump", "goto"):
-            verdicts = _verdicts(rules, (*chain[:2], target), packet, depth - 1)
-        else:
-            verdicts = _VERDICTS.get(verdict, frozenset((_ACCEPTED, _REFUSED, _CONTINUE)))
-        leaves = verdict in ("goto", "return") or _CONTINUE not in verdicts
-        found |= verdicts if verdict in ("goto", "return") else verdicts - {_CONTINUE}
-        if applies and leaves:
-            return found
-    return found | {_CONTINUE}
-
-
+_ANY = frozenset((_ACCEPTED, _REFUSED, _CONTINUE))
 _VERDICTS = {
     "accept": frozenset((_ACCEPTED,)),
     "drop": frozenset((_REFUSED,)),
     "reject": frozenset((_REFUSED,)),
     "return": frozenset((_CONTINUE,)),
 }
+_ABSENT = object()
+"""The value of a field that the packet does not have. No match on such a field succeeds, not even `!=`."""
 
 
-def _parse_rule(expressions: Sequence[Any], packet: Packet) -> tuple[bool | None, str | None, str]:
-    """Evaluate one rule on a packet. Return whether it matches (None if unknown), its verdict, and its jump target."""
-    applies: bool | None = True
-    verdict, target = None, ""
-    for expression in expressions:
-        kind, body = next(iter(expression.items())) if isinstance(expression, dict) and expression else ("", {})
-        if kind in (*_VERDICTS, "jump", "goto", "queue"):
-            verdict, target = kind, str((body or {}).get("target")) if kind in ("jump", "goto") else ""
-        elif kind in ("match", "vmap"):
-            matched = _matches(body, packet) if kind == "match" else _is_mapped(body, packet)
-            verdict = kind if kind == "vmap" else verdict  # the verdict of the map is not looked up
-            if matched is False:
-                return False, None, ""
-            applies = None if matched is None else applies
-        elif kind == "xt":  # a match or a target of iptables, without details
-            applies, verdict = None, verdict or kind
-        elif kind not in ("counter", "comment", "log", "limit"):
-            applies = None
-    return applies, verdict, target
+class _Walk:
+    """Follows one packet through the chains of a ruleset."""
 
+    def __init__(self, ruleset: Sequence[Mapping[str, Any]], packet: Packet) -> None:
+        self._packet = packet
+        self._mark: int | None = 0  # None once a rule may have set it
+        self._rules: dict[Chain, list[Any]] = {_key(each["chain"], "name"): [] for each in ruleset if "chain" in each}
+        self._sets: dict[Chain, Any] = {}
+        for entry in ruleset:
+            if "rule" in entry:
+                self._rules.setdefault(_key(entry["rule"], "chain"), []).append(entry["rule"].get("expr", []))
+            elif named := entry.get("set") or entry.get("map"):
+                self._sets[_key(named, "name")] = {"set": named.get("elem", [])}
 
-def _is_mapped(vmap: Mapping[str, Any], packet: Packet) -> bool | None:
-    """Return False if an nftables verdict map has no entry for the packet, and None if it may have one."""
-    pairs = vmap["data"].get("set", ()) if isinstance(vmap.get("data"), dict) else [("@map", None)]
-    answers = [_matches({"op": "==", "left": vmap.get("key"), "right": key}, packet) for key, _ in pairs]
-    return False if all(answer is False for answer in answers) else None
+    def verdicts(self, chain: Chain, depth: int) -> frozenset[str]:
+        """Return the possible verdicts of a chain: accept, drop, or continue in the calling chain."""
+        if chain not in self._rules or not depth:
+            return _ANY
+        found: frozenset[str] = frozenset()
+        for expressions in self._rules[chain]:
+            for applies, verdict, target in self._outcomes(expressions, chain):
+                is_jump = verdict in ("jump", "goto")
+                verdicts = self.verdicts((*chain[:2], target), depth - 1) if is_jump else _VERDICTS.get(verdict, _ANY)
+                found |= verdicts if verdict in ("goto", "return") else verdicts - {_CONTINUE}
+                if applies and (verdict in ("goto", "return") or _CONTINUE not in verdicts):
+                    return found
+        return found | {_CONTINUE}
 
+    def _outcomes(self, expressions: Sequence[Any], chain: Chain) -> Iterator[tuple[bool | None, str, str]]:
+        """Yield each verdict that a rule may give: whether it applies (None if unknown), its kind and its target."""
+        applies: bool | None = True
+        is_hidden = False
+        for expression in expressions:
+            kind, body = next(iter(expression.items())) if isinstance(expression, dict) and expression else ("", {})
+            if kind in (*_VERDICTS, "jump", "goto", "queue"):
+                yield applies, kind, str(body.get("target")) if kind in ("jump", "goto") else ""
+                return
+            if kind == "vmap":
+                yield from self._mapped(body, chain, applies)
+                return
+            if kind == "match":
+                matched = self._matches(body, chain)
+                if matched is False:
+                    return
+                applies = applies and matched
+            elif kind == "mangle":
+                self._mark = None
+            elif kind == "limit":
+                if body.get("inv"):  # `limit rate over` matches only a flood
+                    return
+            elif kind not in ("counter", "comment", "log"):
+                applies, is_hidden = None, is_hidden or kind == "xt"  # a match or target of iptables, without details
+        if is_hidden:
+            yield None, "xt", ""
 
-def _matches(match: Mapping[str, Any], packet: Packet) -> bool | None:
-    left, right, is_equal = match.get("left"), match.get("right"), match.get("op") in ("==", "in")
-    found: bool | None = None
-    if isinstance(left, dict) and "payload" in left:
-        payload = left["payload"]
-        if payload.get("field") == "dport":
-            if payload.get("protocol") not in (packet.protocol, "th"):
-                return False
-            found = _contains(right, packet.port)
-        elif payload.get("field") in ("protocol", "nexthdr"):
-            found = _contains(right, packet.protocol)
-        elif payload.get("field") == "saddr":
-            found = _contains(right, packet.source) if packet.source else None
-        elif payload.get("protocol") in ("icmp", "icmpv6"):
+    def _mapped(
+        self, vmap: Mapping[str, Any], chain: Chain, applies: bool | None
+    ) -> Iterator[tuple[bool | None, str, str]]:
+        pairs = self._resolved(vmap.get("data"), chain)
+        if not isinstance(pairs, dict):
+            yield None, "vmap", ""
+            return
+        for key, verdict in pairs.get("set", ()):
+            matched = self._matches({"op": "==", "left": vmap.get("key"), "right": key}, chain)
+            if matched is not False:
+                for _, kind, target in self._outcomes([verdict], chain):
+                    yield applies and matched, kind, target
+
+    def _resolved(self, right: Any, chain: Chain) -> Any:
+        is_name = isinstance(right, str) and right.startswith("@")
+        return self._sets.get((*chain[:2], right[1:])) if is_name else right
+
+    def _matches(self, match: Mapping[str, Any], chain: Chain) -> bool | None:
+        left, right, operator = match.get("left"), self._resolved(match.get("right"), chain), match.get("op")
+        value = self._value(left) if isinstance(left, dict) else None
+        if value is _ABSENT:
             return False
-    elif isinstance(left, dict) and left.get("meta", {}).get("key") == "l4proto":
-        found = _contains(right, packet.protocol)
-    elif isinstance(left, dict) and left.get("meta", {}).get("key") in ("iif", "iifname"):
-        found = _contains(right, packet.interface) if packet.interface else False if right == "lo" else None
-    elif isinstance(left, dict) and left.get("ct", {}).get("key") in ("state", "status"):
-        # The connection is new and has no status yet, because no NAT has been applied.
-        found = _contains(right, "new")
-    return found if is_equal or found is None else not found
+        if value is None and right == "lo":
+            value = ""  # an unknown interface is not the loopback
+        found = None if value is None else _contains(right, value)
+        if found is None or operator not in ("==", "in", "!=", "!"):
+            return None
+        return found == (operator in ("==", "in"))
+
+    def _value(self, left: Mapping[str, Any]) -> Any:
+        """Return the value of an expression for the packet: None if unknown, `_ABSENT` if the packet has none."""
+        it, (kind, body) = self._packet, next(iter(left.items()))
+        if kind == "payload":
+            return self._payload(body.get("protocol"), body.get("field"))
+        if kind == "&":
+            return 0 if isinstance(body[0], dict) and self._value(body[0]) == 0 else None
+        if kind == "exthdr":
+            return _ABSENT
+        is_multicast = bool(it.destination) and ip_address(it.destination).is_multicast
+        if kind == "fib":
+            if body.get("result") == "oif":  # a reverse path filter: there is a route back
+                return True
+            is_type = body.get("result") == "type" and "daddr" in body.get("flags", ())
+            return ("multicast" if is_multicast else "unicast" if it.out else "local") if is_type else None
+        known: dict[str, dict[str, Any]] = {
+            "meta": {
+                **dict.fromkeys(("iif", "iifname"), it.interface or None),
+                **dict.fromkeys(("oif", "oifname"), it.out),
+                "l4proto": it.protocol,
+                "nfproto": f"ipv{it.version}",
+                "mark": self._mark,
+                "pkttype": "multicast" if is_multicast else "host",
+            },
+            # The connection has no status, because no NAT has been applied.
+            "ct": {"state": it.state, "status": "", "direction": "original" if it.state == "new" else "reply"},
+        }
+        return known[kind].get(body.get("key")) if kind in known else None
+
+    def _payload(self, protocol: str | None, field: str) -> Any:
+        it = self._packet
+        if protocol not in (None, "ether", "th", it.protocol, "ip" if it.version == 4 else "ip6"):
+            return _ABSENT
+        fields = {"dport": it.port, "sport": it.source_port, "protocol": it.protocol, "nexthdr": it.protocol}
+        return (
+            None if protocol == "ether" else (fields | {"saddr": it.source, "daddr": it.destination}).get(field) or None
+        )
 
 
 def _contains(right: Any, value: int | str) -> bool | None:
     """Return whether the right side of a match (a value, set or range) contains a value, or None if unknown."""
-    if isinstance(right, list):
-        right = {"set": right}
-    if isinstance(right, dict) and "set" in right:
-        answers = [_contains(each, value) for each in right["set"]]
-        return True if True in answers else None if None in answers else False
-    if isinstance(right, dict) and "range" in right and isinstance(value, int):
-        low, high = right["range"]
-        return isinstance(low, int) and isinstance(high, int) and low <= value <= high
-    if isinstance(right, dict) and "prefix" in right and isinstance(value, str):
-        prefix = right["prefix"]
-        return ip_address(value) in ip_network(f"{prefix.get('addr')}/{prefix.get('len')}", strict=False)
-    if isinstance(right, str) and right.startswith("@"):
-        return None
     if isinstance(right, str) and right.endswith("*"):  # an interface name pattern
         return str(value).startswith(right[:-1])
-    return right == value if isinstance(right, int | str) else None
+    if not isinstance(right, list | dict):
+        return right == value if isinstance(right, int | str) else None
+    body: Any
+    kind, body = ("set", right) if isinstance(right, list) else next(iter(right.items()))
+    if kind in ("set", "elem"):
+        answers = [_contains(each, value) for each in (body if kind == "set" else [body.get("val")])]
+        return True if True in answers else None if None in answers else False
+    with suppress(ValueError, TypeError):
+        if kind == "range":
+            low, middle, high = (
+                each if isinstance(value, int) else ip_address(each) for each in (body[0], value, body[1])
+            )
+            return bool(low <= middle <= high)  # type: ignore[operator]
+        if kind == "prefix":
+            return ip_address(value) in ip_network(f"{body.get('addr')}/{body.get('len')}", strict=False)
+    return None

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from ipaddress import ip_network
 
 _NAMES = ("localhost", ".svc", ".cluster.local")
 _PRIVATE = ("127.0.0.0/8", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "::1/128", "fc00::/7")
@@ -24,14 +23,6 @@ def proxy_variables(given: Mapping[str, str], inherited: Mapping[str, str], dire
     variables = {name: value(name) for name in ("HTTP_PROXY", "HTTPS_PROXY") if value(name)}
     if not variables:
         return {}
-    entries = (*value("NO_PROXY").split(","), *_NAMES, *_PRIVATE, *(each for each in direct if not _is_private(each)))
+    entries = (*value("NO_PROXY").split(","), *_NAMES, *_PRIVATE, *direct)
     variables["NO_PROXY"] = ",".join(dict.fromkeys(filter(None, map(str.strip, entries))))
     return variables | {name.lower(): text for name, text in variables.items()}
-
-
-def _is_private(entry: str) -> bool:
-    try:
-        network = ip_network(entry, strict=False)
-    except ValueError:  # a domain
-        return False
-    return any(network[0] in private and network[-1] in private for private in map(ip_network, _PRIVATE))

@@ -44,6 +44,9 @@ def _modules(root: Path, modules: Mapping[str, str]) -> Finding:
         needs = ", ".join(f"{name} ({modules[name]})" for name in missing)
         message = f"the kernel has no module {needs}"
         return Finding("kernel modules", Severity.WRONG, message, "install the distribution's full kernel")
+    if unknown := [name for name in modules if _has_module(root, name) is None]:
+        message = f"cannot tell whether the kernel has {', '.join(unknown)}: /lib/modules has no list for it"
+        return Finding("kernel modules", Severity.NOTE, message)
     return Finding("kernel modules", Severity.OK, f"none is missing: {', '.join(modules)}")
 
 

@@ -8,11 +8,13 @@ from ipaddress import IPv4Address
 from pathlib import Path
 
 from kairos_core.errors import NetworkError
+from kairos_core.host import netlink
+from kairos_core.host.lan_interfaces import is_tunnel
 from kairos_core.host.listening_ports import Port, check_ports
 from kairos_core.interfaces import NetworkHost
 from kairos_core.model import Attachment, Finding, Severity
 from kairos_core.overlay.entries import VPN_TOPIC
-from kairos_core.prefixes import ConnectedNetwork
+from kairos_core.prefixes import ConnectedNetwork, Prefix, is_almost_default, is_within
 from kairos_core.vpn_settings import VpnSettings
 
 PSK_PURPOSE = "vpn psk"
@@ -51,8 +53,8 @@ def check_vpn_port(settings: VpnSettings, own_processes: frozenset[str], root: P
 
 
 def check_pool(settings: VpnSettings, networks: Iterable[ConnectedNetwork]) -> Iterator[Finding]:
-    """Yield a finding if the VPN's address pool overlaps a network of this machine."""
-    network = next((each for each in networks if each.overlaps(settings.pool)), None)
+    """Yield a finding if the VPN's address pool overlaps a network that is connected to this machine."""
+    network = next((each for each in networks if _blocks_pool(each, settings.pool)), None)
     if settings.create and network is not None:
         message = (
             f"the VPN's addresses {settings.pool} overlap the network {network}, so part of one would be unreachable"
@@ -60,10 +62,44 @@ def check_pool(settings: VpnSettings, networks: Iterable[ConnectedNetwork]) -> I
         yield Finding("VPN addresses", Severity.WRONG, message, "set another p2p.vpn.subnet on all nodes")
 
 
+def check_routes(settings: VpnSettings, routes: Iterable[netlink.Route]) -> Iterator[Finding]:
+    """Yield a finding if the VPN's address pool overlaps a network behind a gateway or another VPN.
+
+    The longest prefix wins, so a wider route only loses the pool's addresses, which it may not use.
+    """
+    overlapping = (
+        route
+        for route in routes
+        if route.kind == netlink.UNICAST and route.interface not in ("lo", settings.interface)
+        if route.destination.version == 4 and route.destination.overlaps(settings.pool)
+        if not is_almost_default(route.destination)
+        if route.gateway or route.table != netlink.MAIN_TABLE or is_tunnel(route.interface)
+    )
+    route = max(overlapping, key=lambda each: each.destination.prefixlen, default=None)
+    if route is None or not settings.create:
+        return
+    other = f"{route.destination} {f'via {route.gateway}' if route.gateway else f'on {route.interface}'}"
+    if is_within(route.destination, settings.pool):
+        message = f"the VPN's addresses {settings.pool} overlap the routed network {other}: only one is reachable"
+        yield Finding("VPN addresses", Severity.WRONG, message, "set another p2p.vpn.subnet on all nodes")
+    else:
+        message = f"the VPN's addresses {settings.pool} hide that part of the routed network {other}"
+        yield Finding("VPN addresses", Severity.NOTE, message, "if that part is in use, set another p2p.vpn.subnet")
+
+
+def _blocks_pool(network: ConnectedNetwork, pool: Prefix) -> bool:
+    """Return True if a network overlaps the pool, unless it is only a wider route into a tunnel."""
+    if not network.overlaps(pool) or is_almost_default(network.prefix):
+        return False
+    return is_within(network.prefix, pool) or not is_tunnel(network.interface)
+
+
 def require_free_pool(settings: VpnSettings, networks: Iterable[ConnectedNetwork]) -> None:
-    """Raise NetworkError if the VPN's address pool overlaps a network of this machine."""
+    """Raise NetworkError if the VPN's address pool overlaps a connected network. Log an overlap with a routed one."""
     for finding in check_pool(settings, networks):
         raise NetworkError(f"{finding.message}. Set another p2p.vpn.subnet, the same on all nodes.")
+    for finding in check_routes(settings, netlink.all_routes()):  # refusing would cut a running cluster off
+        _log.warning("%s; %s", finding.message, finding.remedy)
 
 
 async def lease_address(host: NetworkHost, settings: VpnSettings) -> IPv4Address:

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from kairos_core.config import P2P, Config
 from kairos_core.hookspecs import Feature
 from kairos_core.registry.providers import Kind, Provider
+from kairos_core.vpn_settings import VpnSettings
 
 DEFAULT_OFFERS = {Kind.TRANSPORT: "tls", Kind.LEDGER_STORE: "sqlite", Kind.ENGINE: "k3s"}
 """The providers used if the configuration names none. If a default is not installed, the only installed one is used.
@@ -88,6 +89,18 @@ def overlay_port(config: Config) -> int:
     """Return the VPN's configured UDP port, or 0 if none is set. All VPN plugins share the section `VpnSettings`."""
     settings = config.settings.get("p2p.vpn")
     return getattr(settings, "port", 0) if getattr(settings, "create", False) else 0
+
+
+def overlay_settings(config: Config) -> VpnSettings | None:
+    """Return the VPN's settings, or None if this machine creates no VPN."""
+    settings = config.settings.get("p2p.vpn")
+    return settings if isinstance(settings, VpnSettings) and settings.create else None
+
+
+def uses_multicast_dns(config: Config) -> bool:
+    """Return True if this machine looks for others by mDNS, which needs a port of its own in the firewall."""
+    chosen = config.p2p.plugins.discovery if config.p2p is not None else ()
+    return "p2p.mdns" in config.settings and (chosen is None or "mdns" in chosen)
 
 
 def wants_firewall(config: Config) -> bool:

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.errors import AddressTakenError, KairosError
+from kairos_core.host import netlink
 from kairos_core.interfaces import Network
 from kairos_core.model import Attachment
 from kairos_core.runtime.gossip_driver import GossipDriver
@@ -21,6 +22,9 @@ logger = logging.getLogger(__name__)
 
 ATTACH_AGAIN = 5.0
 """Seconds until a network that could not be brought up is tried again."""
+
+LAN_CHECK = 600.0
+"""Seconds between two checks of the node IP if the kernel reports no change of an address."""
 
 
 @dataclass
@@ -60,7 +64,7 @@ class NetworkRunner:
             try:
                 async with AsyncExitStack() as stack:
                     await self._enter(stack, host)
-                    await host.guard()
+                    await self._guard(host)
                 if host.is_outdated:
                     continue
                 logger.warning("another node holds our VPN address now")
@@ -76,6 +80,24 @@ class NetworkRunner:
                 logger.exception("a network failed")
                 self._set(None, None, f"a network failed with {error!r}; see the agent's log")
                 await asyncio.sleep(ATTACH_AGAIN)
+
+    async def _guard(self, host: NodeNetworkHost) -> None:
+        """Wait until the networks must be attached again. Meanwhile, follow changes of the LAN address."""
+        follower = asyncio.create_task(self._follow_lan())
+        try:
+            await host.guard()
+        finally:
+            follower.cancel()
+
+    async def _follow_lan(self) -> None:
+        """If Kubernetes uses the LAN address and DHCP replaces it, give Kubernetes and the other nodes the new one."""
+        with closing(netlink.Monitor()) as monitor:
+            while (used := self.attachments.used) is not None and used.node_ip in self.attachments.lan:
+                if lan := self.node_address.successor(used):
+                    logger.warning("the node IP %s is gone; Kubernetes moves to %s", used.node_ip, lan.node_ip)
+                    self.node_address.keep(lan)
+                    self._complete(lan)
+                await monitor.wait(LAN_CHECK)
 
     async def _enter(self, stack: AsyncExitStack, host: NodeNetworkHost) -> None:
         used, address = Attachment(), None

@@ -2,7 +2,8 @@
 
 Until Kubernetes starts here, the choice follows the discovered peers, which show the interface that reaches the other
 nodes. After that, the address is saved in the file `lan-address` and reused across restarts: a change would restart
-Kubernetes, and etcd would not recognize a master at a new address.
+Kubernetes, and etcd would not recognize a master at a new address. It changes only if its interface loses it and gets
+another.
 """
 
 from __future__ import annotations
@@ -10,11 +11,12 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Callable
+from ipaddress import ip_address
 from pathlib import Path
 
 from kairos_core.config import Config
 from kairos_core.host.files import write_whole
-from kairos_core.host.lan_addresses import attachment_of, lan_attachment, lan_attachment_of
+from kairos_core.host.lan_addresses import attachment_of, lan_addresses, lan_attachment, lan_attachment_of
 from kairos_core.ledger.buckets import REPORTS
 from kairos_core.model import Address, Attachment, PeerId
 from kairos_core.runtime.gossip_driver import GossipDriver
@@ -57,6 +59,18 @@ class NodeAddress:
         """Return True if the node IP must be chosen again: live peers changed before Kubernetes began to use it."""
         return self._driver.gossip.membership.alive_peers is not self._seen and not self._is_in_use()
 
+    def successor(self, current: Attachment) -> Attachment | None:
+        """Return the new address of the node IP's interface if the node IP is gone, as after a new DHCP lease."""
+        if current.node_ip is None or attachment_of(current.node_ip).interface:
+            return None
+        is_ipv6 = ":" in current.node_ip
+        for each in lan_addresses():
+            is_subnet = each.network is not None and each.network.num_addresses > 1  # not an elastic IP
+            is_like = each.interface == current.interface and (":" in each.host) == is_ipv6
+            if is_like and is_subnet and not ip_address(each.host).is_link_local:
+                return Attachment(each.interface, each.host)
+        return None
+
     def keep(self, attachment: Attachment) -> None:
         """Save the node IP to disk once Kubernetes uses it."""
         if attachment.node_ip and attachment.node_ip != self._kept and self._is_in_use():
@@ -68,10 +82,7 @@ class NodeAddress:
 
     def _remembered(self) -> str:
         """Return the node IP that the agent gave to Kubernetes in its previous run, or ""."""
-        try:
-            return self._file.read_text()[:64].strip()
-        except (OSError, ValueError):
-            return self._reported()
+        return saved_node_ip(self._file.parent) or self._reported()
 
     def _reported(self) -> str:
         """Return the node IP from this node's last report (older agents saved no file); "" if a peer has that IP."""
@@ -85,6 +96,14 @@ class NodeAddress:
         membership = self._driver.gossip.membership
         members = membership.alive() or list(membership.members.values())
         return [address for member in members[:LOOKED_AT] for address in member.candidates]
+
+
+def saved_node_ip(state: Path) -> str:
+    """Return the node IP that an agent has saved in a state directory, or ""."""
+    try:
+        return (state / _FILE).read_text()[:64].strip()
+    except (OSError, ValueError):
+        return ""
 
 
 def wanted_addresses(config: Config) -> tuple[str, ...]:

@@ -206,7 +206,7 @@ def test_a_second_forced_master_without_ha_does_not_create_a_second_cluster() ->
     forced = view(B, nodes={**view(B).nodes, B: NodeEntry(B, "n1", wish=Role.MASTER)})
     actions = reconcile(forced, spec(wish=Role.MASTER), local(DECISION), MOMENT)
     assert actions.plan is None
-    assert "needs p2p.auto.ha" in actions.message
+    assert "created with p2p.auto.ha" in actions.message
 
 
 def test_a_new_node_fills_a_vacant_ha_master_position() -> None:

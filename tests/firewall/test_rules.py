@@ -33,6 +33,9 @@ def test_the_advice_for_open_ports_depends_on_the_vpn_and_on_other_firewalls() -
 
 def test_the_ports_count_as_closed_only_while_the_rules_are_loaded() -> None:
     flushed = [{"table": {"family": "inet", "name": TABLE_NAME}}]
-    loaded = [*flushed, {"rule": {"family": "inet", "table": TABLE_NAME, "chain": "input"}}]
+    place = {"family": "inet", "table": TABLE_NAME}
+    emptied = [*flushed, {"chain": {**place, "name": "input", "hook": "input"}}, {"rule": {**place, "chain": "input"}}]
+    loaded = [*emptied, {"rule": {**place, "chain": "input", "expr": [{"drop": None}]}}]
+    assert "leaves 6443/tcp, 8472/udp open" in examine_closed(PORTS, emptied, has_nft=True).message
     verdicts = [examine_closed(PORTS, ruleset, has_nft=True).verdict for ruleset in (loaded, flushed, DROP_ALL, None)]
     assert verdicts == [Severity.OK, Severity.NOTE, Severity.NOTE, Severity.NOTE]

@@ -125,7 +125,7 @@ def test_jumps_by_interface_and_source_address_are_followed() -> None:
     ("rule", "expected"),
     [
         ("ct state vmap { established : accept, invalid : drop }", SHUT),
-        ("udp dport vmap { 22 : accept, 7373 : accept }", UNKNOWN),
+        ("udp dport vmap { 22 : accept, 7373 : accept }", OPEN),
         ('iifname "eth*" accept', OPEN),
     ],
 )

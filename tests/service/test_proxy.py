@@ -50,12 +50,11 @@ def test_configured_proxy_variables_override_inherited_ones_in_upper_or_lower_ca
     assert proxy_variables({"HTTPS_PROXY": ""}, inherited, ()) == {}
 
 
-def test_a_new_private_address_does_not_change_the_proxy_exception_list() -> None:
+def test_the_proxy_exception_list_names_the_networks_of_the_cluster() -> None:
     inherited = {"HTTP_PROXY": PROXY}
     plain = proxy_variables({}, inherited, ())
-    assert proxy_variables({}, inherited, ("10.1.0.0/24", "192.168.1.110", "fd42::/56")) == plain
-    wider = proxy_variables({}, inherited, ("10.0.0.0/7", "2001:db8::/64", ".own"))
-    assert wider["NO_PROXY"] == f"{plain['NO_PROXY']},10.0.0.0/7,2001:db8::/64,.own"
+    found = proxy_variables({}, inherited, ("10.1.0.0/24", "2001:db8::/64", ".own"))
+    assert found["NO_PROXY"] == f"{plain['NO_PROXY']},10.1.0.0/24,2001:db8::/64,.own"
 
 
 def test_the_proxy_exceptions_include_the_node_subnet_and_the_elastic_ip() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 
 import pytest
@@ -29,6 +30,26 @@ async def findings(machine: Machine) -> list[dict[str, str]]:
 
 async def complaints(machine: Machine) -> list[str]:
     return [each["message"] for each in await findings(machine) if each["verdict"] != "ok"]
+
+
+async def finding(machine: Machine, check: str) -> dict[str, str]:
+    return next(each for each in await findings(machine) if each["check"] == check)
+
+
+async def follow_advice(machine: Machine, check: str, command: str) -> dict[str, str]:
+    """Run the remedy of a finding as printed, from `command` on, and wait until it clears. Return the finding."""
+
+    async def complaint() -> dict[str, str] | None:
+        found = (each for each in await findings(machine) if each["check"] == check and each["verdict"] != "ok")
+        return next(found, None)
+
+    async with asyncio.timeout(90):
+        while (found := await complaint()) is None or command not in found["remedy"]:  # noqa: ASYNC110
+            await asyncio.sleep(0.5)
+        await machine.run("sh", "-ec", found["remedy"][found["remedy"].index(command) :], timeout=90)
+        while await complaint():  # noqa: ASYNC110
+            await asyncio.sleep(0.5)
+    return found
 
 
 async def firewall(machine: Machine) -> dict[str, str]:

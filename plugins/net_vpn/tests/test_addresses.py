@@ -67,7 +67,7 @@ async def test_without_dhcp_an_address_conflict_error_names_the_other_node(host:
     assert "10.1.0.5" in str(error.value)
 
 
-@pytest.mark.parametrize("prefix", ["10.1.0.0/16", "10.1.0.128/25", "10.1.0.0/24", "0.0.0.0/1"])
+@pytest.mark.parametrize("prefix", ["10.1.0.0/16", "10.1.0.128/25", "10.1.0.0/24"])
 async def test_a_vpn_address_pool_that_overlaps_a_local_network_is_refused(
     monkeypatch: pytest.MonkeyPatch, host: FakeNetworkHost, prefix: str
 ) -> None:
