@@ -12,7 +12,7 @@ import struct
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 
-from kairos_core.host.lan_interfaces import is_lan_interface
+from kairos_core.host.lan_interfaces import has_lan_name
 from kairos_core.host.netlink import MAIN_TABLE, PROTOCOL
 from kairos_core.kernel.state import DesiredState
 from kairos_core.kernel.sysctls import is_loose
@@ -97,7 +97,7 @@ class RoutingFilter:
         name = _name(index)
         if name is None:
             return False
-        return is_loose(self._desired, name) or (bool(self._desired.forwarded) and is_lan_interface(name))
+        return is_loose(self._desired, name) or (bool(self._desired.forwarded) and has_lan_name(name))
 
 
 def transactions(datagram: bytes, table: str) -> Iterator[bytes]:

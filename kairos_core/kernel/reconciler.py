@@ -13,6 +13,7 @@ from dataclasses import replace
 
 from kairos_core.errors import KairosError
 from kairos_core.host import netlink
+from kairos_core.host.lan_interfaces import is_lan_interface
 from kairos_core.kernel.contention import Contention
 from kairos_core.kernel.diff import Action, Change, History, describe, diff, updated_history
 from kairos_core.kernel.events import ROUTING, RoutingFilter, Subscription
@@ -205,6 +206,8 @@ class KernelReconciler:
 
 def _observe(desired: DesiredState) -> ObservedState:
     found = ObservedState(interfaces=tuple(netlink.interfaces()), routes=tuple(netlink.all_routes()))
+    if desired.forwarded:
+        found = replace(found, lan=tuple(each.name for each in found.interfaces if is_lan_interface(each.name)))
     sysctls = {path: value for path in relevant_paths(desired, found) if (value := read_sysctl(path)) is not None}
     return replace(found, rules=tuple(netlink.owned_rules()), sysctls=sysctls)
 

@@ -65,6 +65,8 @@ class ObservedState:
     """What the kernel has: its interfaces, the routes of all tables, Kairos' rules, and the relevant sysctls."""
 
     interfaces: tuple[Interface, ...] = ()
+    lan: tuple[str, ...] = ()
+    """The names of the LAN interfaces. Read only if forwarding is desired."""
     routes: tuple[Route, ...] = ()
     rules: tuple[Rule, ...] = ()
     sysctls: Mapping[str, str] = field(default_factory=dict)

@@ -9,7 +9,6 @@ from collections.abc import Container, Iterator
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from kairos_core.host.lan_interfaces import is_lan_interface
 from kairos_core.host.netlink import MAIN_TABLE
 from kairos_core.kernel.state import DesiredState, ObservedState, Sysctl
 
@@ -60,7 +59,7 @@ def relevant_paths(desired: DesiredState, observed: ObservedState) -> Iterator[s
     if desired.forwarded:
         yield from FORWARDING.values()
         yield from map(_FORWARDS.format, _forwarding_interfaces(desired, observed))
-        yield from map(_ACCEPT_RA.format, {*_lan_interfaces(observed), *_advertised_interfaces(observed)})
+        yield from map(_ACCEPT_RA.format, {*observed.lan, *_advertised_interfaces(observed)})
 
 
 def desired_sysctls(desired: DesiredState, observed: ObservedState, written: Container[str]) -> Iterator[Sysctl]:
@@ -80,17 +79,13 @@ def desired_sysctls(desired: DesiredState, observed: ObservedState, written: Con
         # With forwarding, accept_ra=1 drops the advertised default route, and 2 keeps it. A machine that already was a
         # router ignores advertisements on purpose.
         was_host = values.get(FORWARDING[6]) == "0" or FORWARDING[6] in written
-        listening = {*_advertised_interfaces(observed), *(_lan_interfaces(observed) if was_host else ())}
+        listening = {*_advertised_interfaces(observed), *(observed.lan if was_host else ())}
         yield from (Sysctl(path, "2") for path in map(_ACCEPT_RA.format, sorted(listening)) if values.get(path) == "1")
         yield Sysctl(FORWARDING[6], "1")
 
 
 def _loose_interfaces(desired: DesiredState, observed: ObservedState) -> list[str]:
     return [each.name for each in observed.interfaces if is_loose(desired, each.name)]
-
-
-def _lan_interfaces(observed: ObservedState) -> list[str]:
-    return [each.name for each in observed.interfaces if is_lan_interface(each.name)]
 
 
 def _advertised_interfaces(observed: ObservedState) -> set[str]:

@@ -4,6 +4,7 @@ import asyncio
 import ctypes
 import socket
 import subprocess
+from contextlib import closing
 from dataclasses import replace
 from ipaddress import ip_address, ip_interface, ip_network
 
@@ -12,6 +13,7 @@ import pytest
 from kairos_core import DesiredLink, DesiredState, KernelReconciler, Severity, has_ipv6, netlink
 from kairos_core.kernel import contention, reconciler
 from kairos_core.kernel.contention import Contention
+from kairos_core.kernel.events import NFTABLES, ROUTING, RoutingFilter, Subscription, transactions
 from kairos_core.kernel.sysctls import read_sysctl
 from kairos_core.overlay.forwarding import want_loose_reverse_path
 
@@ -103,16 +105,20 @@ async def test_a_change_by_another_program_is_repaired_and_logged(state, fault, 
         assert list(kernel.examine()) == []
 
 
-async def test_changes_for_pods_and_services_cause_no_check(state):
-    kernel, checks = await settled(state), []
-    async with kernel.running(lambda: checks.append(1)):
-        await until(lambda: checks)
-        await asyncio.sleep(0.2)
-        checks.clear()
-        sh("ip link add veth1 up type veth peer name veth2; ip address add 10.42.0.1/24 dev veth1")
-        sh("ip rule add priority 7 table 7; nft 'add table ip proxy; add chain ip proxy example'; ip link del veth1")
-        await asyncio.sleep(0.2)
-        assert checks == []
+async def test_notifications_about_pods_and_services_are_dismissed(state):
+    # vpn0 stays down: the kernel announces an interface that comes up again up to a second later.
+    routing, tables, relevant = [], [], RoutingFilter(state).matches
+    with closing(Subscription(ROUTING, routing.append)) as one, closing(Subscription(NFTABLES, tables.append)) as two:
+        for command in (
+            "ip link add veth1 up type veth peer name veth2; ip address add 10.42.0.1/24 dev veth1",
+            "ip rule add priority 7 table 7; nft 'add table ip proxy; add chain ip proxy example'; ip link del veth1",
+        ):
+            sh(command)
+            one.drain()
+            two.drain()
+            assert routing
+            assert not any(map(relevant, routing))
+    assert [any(any(transactions(each, name)) for each in tables) for name in ("proxy", "example")] == [True, False]
 
 
 async def test_what_is_no_longer_wanted_is_deleted_and_foreign_entries_stay(state):
