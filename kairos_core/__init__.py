@@ -10,6 +10,7 @@ from typing import Any
 from kairos_core.deprecation import MovedModuleFinder
 
 _EXPORTS = {
+    "agent.config_summary": "ConfigSummary summarize_config",
     "agent.traffic": "Traffic",
     "api.client": "ApiClient",
     "api.json_codec": "format_json",
@@ -20,24 +21,29 @@ _EXPORTS = {
     "cli.bridge": "joining_options",
     "cli.operator_key": "read_operator_keys",
     "cli.options": "api_option json_option",
-    "cli.output": "format_columns print_json",
+    "cli.output": "format_columns print_json printable",
     "cli.rootless_member": "RootlessMember",
     "cli.signing": "Signer",
+    "cli.token": "new_cloud_config",
     "control.interface": "CORE_BUCKETS Control MachineStatus NodeStatus",
     "crypto.identity": "Identity is_signed_by",
     "crypto.keyring": "NetworkKey",
     "crypto.seal": "seal_for unseal",
+    "datastore.compatibility": "check_restorable version_numbers",
+    "datastore.files": "SnapshotFiles",
+    "datastore.operations": "datastore_errors finish_in_thread",
     "deprecation": "keep_old_names",
     "drops": "Drop",
     "errors": (
-        "ConfigError ControlError EngineError KairosError NetworkError PluginError ProtocolError StoreError "
-        "TransportError"
+        "ConfigError ControlError EngineError ExternalDatastoreError KairosError NetworkError PluginError "
+        "ProtocolError StoreError TransportError"
     ),
     "guest_access": "GuestAccess read_guests write_guests",
     "hookspecs": "Register hookimpl",
     "host": "netlink",
     "host.commands": "locate_program",
     "host.connections": "close_connections",
+    "host.files": "sync_to_disk",
     "firewall.guest_filter": "FilteredGuest GuestFilter",
     "host.lan_interfaces": "is_lan_interface",
     "host.listening_ports": "Port check_ports",
