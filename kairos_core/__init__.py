@@ -53,6 +53,7 @@ _EXPORTS = {
         "PeerLink RendezvousNames StoreBatch Stream Transport TransportHost"
     ),
     "interfaces.datastore": "Datastore Snapshot",
+    "interfaces.drainer": "Drainer",
     "interfaces.job": "ClusterInfo Job JobHost Member Metric",
     "interfaces.peer_service": "PeerService",
     "kernel.nft": "delete_table run_nft",

@@ -83,6 +83,7 @@ from kairos_core.interfaces import Transport as Transport
 from kairos_core.interfaces import TransportHost as TransportHost
 from kairos_core.interfaces.datastore import Datastore as Datastore
 from kairos_core.interfaces.datastore import Snapshot as Snapshot
+from kairos_core.interfaces.drainer import Drainer as Drainer
 from kairos_core.interfaces.job import ClusterInfo as ClusterInfo
 from kairos_core.interfaces.job import Job as Job
 from kairos_core.interfaces.job import JobHost as JobHost

@@ -12,7 +12,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import EngineError, NetworkError
@@ -20,6 +20,9 @@ from kairos_core.interfaces.datastore import Datastore
 from kairos_core.interfaces.discovery_host import DiscoveryResources, ExternalAddressSource, RelayedAddressSource
 from kairos_core.interfaces.transport import MAX_DATAGRAM, MAX_MESSAGE, Stream, Transport, TransportHost
 from kairos_core.model import Address, Attachment, EngineStatus, Finding, NodePlan, PeerId, PodNetworks, Preview
+
+if TYPE_CHECKING:
+    from kairos_core.interfaces.drainer import Drainer
 
 __all__ = [
     "MAX_DATAGRAM",
@@ -345,6 +348,10 @@ class Engine(ABC):
             f"{type(self).__name__} cannot remove a node from the cluster. Drain and delete {node_name} with kubectl, "
             "then run on that machine: kairos leave --force"
         )
+
+    async def drainer(self) -> Drainer:
+        """On a ready master, return the object that drains nodes, such as a `Kubectl`. Raises EngineError."""
+        raise EngineError(f"{type(self).__name__} cannot drain a node for maintenance")
 
     def examine(self, plans: Sequence[NodePlan] = ()) -> Sequence[Finding]:
         """Check that this machine meets the engine's requirements, without changing anything. Kubernetes may be

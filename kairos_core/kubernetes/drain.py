@@ -10,7 +10,7 @@ import asyncio
 import json
 import re
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from kairos_core.errors import EngineError
@@ -45,6 +45,7 @@ class ClusterNode:
     addresses: tuple[str, ...] = ()
     is_control_plane: bool = False
     is_silent: bool = False
+    is_cordoned: bool = field(default=False, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,17 +97,47 @@ class Kubectl:
             return (node := await self.node(name)) is not None and node.is_silent
         return False
 
+    async def drain_labelled(self, name: str, label: str) -> None:
+        """Drain a node for maintenance, and label it unless it was cordoned before. Raises EngineError."""
+        node = await self.node(name)
+        if node is None:
+            return
+        if not node.is_cordoned:
+            await self._patch(node.name, {"metadata": {"labels": {label: "true"}}, "spec": {"unschedulable": True}})
+        if reason := await self._evict(node):
+            raise EngineError(f"{node.name} cannot be drained: {reason}. See: kubectl get pdb -A")
+
+    async def labelled_nodes(self, label: str) -> list[str]:
+        """Return the names of the nodes that have a label. Raises EngineError."""
+        code, output, errors = await self._run("get", "nodes", f"--selector={label}", "--output=name")
+        if code:
+            raise EngineError(f"cannot list the nodes: {complaint(errors)}")
+        return [line.removeprefix("node/") for line in output.split()]
+
+    async def uncordon(self, name: str, label: str) -> None:
+        """Make a node schedulable again, and remove the label that `drain_labelled` has set. Raises EngineError."""
+        await self._patch(name, {"metadata": {"labels": {label: None}}, "spec": {"unschedulable": None}})
+
+    async def _patch(self, name: str, patch: object) -> None:
+        code, _, errors = await self._run("patch", "node", name, "--type=merge", f"--patch={json.dumps(patch)}")
+        if code and "(NotFound)" not in errors:
+            raise EngineError(f"cannot cordon or uncordon the node {name}: {complaint(errors)}")
+
     async def _drain(self, node: ClusterNode) -> None:
+        if reason := await self._evict(node):
+            raise EngineError(
+                f"{node.name} cannot be drained: {reason}. Fix it (kubectl get pdb -A), or on that "
+                "machine: kairos leave --force"
+            )
+
+    async def _evict(self, node: ClusterNode) -> str:
+        """Run `kubectl drain`, and return why it has failed, or ""."""
         flags = ["--ignore-daemonsets", "--delete-emptydir-data", "--force", f"--timeout={DRAIN_TIMEOUT}s"]
         if node.is_silent:
             # Both are needed: the time to skip counts from the end of the grace period. Source: cluster-api#10706.
             flags += ["--grace-period=1", "--skip-wait-for-delete-timeout=1"]
         code, _, errors = await self._run("drain", node.name, *flags, timeout=DRAIN_TIMEOUT + ANSWER_TIMEOUT)
-        if code and "(NotFound)" not in errors:
-            raise EngineError(
-                f"{node.name} cannot be drained: {complaint(errors)}. Fix it (kubectl get pdb -A), or on that "
-                "machine: kairos leave --force"
-            )
+        return complaint(errors) if code and "(NotFound)" not in errors else ""
 
     async def delete(self, name: str, *, kind: str = "node") -> None:
         """Delete an object and wait until it is gone. A missing object or kind is not an error. Raises EngineError."""
@@ -138,6 +169,7 @@ def _parse(document: Any) -> ClusterNode:
         is_control_plane="node-role.kubernetes.io/control-plane" in metadata.get("labels", {}),
         # A live kubelet, which can still stop pods, reports False. The cluster sets Unknown if it is unreachable.
         is_silent=ready == ["Unknown"],
+        is_cordoned=document.get("spec", {}).get("unschedulable") is True,
     )
 
 

@@ -133,6 +133,13 @@ class K0sEngine(Engine):
             await asyncio.to_thread(self._remove_files, state)
             self._applied, self._kubeconfig = None, (0, "")
 
+    async def drainer(self) -> Kubectl:
+        state = await asyncio.to_thread(self._disk.state)
+        program = await asyncio.to_thread(find_program, self._root)
+        if program is None or state.service != "k0scontroller":
+            raise EngineError("only a k0s controller can drain a node, and none runs on this machine.")
+        return Kubectl((program, "kubectl", f"--kubeconfig={self._disk.path(state.data_directory) / ADMIN}"))
+
     async def expel(self, node_name: str) -> None:
         """Remove a node: drain it, remove its etcd member, delete it, and invalidate the join tokens it issued.
 

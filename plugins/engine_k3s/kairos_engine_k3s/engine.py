@@ -177,7 +177,7 @@ class K3sEngine(Engine):
         it, it fails or joins again (k3s#13498, k3s#13623), until `remove` is called. The node's password is deleted
         too, because the node owns that Secret (pkg/nodepassword/controller.go).
         """
-        kubectl = await self._kubectl()
+        kubectl = await self.drainer()
         node = await kubectl.node(node_name)
         if node is None:
             return
@@ -189,7 +189,7 @@ class K3sEngine(Engine):
                 raise
             await kubectl.delete(node.name)
 
-    async def _kubectl(self) -> Kubectl:
+    async def drainer(self) -> Kubectl:
         """Return the kubectl of k3s with administrator rights. Raises EngineError unless this node is a k3s server."""
         state = await asyncio.to_thread(self._disk.state)
         program = await asyncio.to_thread(find_program, self._root)

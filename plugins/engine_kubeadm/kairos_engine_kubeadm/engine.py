@@ -115,6 +115,9 @@ class KubeadmEngine(Engine):
             self._disk.remove(name)
         self._disk.forget()
 
+    async def drainer(self) -> Kubectl:
+        return Kubectl(kubectl_command(self._disk))
+
     async def expel(self, node_name: str) -> None:
         """Drain the node, remove its etcd member if it has one, and delete it."""
         record = self._bootstrap.record()

@@ -27,8 +27,11 @@ def register_peer_service(register: Register[PeerService]) -> None:
 @hookimpl
 def register_routes(register: Register[Sequence[object]]) -> None:
     register(NAME, lambda: import_module("kairos_fleet.routes").ROUTES)
+    register("rollouts", lambda: import_module("kairos_fleet.rollout.routes").ROUTES)
 
 
 @hookimpl
 def register_commands(register: Register[click.Command]) -> None:
     register("backup", lambda: import_module("kairos_fleet.backup.commands").group)
+    register("rollout", lambda: import_module("kairos_fleet.rollout.commands").group)
+    register("restart", lambda: import_module("kairos_fleet.restart.command").restart)

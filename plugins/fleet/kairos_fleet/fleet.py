@@ -15,6 +15,8 @@ from kairos_fleet.blobs.transfer import Blobs
 from kairos_fleet.errors import FleetError
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.messages import Message
+from kairos_fleet.rollout.driver import Rollouts
+from kairos_fleet.rollout.kinds import Actions
 from kairos_fleet.settings import BackupSettings, FleetSettings
 
 POLL_TIME = 5.0
@@ -25,15 +27,16 @@ MAX_OPERATIONS = 16
 
 
 class Fleet:
-    """The inventory, the files and the backups of one node. `handlers` answer the requests of peers, by name."""
+    """The inventory, files, backups and rollouts of one node. `handlers` answer the requests of peers, by name."""
 
     def __init__(self, host: JobHost, settings: FleetSettings, backup: BackupSettings) -> None:
         # A machine that is moved to another cluster, even by mistake, keeps the backups of the previous one.
         scope = hashlib.sha256(host.network_secret("fleet scope") + host.me.cluster.encode()).hexdigest()[:16]
         self.host, self.directory = host, host.state_directory / "fleet" / scope
-        self.inventory = Inventory(host, holds_backups=backup.hold)
+        self.inventory = Inventory(host, holds_backups=backup.hold, accepts=settings.accepts)
         self.blobs = Blobs(host, BlobStore(self.directory / "blobs", settings.quota_mb * 1_000_000))
         self.backups = Backups(Holdings(host, self.blobs, self.directory), self.inventory, backup)
+        self.rollouts = Rollouts(host, self.directory, self.blobs, self.backups, Actions(self, settings.accepts))
         self.handlers: dict[str, Callable[[Stream, Message], Awaitable[Message | None]]] = {
             "blob": self.blobs.serve,
             **self.backups.handlers,
@@ -42,7 +45,7 @@ class Fleet:
 
     async def run(self) -> None:
         """Run all parts until cancelled."""
-        tasks = [asyncio.create_task(part.run()) for part in (self.inventory, self.blobs, self.backups)]
+        tasks = [asyncio.create_task(part.run()) for part in (self.inventory, self.blobs, self.backups, self.rollouts)]
         try:
             await asyncio.gather(*tasks)
         finally:

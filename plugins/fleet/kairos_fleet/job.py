@@ -47,10 +47,14 @@ class FleetJob(Job):
         return self._fleet
 
     def examine(self) -> Sequence[Finding]:
-        return (*self._fleet.inventory.examine(), *self._fleet.backups.health().findings()) if self._fleet else ()
+        if (fleet := self._fleet) is None:
+            return ()
+        return (*fleet.inventory.examine(), *fleet.backups.health().findings(), *fleet.rollouts.examine())
 
     def facts(self) -> Mapping[str, str]:
-        return {**self._fleet.inventory.facts(), **self._fleet.backups.health().facts()} if self._fleet else {}
+        if (fleet := self._fleet) is None:
+            return {}
+        return {**fleet.inventory.facts(), **fleet.backups.health().facts(), **fleet.rollouts.facts()}
 
     def metrics(self) -> Sequence[Metric]:
         return self._fleet.backups.health().metrics() if self._fleet else ()

@@ -2,16 +2,27 @@
 
 from __future__ import annotations
 
+from typing import Literal, get_args
+
 from kairos_core import Settings, setting
 
 NAME = "fleet"
 """The name of the job and of the peer service."""
+
+Ability = Literal["kubernetes", "agent", "settings", "restart", "logs", "doctor", "certificates"]
+"""The things that the operator, or the agent itself, can do on a machine from afar."""
 
 
 class FleetSettings(Settings):
     """The section `p2p.fleet`."""
 
     quota_mb: int = setting(default=2048, ge=1, description="Megabytes of disk for backups on this machine.")
+    refuse: tuple[Ability, ...] = setting(default=(), description="Remote administration that this machine refuses.")
+
+    @property
+    def accepts(self) -> tuple[str, ...]:
+        """The abilities that this machine does not refuse. "turns" means that it takes turns as a master."""
+        return ("turns", *(each for each in get_args(Ability) if each not in self.refuse))
 
 
 class BackupSettings(Settings):

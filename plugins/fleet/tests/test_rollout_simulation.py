@@ -52,6 +52,7 @@ class World:
             masters=frozenset(each.peer for each in self.masters),
             states={other.peer: other.history[at] for other, at in node.seen.items()},
             is_ready=not node.is_down,
+            is_down=node.is_down,
             has_cordons=bool(self.cordoned),
             wants_local_turn=node.wants_local_turn,
         )

@@ -32,7 +32,8 @@ _OBJECTS = {word: kind for kind, (_, plural) in KINDS.items() for word in (kind.
 _SHORT = {"o": "output", "n": "namespace", "f": "filename"}
 _EVERYWHERE = {"namespace": "value", "kubeconfig": "value", "request-timeout": "time"}
 _FLAGS = {
-    "get": {"output": "value", "raw": "value", "ignore-not-found": "switch"},
+    "get": {"output": "value", "raw": "value", "selector": "value", "ignore-not-found": "switch"},
+    "patch": {"type": "value", "patch": "value"},
     "create": {"filename": "value"},
     "delete": {"ignore-not-found": "switch", "wait": "switch", "timeout": "time", "now": "switch"},
     "drain": {
@@ -128,7 +129,11 @@ def _run(line: _Line, cluster: Cluster, others: Sequence[str]) -> None:
         case ["get"] if "raw" in line.flags:
             print(cluster.ask("GET", line.flags["raw"]))
         case ["get", kind] if kind in NODES:
-            _print_nodes(json.loads(cluster.ask("GET", "/api/v1/nodes")), line.flags.get("output", ""))
+            nodes, label = json.loads(cluster.ask("GET", "/api/v1/nodes")), line.flags.get("selector")
+            nodes["items"] = [node for node in nodes["items"] if not label or label in node["metadata"]["labels"]]
+            _print_nodes(nodes, line.flags.get("output", ""))
+        case ["patch", kind, name] if kind in NODES and line.flags.get("type") == "merge":
+            cluster.ask("PATCH", f"/api/v1/nodes/{name}", json.loads(line.flags["patch"]))
         case ["get", kind, name] if kind in NODES:
             with _Tolerance(line):
                 node = cluster.node(name)

@@ -92,6 +92,9 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
             self.api.delete_node(name)
         if self.command == "PATCH" and body == {"spec": {"unschedulable": True}}:
             self.api.store.cordon(name)
+        elif self.command == "PATCH" and "unschedulable" in body.get("spec", {}):
+            labels = body.get("metadata", {}).get("labels", {})
+            self.api.store.patch(name, is_cordoned=body["spec"]["unschedulable"] is True, labels=labels)
         return json.dumps(found[0])
 
     def _members(self, body: Mapping[str, Any]) -> str:

@@ -119,6 +119,12 @@ class Store:
         with self._transaction() as state:
             state["cordons"][name] = state["nodes"].get(name, {}).get("life", 0)
 
+    def patch(self, name: str, *, is_cordoned: bool, labels: Mapping[str, str | None]) -> None:
+        """Cordon or uncordon a node, and set its additional labels. Of two servers' patches, the later one wins."""
+        with self._transaction() as state:
+            texts = [f"{key}={value}" for key, value in labels.items() if value is not None]
+            state.setdefault("patches", {})[name] = [time.time(), is_cordoned, texts]
+
     def forget(self, name: str) -> None:
         """Delete a node and its password."""
         with self._transaction() as state:
@@ -201,6 +207,8 @@ class Store:
                 for name, record in theirs.get(table, {}).items():
                     if _rank(record) > _rank(state[table].get(name, {})):
                         state[table][name] = record
+            for name, patch in theirs.get("patches", {}).items():
+                state.setdefault("patches", {})[name] = max(patch, state.get("patches", {}).get(name, patch))
             for name, life in theirs["cordons"].items():
                 state["cordons"][name] = max(life, state["cordons"].get(name, life))
 
@@ -212,11 +220,7 @@ class Store:
         with self._transaction(read_only=True) as state:
             grace *= min(4.0, max(1.0, len(state["nodes"]) / 25))
             now = self._clock()
-            present = sorted(
-                (name, {**node, "unschedulable": state["cordons"].get(name) == node["life"]})
-                for name, node in state["nodes"].items()
-                if "ip" in node
-            )
+            present = sorted((name, _patched(state, name)) for name, node in state["nodes"].items() if "ip" in node)
             return [(name, node, now - self._advanced.get(name, -grace) <= grace) for name, node in present]
 
     @contextmanager
@@ -281,3 +285,9 @@ def _rank(record: Mapping[str, Any]) -> tuple[int, str]:
 
 def _digest(secret: str) -> str:
     return hashlib.sha256(secret.encode()).hexdigest()
+
+
+def _patched(state: Mapping[str, Any], name: str) -> dict[str, Any]:
+    node, (_, is_cordoned, labels) = state["nodes"][name], state.get("patches", {}).get(name, (0, False, []))
+    is_drained = state["cordons"].get(name) == node["life"]
+    return {**node, "unschedulable": is_cordoned or is_drained, "labels": [*node["labels"], *labels]}

@@ -31,7 +31,8 @@ LONGEST_START = 30.0
 class Inventory:
     """The inventories of the machines in this node's cluster. An agent without this plugin has none."""
 
-    def __init__(self, host: JobHost, *, holds_backups: bool) -> None:
+    def __init__(self, host: JobHost, *, holds_backups: bool, accepts: tuple[str, ...] = ()) -> None:
+        self._accepts = accepts
         self._host, self._holds_backups = host, holds_backups
         self._entries: Mapping[PeerId, Mapping[str, Any]] = {}
         self._machines: dict[PeerId, Machine] = {}
@@ -90,6 +91,7 @@ class Inventory:
             "agent": __version__,
             "kubernetes": version,
             "holds_backups": self._holds_backups,
+            "accepts": list(self._accepts),
             "os": _system_name(),
             "kernel": platform.release(),
             "arch": platform.machine(),
@@ -102,7 +104,8 @@ class Inventory:
 
 def _read(peer: PeerId, entry: Mapping[str, Any]) -> Machine:
     agent, kubernetes = clean(entry.get("agent"), 40) or "unknown", clean(entry.get("kubernetes"), 40)
-    return Machine(safe_name(entry.get("name"), peer), agent, kubernetes, entry.get("holds_backups") is True)
+    accepts = tuple(map(clean, found[:32])) if isinstance(found := entry.get("accepts"), list) else ()
+    return Machine(safe_name(entry.get("name"), peer), agent, kubernetes, entry.get("holds_backups") is True, accepts)
 
 
 def _system_name() -> str:

@@ -29,6 +29,7 @@ class Machine:
     agent: str
     kubernetes: str
     holds_backups: bool = True
+    accepts: tuple[str, ...] = ()
 
 
 def summarize(machines: Collection[Machine]) -> str:

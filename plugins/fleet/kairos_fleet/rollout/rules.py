@@ -172,7 +172,7 @@ def _is_running(view: View, order: Order) -> bool:
 
 def _is_safe(view: View, machines: tuple[PeerId, ...]) -> bool:
     """Return True if all masters are ready, or if the turn is only for this master and it is down already."""
-    return not view.unready_masters() if view.is_ready else machines == (view.me,)
+    return not view.unready_masters() if view.is_ready else view.is_down and machines == (view.me,)
 
 
 def _lead(view: View, state: State, turn: Turn) -> State:

@@ -12,7 +12,7 @@ from kairos_core import PeerId
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.text import clean
 
-TOPIC = "rollout"
+TOPIC = "fleet-rollout"
 
 MAX_REASON, MAX_KINDS, MAX_BATCH = 600, 16, 100
 """Limits that keep a state within one ledger entry: characters of a reason, kinds of orders, machines in a turn."""

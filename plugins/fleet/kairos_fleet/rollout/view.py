@@ -14,7 +14,8 @@ from kairos_fleet.rollout.state import MAX_BATCH, Progress, State, Step
 class View:
     """The signed orders, the members of the cluster (`names`), and their published states, which may be outdated.
 
-    `masters` comes from the election and signed orders, so a worker cannot add itself. `has_cordons` is True if this
+    `masters` comes from the election and signed orders, so a worker cannot add itself. `is_ready` describes Kubernetes
+    on this machine, and `is_down` is True once it has not been ready for some time. `has_cordons` is True if this
     master has seen a node that a rollout has cordoned. `wants_local_turn` is True while this master wants to restart
     Kubernetes without an order.
     """
@@ -26,6 +27,7 @@ class View:
     masters: frozenset[PeerId]
     states: Mapping[PeerId, State]
     is_ready: bool = False
+    is_down: bool = False
     has_cordons: bool = False
     wants_local_turn: bool = False
 

@@ -1,0 +1,1 @@
+"""`kairos restart`: restarts machines in turns."""

@@ -1,0 +1,241 @@
+"""Starts, controls and watches rollouts from a command. The operator key never leaves this process."""
+
+from __future__ import annotations
+
+import difflib
+import secrets
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+import click
+
+from kairos_core import ApiClient, ControlError, PeerId, Signer
+from kairos_fleet.errors import FleetError
+from kairos_fleet.rollout.order import Order, key_of, prefix, read_orders
+from kairos_fleet.rollout.planning import Machine, plan_batches
+from kairos_fleet.rollout.summary import Status, Summary
+
+POLL = 0.5
+"""Seconds between two requests while a command shows the progress."""
+
+PATIENCE = 120.0
+"""Seconds that the local agent may be unreachable while a command shows the progress. A rollout may restart it."""
+
+_Command = TypeVar("_Command", bound=Callable[..., Any])
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """The values of `rollout_options`."""
+
+    dry_run: bool = False
+    yes: bool = False
+    wait: bool = True
+    batch_size: int | None = None
+
+
+def rollout_options(command: _Command) -> _Command:
+    """Add the options of every command that starts a rollout. Pass their values to `Options`."""
+    for option in (
+        click.option("--batch-size", type=click.IntRange(1), help="Workers per turn.  [default: a tenth of them]"),
+        click.option("--wait/--no-wait", default=True, show_default=True, help="Show the progress until the end."),
+        click.option("--yes", is_flag=True, help="Do not ask for confirmation."),
+        click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing."),
+    ):
+        command = option(command)
+    return command
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Proposal:
+    """A rollout that a command wants to start; see `Order` for most fields.
+
+    `details` are lines of the plan, such as a difference. `upload` is called after the confirmation: it stores the
+    files in the local agent, and returns that agent's peer ID.
+    """
+
+    kind: str
+    title: str
+    machines: Sequence[Machine]
+    target: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    previous: Mapping[str, Any] | None = field(default=None, repr=False)
+    details: Sequence[str] = ()
+    upload: Callable[[], PeerId] | None = None
+    canary: bool = False
+    is_lasting: bool = False
+    masters_first: bool = False
+    needs_backup: bool = False
+
+
+class RolloutClient:
+    """Works with the rollouts of the local agent's cluster. All methods raise KairosError."""
+
+    def __init__(self, client: ApiClient) -> None:
+        self.api = client
+        self._document = client.get("rollouts")
+        self._prefix = prefix(self._document["cluster"])
+
+    def machines(self) -> list[Machine]:
+        """Return the machines of the cluster, sorted by name."""
+        rows = self._document["machines"]
+        return [Machine(**row | {"peer": PeerId.parse(row["peer"]), "accepts": tuple(row["accepts"])}) for row in rows]
+
+    def find(self, name: str) -> Machine:
+        """Return the machine with this name or short peer ID."""
+        machines = self.machines()
+        found = [each for each in machines if name in (each.name, each.peer.short, str(each.peer))]
+        if len(found) > 1:
+            raise FleetError(
+                f"several machines are called {name}. Use one of: {', '.join(m.peer.short for m in found)}"
+            )
+        if not found:
+            similar = difflib.get_close_matches(name, [each.name for each in machines], 1)
+            raise FleetError(
+                f"there is no machine {name!a}{f'; did you mean {similar[0]}?' if similar else '. See: kairos status'}"
+            )
+        return found[0]
+
+    def summaries(self) -> list[Summary]:
+        """Return the last rollout of each kind, oldest first."""
+        return [Summary(**each | {"status": Status(each["status"])}) for each in self.api.get("rollouts")["rollouts"]]
+
+    def orders(self) -> Mapping[str, Order]:
+        """Return the verified orders by kind, oldest first."""
+        return read_orders(Signer.signed_values(self.api, self._prefix))
+
+    def current_target(self, kind: str) -> Mapping[str, Any] | None:
+        """Return the target of the last rollout of a kind that has completed, or None if it is unknown."""
+        order = self.orders().get(kind)
+        is_complete = any(each.kind == kind and each.status is Status.COMPLETE for each in self.summaries())
+        return None if order is None else order.target if is_complete else order.previous
+
+    def start(self, proposal: Proposal, options: Options) -> None:
+        """Show the plan, ask, sign the order, and show the progress. Raises FleetError if the rollout halts."""
+        signer = None if options.dry_run else Signer.require(self.api, "start a rollout")
+        self._require_idle()
+        batches = plan_batches(self._followers(proposal), canary=proposal.canary, size=options.batch_size)
+        _print_plan(proposal, batches)
+        if signer is None:
+            return
+        if not options.yes and not click.confirm("Start this rollout?", default=False, err=True):
+            raise FleetError("nothing was changed. To skip the confirmation, use --yes")
+        source = str(proposal.upload()) if proposal.upload else ""
+        self._require_idle()
+        flags = ("target", "previous", "is_lasting", "masters_first", "needs_backup")
+        order = Order(
+            kind=proposal.kind,
+            id=secrets.token_hex(6),
+            title=proposal.title,
+            time=int(time.time()),
+            batches=tuple(" ".join(key_of(each.peer) for each in batch) for batch in batches),
+            source=source,
+            **{name: getattr(proposal, name) for name in flags},
+        )
+        self.send(order, wait=options.wait)
+
+    def undo(self, order: Order, options: Options) -> None:
+        """Start a rollout that takes the machines back to the target before this order."""
+        if order.previous is None:
+            raise FleetError(f"the rollout '{order.title}' cannot be undone. To stop it: kairos rollout abort")
+        proposal = Proposal(
+            kind=order.kind,
+            title=f"Undo: {order.title}"[:200],
+            machines=[each for each in self.machines() if order.applies_to(each.peer)],
+            target=order.previous,
+            previous=order.target,
+            is_lasting=order.is_lasting,
+            masters_first=order.masters_first,
+        )
+        self.start(proposal, options)
+
+    def send(self, order: Order, *, wait: bool) -> None:
+        """Sign an order and send it. With `wait`, show the progress until the rollout has ended."""
+        Signer.require(self.api, "control a rollout").set_value(f"{self._prefix}{order.kind}", order.to_json())
+        if wait:
+            click.echo(
+                "The rollout goes on if you press Ctrl-C. To see it again: kairos rollout status --watch", err=True
+            )
+            self.watch(order)
+
+    def watch(self, order: Order) -> None:
+        """Print each change until the rollout has ended. Raises FleetError unless it is complete."""
+        began, shown = time.monotonic(), dict[object, str]()
+        while True:
+            summary = self._poll(order)
+            lines: dict[object, str] = {row["name"]: f"{row['name']}: {row['step']}" for row in summary.machines}
+            if summary.status is Status.RUNNING and summary.message.startswith(
+                ("waiting for a", "waiting until", "taking")
+            ):
+                lines[None] = summary.message
+            for key, line in lines.items():
+                if shown.get(key) != line and not line.endswith(": waiting"):
+                    click.echo(f"{time.monotonic() - began:5.0f} s  {line}")
+            shown = lines
+            if summary.status is not Status.RUNNING:
+                return _print_result(summary)
+            time.sleep(POLL)
+
+    def _poll(self, order: Order) -> Summary:
+        deadline = time.monotonic() + PATIENCE
+        while True:
+            try:
+                summary = next((each for each in self.summaries() if each.kind == order.kind), None)
+                break
+            except ControlError:
+                if time.monotonic() > deadline:
+                    raise
+                time.sleep(POLL)
+        if summary is None or summary.id != order.id:
+            raise FleetError("another operator has replaced this rollout. See: kairos rollout status")
+        return summary
+
+    def _require_idle(self) -> None:
+        for each in self.summaries():
+            if each.status in (Status.RUNNING, Status.PAUSED):
+                advice = "Wait for it (kairos rollout status --watch), or run: kairos rollout abort"
+                raise FleetError(f"the rollout '{each.title}' is {each.status}, so nothing was changed. {advice}")
+
+    def _followers(self, proposal: Proposal) -> list[Machine]:
+        """Return the machines that follow the order, and name the others. Masters lead the turns, so all must."""
+        masters = [each for each in self.machines() if each.is_master]
+        if not masters:
+            raise FleetError("the cluster has no master yet, and only a master can lead a rollout. See: kairos status")
+        for master in masters:
+            if not master.accepts or (proposal.masters_first and proposal.kind not in master.accepts):
+                raise FleetError(
+                    f"nothing was changed, because the master {master.name} {_excuse(master, proposal.kind)}"
+                )
+        for each in proposal.machines:
+            if proposal.kind not in each.accepts:
+                click.echo(f"Warning: {each.name} is left out: it {_excuse(each, proposal.kind)}", err=True)
+        followers = [each for each in proposal.machines if proposal.kind in each.accepts]
+        if not followers:
+            raise FleetError("no machine would change")
+        return followers
+
+
+def _excuse(machine: Machine, kind: str) -> str:
+    if machine.accepts:
+        return f"does not accept orders of the kind {kind}. Check its p2p.fleet.refuse, or upgrade its agent"
+    return "follows no rollouts: its agent is too old, is still starting, or lacks the plugin fleet"
+
+
+def _print_plan(proposal: Proposal, batches: Sequence[Sequence[Machine]]) -> None:
+    click.echo("\n".join((proposal.title, *proposal.details)))
+    steps = ["every machine prepares; nothing changes if one fails", *(["take a backup"] * proposal.needs_backup)]
+    for batch in batches:
+        notes = ((each.name, " (master)" * each.is_master, " (offline)" * (not each.is_alive)) for each in batch)
+        steps.append(", ".join(map("".join, notes)))
+    for number, step in enumerate(steps, 1):
+        click.echo(f"{number:3}. {step}")
+
+
+def _print_result(summary: Summary) -> None:
+    if summary.status is Status.HALTED:
+        advice = "Fix the cause and run `kairos rollout resume`, or give up with `kairos rollout abort`"
+        raise FleetError(f"the rollout has halted: {summary.message.rstrip('.')}. {advice}")
+    if summary.status is not Status.COMPLETE:
+        raise FleetError(f"the rollout is {summary.status}: {summary.message}")
+    click.echo(f"The rollout is complete{f'; {summary.message}' if summary.message else '.'}")

@@ -1,0 +1,107 @@
+"""The command `kairos rollout`."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import asdict, replace
+from typing import Any
+
+import click
+
+from kairos_core import ApiClient, api_option, format_columns, json_option, print_json
+from kairos_fleet.errors import FleetError
+from kairos_fleet.rollout.client import Options, RolloutClient, rollout_options
+from kairos_fleet.rollout.order import Mode, Order, key_of
+from kairos_fleet.rollout.summary import Status, Summary
+from kairos_fleet.text import format_age
+
+_OPEN = (Status.RUNNING, Status.PAUSED, Status.HALTED)
+
+_kind_argument = click.argument("kind", required=False)
+
+
+@click.group("rollout", epilog="KIND selects a rollout: the default is the newest one that has not ended.")
+def group() -> None:
+    """Show, pause, resume, abort or undo a rollout."""
+
+
+@group.command()
+@_kind_argument
+@click.option("--watch", "-w", is_flag=True, help="Show the progress until the rollout has ended.")
+@api_option
+@json_option
+def status(kind: str | None, watch: bool, api: str | None, as_json: bool) -> None:
+    """Show a rollout, and the step of each machine."""
+    client = RolloutClient(ApiClient(api))
+    if as_json:
+        print_json([asdict(each) for each in client.summaries() if kind in (None, each.kind)])
+        return
+    order, summary = _select(client, kind)
+    click.echo(f"{summary.title} (started {format_age(time.time() - summary.time)}): {summary.status}")
+    if watch:
+        client.watch(order)
+        return
+    if summary.message:
+        click.echo(summary.message)
+    click.echo(format_columns(("MACHINE", "STEP", "REASON"), [tuple(row.values()) for row in summary.machines]))
+
+
+@group.command()
+@_kind_argument
+@api_option
+def pause(kind: str | None, api: str | None) -> None:
+    """Stop a rollout after the current turn, until you resume it."""
+    _set_mode(RolloutClient(ApiClient(api)), kind, Mode.PAUSED)
+
+
+@group.command()
+@_kind_argument
+@api_option
+def abort(kind: str | None, api: str | None) -> None:
+    """End a rollout after the current turn. Machines that have changed stay as they are."""
+    _set_mode(RolloutClient(ApiClient(api)), kind, Mode.ABORTED)
+
+
+@group.command()
+@_kind_argument
+@click.option("--skip", multiple=True, metavar="NODE", help="Leave this machine out; may be repeated.")
+@click.option("--wait/--no-wait", default=True, show_default=True, help="Show the progress until the end.")
+@api_option
+def resume(kind: str | None, skip: tuple[str, ...], wait: bool, api: str | None) -> None:
+    """Continue a paused or halted rollout. Machines that have failed try again."""
+    client = RolloutClient(ApiClient(api))
+    order, summary = _select(client, kind)
+    machines = [client.find(name) for name in skip]
+    if order.masters_first and (master := next((each for each in machines if each.is_master), None)):
+        raise FleetError(f"the master {master.name} cannot be skipped: no worker may be newer than a master")
+    has_failed = summary.status is Status.HALTED or any(row["step"] == "failed" for row in summary.machines)
+    skipped = " ".join(dict.fromkeys((*order.skipped.split(), *(key_of(each.peer) for each in machines))))
+    attempt = order.attempt + (has_failed or order.mode is Mode.ABORTED)
+    client.send(replace(order, mode=Mode.RUNNING, attempt=attempt, skipped=skipped), wait=wait)
+
+
+@group.command()
+@_kind_argument
+@rollout_options
+@api_option
+def undo(kind: str | None, api: str | None, **options: Any) -> None:
+    """Take the machines back to what they had before a rollout, in turns."""
+    client = RolloutClient(ApiClient(api))
+    client.undo(_select(client, kind)[0], Options(**options))
+
+
+def _set_mode(client: RolloutClient, kind: str | None, mode: Mode) -> None:
+    order, summary = _select(client, kind)
+    if summary.status not in _OPEN and kind is None:
+        raise FleetError(f"no rollout is in progress; the last one, '{order.title}', is {summary.status}")
+    client.send(replace(order, mode=mode), wait=False)
+    click.echo(f"The rollout '{order.title}' is {mode}. A turn that has begun still ends.")
+
+
+def _select(client: RolloutClient, kind: str | None) -> tuple[Order, Summary]:
+    orders = client.orders()
+    found = [each for each in client.summaries() if kind in (None, each.kind) and each.kind in orders]
+    if not found:
+        raise FleetError(f"there has been no rollout{f' of the kind {kind!a}' if kind else ''} in this cluster")
+    summary = max(found, key=lambda each: (each.status in _OPEN, each.time))
+    return orders[summary.kind], summary

@@ -1,0 +1,50 @@
+"""Drains nodes for a turn, and uncordons them afterwards.
+
+A label marks the nodes that a rollout has cordoned. So any master can uncordon them after a crash, and a node that an
+administrator has cordoned stays cordoned.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Sequence
+
+from kairos_core import Drainer, JobHost, PeerId
+from kairos_fleet.errors import FleetError
+from kairos_fleet.rollout.view import View
+from kairos_fleet.text import safe_name
+
+LABEL = "kairos.io/cordoned-by-rollout"
+
+
+async def has_cordons(host: JobHost) -> bool:
+    """Return True if a node is cordoned by a rollout. Raises KairosError."""
+    return bool(await (await _drainer(host)).labelled_nodes(LABEL))
+
+
+async def cordon_only(host: JobHost, view: View, machines: Sequence[PeerId]) -> None:
+    """Drain these machines, and uncordon all others that a rollout has cordoned. Raises KairosError."""
+    drainer, names = await _drainer(host), _node_names(host, view, machines)
+    for name in set(await drainer.labelled_nodes(LABEL)) - set(names):
+        await drainer.uncordon(name, LABEL)
+    results = await asyncio.gather(*(drainer.drain_labelled(name, LABEL) for name in names), return_exceptions=True)
+    if error := next((each for each in results if each is not None), None):
+        raise error
+
+
+async def _drainer(host: JobHost) -> Drainer:
+    if host.engine is None:
+        raise FleetError("this machine has no Kubernetes engine, so it cannot drain a node")
+    return await host.engine.drainer()
+
+
+def _node_names(host: JobHost, view: View, machines: Sequence[PeerId]) -> list[str]:
+    """Return the machines' node names. A name that two members report is refused, since one of them is lying."""
+    entries = host.published("peers")
+    names = {peer: safe_name(entries[peer].get("node"), peer).lower() for peer in view.names if peer in entries}
+    counts = Counter(names.values())
+    for peer in machines:
+        if counts[names.get(peer, "")] != 1:
+            raise FleetError(f"cannot drain {view.name(peer)}: its node name is unknown, or another machine has it too")
+    return [names[peer] for peer in machines]

@@ -1,0 +1,253 @@
+"""Runs the rollout rules on a node: observes, decides, saves, publishes, and runs the tasks."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import time
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.files import write_file
+from kairos_fleet.rollout import cordons, rules
+from kairos_fleet.rollout.kinds import Actions
+from kairos_fleet.rollout.order import Order, prefix, read_orders
+from kairos_fleet.rollout.rules import Need, Task, Work
+from kairos_fleet.rollout.state import TOPIC, Phase, State, Step, decode, encode
+from kairos_fleet.rollout.summary import Status, Summary, findings, summarize
+from kairos_fleet.rollout.view import View
+from kairos_fleet.text import safe_name
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from kairos_fleet.backup.backups import Backups
+    from kairos_fleet.blobs.store import Blob
+    from kairos_fleet.blobs.transfer import Blobs
+
+logger = logging.getLogger(__name__)
+
+TURN_TIMEOUT = 1200.0
+"""Seconds that workers may take for a turn, including a reboot and going back. Then the rollout halts."""
+
+DOWN_AFTER = 60.0
+"""Seconds without a ready Kubernetes after which a master may take its turn although another master is down too."""
+
+CORDON_CHECK_DELAY = 10.0
+"""Seconds after a turn at which a master looks for nodes that are still cordoned, and between two tries."""
+
+
+class Rollouts:
+    """This node's part in the rollouts. Does nothing, and publishes nothing, until there is an order or a turn."""
+
+    def __init__(self, host: JobHost, directory: Path, blobs: Blobs, backups: Backups, actions: Actions) -> None:
+        self._host, self._blobs, self._backups, self.actions = host, blobs, backups, actions
+        self._file = directory / "rollout.json"
+        self._state: State | None = None
+        self._tasks: dict[Task, asyncio.Task[Need | str]] = {}
+        self._decoded: dict[PeerId, tuple[Mapping[str, Any], State | None]] = {}
+        self._wake, self._local_turn, self._local_lock = asyncio.Event(), asyncio.Event(), asyncio.Lock()
+        self._is_ready = self._has_cordons = False
+        self._last_ready = time.monotonic()
+        blobs.store.pins.append(lambda: actions.files(self.orders().values()))
+
+    async def run(self) -> None:
+        """Follow the orders until cancelled. Raises KairosError if the state cannot be saved."""
+        if self._host.engine is None:  # such as a bridge
+            return
+        watchers = [asyncio.create_task(each) for each in (self._watch_changes(), self._watch_cordons())]
+        try:
+            while True:
+                await self._wake.wait()
+                self._wake.clear()
+                if self._host.cluster is not None and not self._is_idle():
+                    await self._reconcile()
+        finally:
+            tasks = [*watchers, *self._tasks.values()]
+            self._tasks.clear()
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    def orders(self) -> Mapping[str, Order]:
+        """Return the signed orders of this cluster by kind, oldest first."""
+        return read_orders(self._host.signed_values(prefix(self._host.me.cluster)))
+
+    def view(self) -> View:
+        """Return what this node knows now."""
+        me, cluster = self._host.me, self._host.cluster
+        nodes = {peer for peer, entry in self._host.published("peers").items() if entry.get("kind") == "node"}
+        members = [each for each in self._host.members() if each.cluster == me.cluster and each.peer in nodes]
+        names = {each.peer: safe_name(each.name, each.peer) for each in members}
+        return View(
+            me=me.peer,
+            orders=self.orders(),
+            names=names,
+            alive=frozenset(each.peer for each in members if each.alive),
+            masters=cluster.masters if cluster else frozenset(),
+            states={peer: state for peer, state in self._states().items() if peer in names},
+            is_ready=self._is_ready,
+            is_down=not self._is_ready and time.monotonic() - self._last_ready >= DOWN_AFTER,
+            has_cordons=self._has_cordons,
+            wants_local_turn=self._local_lock.locked(),
+        )
+
+    def summaries(self) -> list[Summary]:
+        """Describe the last rollout of each kind, oldest first."""
+        if not self.orders():
+            return []
+        view = self.view()
+        return [summarize(view, order) for order in view.orders.values()]
+
+    def examine(self) -> Sequence[Finding]:
+        """Return a finding for each rollout that needs the operator."""
+        return tuple(findings(self.summaries()))
+
+    def facts(self) -> Mapping[str, str]:
+        """Return the line of the status that shows a rollout in progress."""
+        active = [each for each in self.summaries() if each.status in (Status.RUNNING, Status.PAUSED)]
+        return {"rollout": f"{active[0].title}: {active[0].status}; {active[0].message}"} if active else {}
+
+    async def fetch(self, order: Order, blob: Blob) -> Path:
+        """Fetch a file of an order, from the laptop or from a machine that has it; once per site. Raises FleetError."""
+        view = self.view()
+        steps = {peer: view.step(peer, order) for peer in view.alive if order.applies_to(peer)}
+        holders = [peer for peer, step in steps.items() if step not in (None, Step.PREPARING, Step.FAILED)]
+        source = [PeerId.parse(order.source)] if order.source else []
+        others = [peer for peer, step in steps.items() if step in (None, Step.PREPARING)]
+        return await self._blobs.fetch(blob, [*holders, *source], others=others)
+
+    @asynccontextmanager
+    async def local_turn(self) -> AsyncIterator[None]:
+        """On a master, wait until it may restart Kubernetes. Leave the context when Kubernetes is ready, or has failed.
+
+        That is when no other master has a turn, and all of them are ready. It waits forever for a master that is
+        offline, or whose agent does not take turns.
+        """
+        try:
+            async with self._local_lock:
+                self._wake.set()
+                await self._local_turn.wait()
+                yield
+        finally:
+            self._local_turn.clear()
+            self._wake.set()
+
+    def _is_idle(self) -> bool:
+        has_work = self._local_lock.locked() or self._host.published(TOPIC) or self.orders()
+        return self._state is None and not has_work
+
+    async def _reconcile(self) -> None:
+        await self._observe_engine()
+        saved = await asyncio.to_thread(self._load) if self._state is None else self._state
+        view, state = self.view(), saved
+        for task, running in list(self._tasks.items()):
+            if running.done() and task in rules.tasks_of(view, state):
+                result = self._tasks.pop(task).result()
+                state = rules.finish(state, task, *(("", result) if isinstance(result, Need) else (result,)))
+        while (decided := rules.decide(view, state)) != state:
+            state = decided
+        if state != saved:
+            await asyncio.to_thread(self._save, state)
+        if state != self._state and (state != State() or view.me in view.states):
+            self._host.publish(TOPIC, encode(state))
+        self._state = state
+        if state.turn and state.turn.phase is Phase.LOCAL and self._local_lock.locked():
+            self._local_turn.set()
+        await self._run_tasks(view, state)
+
+    async def _observe_engine(self) -> None:
+        state, engine = self._host.engine_state, self._host.engine
+        if state is EngineState.ABSENT and engine is not None:  # a restarted agent has not applied a plan yet
+            state = (await engine.status()).state
+        if self._is_ready or state is EngineState.READY:
+            self._last_ready = time.monotonic()
+        self._is_ready = state is EngineState.READY
+
+    async def _run_tasks(self, view: View, state: State) -> None:
+        wanted = rules.tasks_of(view, state)
+        for task in self._tasks.keys() - wanted:
+            self._tasks[task].cancel()
+            await asyncio.wait([self._tasks.pop(task)])
+        for task in wanted - self._tasks.keys():
+            order = state.active if task.work in (Work.APPLY, Work.REVERT) else view.orders.get(task.kind)
+            self._tasks[task] = asyncio.create_task(self._attempt(task, order, view))
+            self._tasks[task].add_done_callback(lambda _: self._wake.set())
+
+    async def _attempt(self, task: Task, order: Order | None, view: View) -> Need | str:
+        """Do a task, and return its result or its error message."""
+        title = order.title if order else "rollout"
+        logger.info("%s: %s %s", title, task.work, ", ".join(map(view.name, task.machines)))
+        try:
+            return await self._perform(task, order, view) or Need.NOTHING
+        except Exception as error:  # a bug must halt the rollout, and not leave it waiting
+            is_known = isinstance(error, KairosError)
+            logger.warning("%s: %s failed: %s", title, task.work, error, exc_info=not is_known)
+            return str(error) if is_known else f"the step {task.work} failed with {type(error).__name__}; see its log"
+
+    async def _perform(self, task: Task, order: Order | None, view: View) -> Need | None:
+        if task.work is Work.CORDON:
+            self._has_cordons = False
+            await cordons.cordon_only(self._host, view, task.machines)
+        elif task.work is Work.BACKUP:
+            await self._backups.create()
+        elif task.work is Work.WAIT:
+            await asyncio.sleep(TURN_TIMEOUT)
+            raise FleetError(f"{', '.join(map(view.name, task.machines))}: no result after {TURN_TIMEOUT / 60:.0f} min")
+        else:
+            assert order is not None
+            action = self.actions.of(order.kind)
+            return await {Work.PREPARE: action.prepare, Work.APPLY: action.apply, Work.REVERT: action.revert}[
+                task.work
+            ](order)
+        return None
+
+    async def _watch_changes(self) -> None:
+        async for _ in self._host.changes():
+            self._wake.set()
+
+    async def _watch_cordons(self) -> None:
+        """After each turn, and when the masters change, check whether a node was left cordoned."""
+        checked: object = None
+        while True:
+            await asyncio.sleep(CORDON_CHECK_DELAY)
+            if self._state is None:
+                continue
+            self._wake.set()  # `View.is_down` depends on the time
+            view = self.view() if self._host.me.role and self._host.me.role.is_master else None
+            if view and view.orders and view.is_ready and checked != (now := (view.masters, self._state.highest)):
+                with suppress(KairosError):
+                    if not any(view.states[peer].turn for peer in view.masters & view.states.keys()):
+                        self._has_cordons, checked = await cordons.has_cordons(self._host), now
+                        self._wake.set()
+
+    def _states(self) -> dict[PeerId, State]:
+        known, entries = self._decoded, self._host.published(TOPIC)
+        self._decoded = {
+            peer: known[peer] if peer in known and known[peer][0] == entry else (entry, decode(entry))
+            for peer, entry in entries.items()
+        }
+        return {peer: state for peer, (_, state) in self._decoded.items() if state is not None}
+
+    def _load(self) -> State:
+        """Return the saved state. If it is damaged, start again: a ticket above all published ones is always safe."""
+        try:
+            saved = json.loads(self._file.read_bytes())
+            active = Order.from_json(saved["active"]) if saved["active"] else None
+            return replace(decode(saved) or State(), active=active)
+        except FileNotFoundError:
+            return State()
+        except (OSError, KeyError, TypeError, ValueError):
+            logger.warning("%s is damaged, so this machine prepares the current rollouts again", self._file)
+            return State()
+
+    def _save(self, state: State) -> None:
+        with disk_errors(f"write {self._file}"):
+            write_file(
+                self._file, json.dumps({**encode(state), "active": state.active and state.active.to_json()}).encode()
+            )

@@ -1,0 +1,32 @@
+"""Checks that a machine is healthy after its turn."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+from kairos_core import EngineState, JobHost
+from kairos_fleet.errors import FleetError
+
+READY_TIMEOUT = 120.0
+"""Seconds that Kubernetes may take to become ready after a change."""
+
+STABLE, POLL = 3.0, 0.5
+"""Seconds for which Kubernetes must stay ready, and between two checks."""
+
+
+async def wait_until_ready(host: JobHost, timeout: float = READY_TIMEOUT) -> None:
+    """Wait until Kubernetes is ready on this machine, and stays ready. Raises FleetError with the engine's message."""
+    assert host.engine is not None
+    deadline, since = time.monotonic() + timeout, None
+    while True:
+        status, now = await host.engine.status(), time.monotonic()
+        if status.state is EngineState.READY:
+            since = since or now
+            if now - since >= STABLE and host.engine_state is EngineState.READY:
+                return
+        else:
+            since = None
+        if now >= deadline + (STABLE + 10 if since else 0):
+            raise FleetError(f"Kubernetes is not ready after {timeout:.0f} s: {status.message or status.state}")
+        await asyncio.sleep(POLL)

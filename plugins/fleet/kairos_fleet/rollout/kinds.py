@@ -1,0 +1,39 @@
+"""The kinds of rollouts. The module of each is imported only when the cluster has an order of that kind."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from importlib import import_module
+
+from kairos_fleet.errors import FleetError
+from kairos_fleet.rollout.action import Action
+from kairos_fleet.rollout.order import Order
+
+ACTIONS = {
+    "restart": "kairos_fleet.restart.action:Restart",
+}
+"""The `Action` of each kind, as MODULE:CLASS. The class is called with the `Fleet`."""
+
+
+class Actions:
+    """Creates each action on first use. `accepts` lists the kinds that this machine does not refuse."""
+
+    def __init__(self, fleet: object, accepts: tuple[str, ...]) -> None:
+        self._fleet, self._accepts = fleet, accepts
+        self._created: dict[str, Action] = {}
+
+    def of(self, kind: str) -> Action:
+        """Return the action for a kind of order. Raises FleetError if this machine does not follow such orders."""
+        if kind not in ACTIONS:
+            raise FleetError(f"its version of Kairos does not know orders of the kind {kind}. Upgrade its agent")
+        if kind not in self._accepts:
+            raise FleetError(f"it refuses this: its p2p.fleet.refuse lists {kind}")
+        if kind not in self._created:
+            module, _, name = ACTIONS[kind].partition(":")
+            self._created[kind] = getattr(import_module(module), name)(self._fleet)
+        return self._created[kind]
+
+    def files(self, orders: Iterable[Order]) -> list[str]:
+        """Return the hashes of the blobs that this machine keeps for these orders."""
+        followed = (order for order in orders if order.kind in ACTIONS and order.kind in self._accepts)
+        return [digest for order in followed for digest in self.of(order.kind).files(order)]

@@ -1,0 +1,35 @@
+"""The API route that describes the rollouts, and the machines that can take part in one."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Any
+
+from starlette.responses import Response
+
+from kairos_core import Call, Route, json_response
+from kairos_fleet.job import fleet_of
+
+
+async def _describe(call: Call) -> Response:
+    fleet = await fleet_of(call.control)
+    view, inventories = fleet.rollouts.view(), fleet.inventory.machines()
+    sites = {each.peer: each.site for each in fleet.host.members()}
+    reports = fleet.host.published("reports")
+    machines = [
+        {
+            "peer": str(peer),
+            "name": name,
+            "is_master": peer in view.masters,
+            "is_alive": peer in view.alive,
+            "is_ready": reports.get(peer, {}).get("engine") == "ready",
+            "site": sites.get(peer, ""),
+            "accepts": inventories[peer].accepts if peer in inventories else (),
+        }
+        for peer, name in sorted(view.names.items(), key=lambda item: item[::-1])
+    ]
+    rollouts = [asdict(each) for each in fleet.rollouts.summaries()]
+    return json_response({"cluster": fleet.host.me.cluster, "machines": machines, "rollouts": rollouts})
+
+
+ROUTES = (Route("GET", "/api/v1/rollouts", _describe, "The last rollout of each kind", dict[str, Any]),)

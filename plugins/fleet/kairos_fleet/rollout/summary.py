@@ -1,0 +1,119 @@
+"""Describes a rollout for people: its status, what it is waiting for, and each machine's step. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+
+from kairos_core import Finding, PeerId, Severity
+from kairos_fleet.rollout.order import Mode, Order
+from kairos_fleet.rollout.state import Phase, Step, Turn
+from kairos_fleet.rollout.view import View, halt_reason, remaining, unprepared
+
+SHOWN = 5
+"""Machines that a message names."""
+
+
+class Status(StrEnum):
+    """The status of a rollout. A complete rollout may still have offline workers, which catch up when they return."""
+
+    RUNNING = "running"
+    PAUSED = "paused"
+    HALTED = "halted"
+    ABORTED = "aborted"
+    COMPLETE = "complete"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Summary:
+    """A rollout as the API shows it. `machines` has the `name`, `step` and `reason` of each machine, in sequence."""
+
+    kind: str
+    id: str
+    attempt: int
+    title: str
+    time: int
+    status: Status
+    message: str
+    machines: list[dict[str, str]]
+
+
+def summarize(view: View, order: Order) -> Summary:
+    """Describe one rollout."""
+    turns = (view.states[peer].turn for peer in sorted(view.masters & view.states.keys()))
+    turn = next((each for each in turns if each and each.id == order.id), None)
+    late = sorted(peer for peer in view.names if order.applies_to(peer) and view.progress(peer, order))
+    rows = [_row(view, order, peer, turn) for peer in dict.fromkeys((*view.planned(order), *late))]
+    status, message = _status(view, order, turn)
+    return Summary(
+        kind=order.kind,
+        id=order.id,
+        attempt=order.attempt,
+        title=order.title,
+        time=order.time,
+        status=status,
+        message=message,
+        machines=rows,
+    )
+
+
+def findings(summaries: Sequence[Summary]) -> Iterator[Finding]:
+    """Yield a finding for each halted rollout, and for each late machine that could not follow an order."""
+    for each in summaries:
+        failed = [row for row in each.machines if row["step"] == Step.FAILED]
+        if each.status is Status.HALTED:
+            advice = "fix the cause, then run: kairos rollout resume. To give up: kairos rollout abort"
+            yield Finding("rollout", Severity.WRONG, f"the rollout '{each.title}' has halted: {each.message}", advice)
+        elif failed and each.status is not Status.ABORTED:
+            message = f"{failed[0]['name']} did not follow the rollout '{each.title}': {failed[0]['reason']}"
+            yield Finding("rollout", Severity.NOTE, message, "fix the cause, then run: kairos rollout resume")
+
+
+def _row(view: View, order: Order, peer: PeerId, turn: Turn | None) -> dict[str, str]:
+    progress = view.progress(peer, order)
+    step = progress.step.value if progress else "waiting"
+    if turn and turn.phase is Phase.DRAIN and peer in turn.drained:
+        step = "draining"
+    elif peer not in view.alive and step in ("waiting", Step.PREPARING, Step.PREPARED):
+        step = "offline"
+    return {"name": view.name(peer), "step": step, "reason": progress.reason if progress else ""}
+
+
+def _status(view: View, order: Order, turn: Turn | None) -> tuple[Status, str]:
+    if turn is not None:  # a turn always ends first, whatever else has happened
+        return Status.RUNNING, _ACTIVITY[turn.phase].format(_names(view, turn.machines))
+    if order.mode is Mode.ABORTED:
+        return Status.ABORTED, "no further machine will change"
+    if reason := halt_reason(view, order):
+        return Status.HALTED, reason
+    if not remaining(view, order):
+        offline = [peer for peer in view.planned(order) if view.step(peer, order) is not Step.DONE]
+        return Status.COMPLETE, f"offline, and so not changed yet: {_names(view, offline)}" if offline else ""
+    if order.mode is Mode.PAUSED:
+        return Status.PAUSED, "continue with: kairos rollout resume"
+    return Status.RUNNING, _obstacle(view, order)
+
+
+_ACTIVITY = {
+    Phase.BACKUP: "taking a backup",
+    Phase.DRAIN: "draining {}",
+    Phase.CHECK: "changing {}",
+    Phase.APPLY: "changing {}",
+    Phase.UNCORDON: "uncordoning {}",
+    Phase.LOCAL: "restarting {}",
+}
+
+
+def _obstacle(view: View, order: Order) -> str:
+    if offline := sorted(view.masters - view.alive):
+        return f"waiting for a master that is offline: {_names(view, offline)}"
+    if waiting := unprepared(view, order):
+        return f"preparing {_names(view, waiting)}"
+    unready = [peer for peer in sorted(view.masters) if peer not in view.states or not view.states[peer].is_ready]
+    return f"waiting until Kubernetes is ready on {_names(view, unready)}" if unready else "waiting for the next turn"
+
+
+def _names(view: View, peers: Sequence[PeerId]) -> str:
+    more = f" and {len(peers) - SHOWN} more" if len(peers) > SHOWN else ""
+    return ", ".join(map(view.name, peers[:SHOWN])) + more
