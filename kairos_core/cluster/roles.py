@@ -240,8 +240,8 @@ def role_of(view: View, decision: Decision, peer: PeerId) -> Role | None:
 
 SECOND_MASTER = (
     "this cluster was created without p2p.auto.ha, so it has exactly one master. To get more, set "
-    "p2p.auto.ha.enable: true on all nodes, restart their agents, and replace the cluster with an empty one: "
-    "kairos cluster new-generation --force"
+    "p2p.auto.ha.enable: true on all nodes and restart their agents. Then `kairos cluster new-generation --force` "
+    "replaces the cluster with an empty one, and `kairos cluster adopt CLUSTER` on the old master makes it join"
 )
 """Why a cluster without HA refuses another master, and what works instead."""
 

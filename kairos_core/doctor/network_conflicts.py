@@ -110,7 +110,7 @@ def _services(around: HostNetworks, taken: Sequence[KubernetesRange]) -> Iterato
                 f"there is no default route, so this machine cannot reach the cluster's Services ({network}): "
                 "webhooks and API extensions will fail"
             )
-            remedy = f"ip route add {network} dev {lan}; also add it to the network configuration to keep it"
+            remedy = f"ip route add {network} dev {lan}  # to keep it, add it to the network configuration"
             yield Finding("default route", Severity.NOTE, message, remedy)
 
 

@@ -154,5 +154,5 @@ async def test_the_route_that_doctor_suggests_makes_services_reachable_without_a
     assert (await machine.run("ping", "-c1", "-w3", "10.43.0.1", check=False)).code != 0
     found = json.loads((await machine.run("kairos", "doctor", "--json", "--config", CONFIG, check=False)).stdout)
     [remedy] = [each["remedy"] for each in found if each["check"] == "default route"]
-    await machine.run(*remedy.partition(";")[0].split())
+    await machine.run("sh", "-ec", remedy)
     await machine.run("ping", "-c1", "-w3", "10.43.0.1")

@@ -7,7 +7,7 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
-from kairos_core import Finding, Severity, VpnSettings
+from kairos_core import Finding, Severity, VpnSettings, is_lan_interface, netlink
 from kairos_core.overlay.attachment import check_net_admin, check_pool, check_vpn_port
 from kairos_core.overlay.lan import Lan
 from kairos_net_vpn.wireguard.spec import OVERHEAD
@@ -45,7 +45,7 @@ def _mtu(lan: Lan) -> Finding:
     needed = _MIN_MTU + OVERHEAD
     if lan.mtu < needed:
         message = f"the MTU of the LAN is {lan.mtu}: below {needed}, VPN packets are fragmented"
-        return Finding(
-            "MTU", Severity.WRONG, message, f"ip link set dev INTERFACE mtu {needed} or more, as the LAN allows"
-        )
+        small = (each.name for each in netlink.interfaces() if each.mtu < needed and is_lan_interface(each.name))
+        commands = "; ".join(f"ip link set dev {name} mtu {needed}" for name in list(small) or ["INTERFACE"])
+        return Finding("MTU", Severity.WRONG, message, f"{commands}  # if the LAN allows it")
     return Finding("MTU", Severity.OK, f"the MTU of the LAN is {lan.mtu}")

@@ -1,0 +1,104 @@
+"""Every command that a finding suggests has a test that runs it, or a reason why no test does."""
+
+import ast
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+ROOT = Path(__file__).parent.parent
+SOURCES = [*(ROOT / "kairos_core").rglob("*.py"), *ROOT.glob("plugins/*/kairos_*/**/*.py")]
+REMEDY_ARGUMENT = {"Finding": 3, "AgentError": 1, "HungAgentError": 1, "LeftError": 1}
+GROUPS = "cluster|engine|role|operator|vpn|name|ledger|plugins|backup"
+COMMAND = re.compile(
+    rf"(?<![\w/.-])(kairos (?:(?:{GROUPS}) )?[a-z][a-z-]*|ip (?:rule|route|link|address)|nft insert|kubectl \w+"
+    r"|(?:apt|chcon|chmod|firewall-cmd|journalctl|mkdir|modprobe|mv|rm|sed|swapoff|sysctl|systemctl|timedatectl|useradd)"
+    r"(?= |$))"
+)
+
+_HOST = "test_doctor_remedies.py::test_a_command_for_the_host_clears_its_finding"
+_AGENT = "test_doctor_remedies.py::test_the_commands_for_the_agent_and_the_engine_clear_their_findings"
+_FIREWALLS = "test_doctor_firewalls.py::test_the_advice_opens_the_ports_and_the_forwarding_of_a_subnet_router"
+_GENERATION = "test_generations.py::test_a_new_cluster_generation_replaces_a_permanently_lost_master"
+CLEARED_BY = {
+    **dict.fromkeys(("chmod", "sysctl", "ip route", "ip link"), _HOST),
+    **dict.fromkeys(("kairos start", "kairos engine start"), _AGENT),
+    **dict.fromkeys(("nft insert", "firewall-cmd"), _FIREWALLS),
+    **dict.fromkeys(("kairos cluster new-generation", "kairos cluster adopt"), _GENERATION),
+    "ip rule": "test_doctor_networks.py::test_the_vpn_starts_next_to_wider_routes_and_the_doctor_asks_the_kernel_which_wins",  # noqa: E501
+    "kairos admit": "test_secret_rotation.py::test_machines_that_require_approval_form_no_cluster_until_they_are_approved",  # noqa: E501
+    "kairos operator adopt": "test_secret_rotation.py::test_a_lost_operator_key_can_be_replaced_in_a_running_cluster",
+    "kairos role set": "test_doctor_remedies.py::test_the_advice_for_a_second_forced_master_makes_it_a_worker",
+    "kairos vpn exit": "test_exit_node.py::test_a_machine_behind_nat_routes_through_a_node_that_allows_exit_traffic",
+}
+"""The system test that runs each command and sees the problem go away."""
+
+ONLY_SHOW = {
+    *("kairos doctor", "kairos status", "kairos engine logs", "kairos plugins list", "kairos vpn peers", "journalctl"),
+    *("kairos ledger get", "kairos create-config", "kairos generate-token", "ip address"),
+}
+"""Commands that print something and change nothing, so they cannot clear a finding."""
+
+CANNOT_RUN = {
+    "apt": "lab machines share the host's packages",
+    "chcon": "it needs a kernel that enforces SELinux",
+    "modprobe": "lab machines share the host's kernel modules",
+    "swapoff": "lab machines share the host's swap",
+    "timedatectl": "lab machines share the host's clock",
+}
+
+NOT_TESTED_YET = {
+    *("kairos cluster confirm", "kairos engine restart", "kairos forward", "kairos install", "kairos join"),
+    *("kairos leave", "kairos ledger delete", "kairos name remove", "kairos role spare", "kairos rotate"),
+    *("kairos uninstall", "kubectl delete", "mkdir", "mv", "sed", "systemctl", "useradd"),
+    *("kairos backup create", "kairos backup download", "kubectl create", "kubectl label"),
+}
+"""Commands for which no test checks that the finding clears. Do not add to this list."""
+
+
+def remedy_texts(tree: ast.Module, shared: dict[str, list[ast.AST]]) -> Iterator[str]:
+    """Yield the strings from which a module builds its remedies, following variables, constants and functions."""
+    definitions = shared | definitions_in(tree)
+    calls = (node for node in ast.walk(tree) if isinstance(node, ast.Call))
+    pending: list[ast.AST] = []
+    for call in calls:
+        if at := REMEDY_ARGUMENT.get(getattr(call.func, "id", "")):
+            pending += [*call.args[at:], *(each.value for each in call.keywords if each.arg == "remedy")]
+    seen = set()
+    while pending:
+        for node in ast.walk(pending.pop()):
+            if isinstance(node, ast.Constant) and isinstance(node.value, str):
+                yield node.value
+            elif isinstance(node, ast.Name) and node.id not in seen:
+                seen.add(node.id)
+                pending += definitions.get(node.id, [])
+
+
+def definitions_in(tree: ast.Module) -> dict[str, list[ast.AST]]:
+    found: dict[str, list[ast.AST]] = {}
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Assign | ast.AnnAssign) and node.value:
+            for name in ast.walk(node.targets[0] if isinstance(node, ast.Assign) else node.target):
+                found.setdefault(getattr(name, "id", ""), []).append(node.value)
+        elif isinstance(node, ast.FunctionDef):
+            found.setdefault(node.name, []).extend(node.body[bool(ast.get_docstring(node)) :])
+    return found
+
+
+def test_every_command_in_a_remedy_is_in_the_inventory() -> None:
+    trees = {path: ast.parse(path.read_text()) for path in SOURCES}
+    constants = {name: nodes for t in trees.values() for name, nodes in definitions_in(t).items() if name.isupper()}
+    known = {*CLEARED_BY, *ONLY_SHOW, *CANNOT_RUN, *NOT_TESTED_YET}
+    found = {
+        command: str(path.relative_to(ROOT))
+        for path, tree in trees.items()
+        for text in remedy_texts(tree, constants)
+        for command in COMMAND.findall(text)
+    }
+    assert found.keys() >= {"chmod", "kairos start", "kairos cluster confirm"}
+    missing = {command: path for command, path in found.items() if command not in known}
+    assert missing == {}, "write a test that runs the command and sees the finding clear, and add it to CLEARED_BY"
+
+
+def test_every_test_in_the_inventory_exists() -> None:
+    for file, name in (each.split("::") for each in CLEARED_BY.values()):
+        assert f"def {name}(" in (ROOT / "tests/system" / file).read_text()
