@@ -11,9 +11,10 @@ from __future__ import annotations
 import asyncio
 import shutil
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +28,7 @@ from kairos_core.kubernetes.health import request_server, server_health
 from kairos_core.model import API_PORT, EngineState, EngineStatus, NodePlan, Role
 from kairos_core.registry.registry import load_plugins
 from kairos_testing.agents import CONFIG, Agent, Network
+from kairos_testing.datastores import check_datastore
 from kairos_testing.engines import PLAN, check_engine
 from kairos_testing.lab import Machine
 from kairos_testing.lab.link import HUB_HOST, ipv4_of
@@ -35,21 +37,22 @@ POLL = 0.2
 """Seconds between two requests for an engine's status."""
 
 
-async def check_engine_on_machine(
+async def check_engine_on_machine(  # noqa: PLR0913 - the options are keyword-only
     machine: Machine,
     name: str,
     *,
     data_directory: str,
     sections: Mapping[str, Any] | None = None,
     patience: float = 60.0,
+    datastore: bool = True,
 ) -> None:
     """Check the named engine on a machine that has its binaries. Raises AssertionError.
 
     `data_directory` holds a master's datastore, and is emptied by the check. `sections` are the engine's config
-    sections. `patience` is the timeout of one start in seconds.
+    sections. `patience` is the timeout of one start in seconds. `datastore=False` omits the checks of snapshots.
     """
     Agent(machine).configure(Network.new(1).cloud_config(sections=sections, plugins={"engine": name}))
-    command = (sys.executable, "-m", __name__, data_directory, str(patience))
+    command = (sys.executable, "-m", __name__, data_directory, str(patience), "datastore" if datastore else "")
     done = await machine.run(*command, check=False, timeout=8 * patience)
     assert done.code == 0, f"the engine {name} fails a check:\n{done.stderr[-4000:]}"
 
@@ -62,6 +65,7 @@ class Conformance:
     plan: NodePlan
     data_directory: Path
     patience: float
+    has_datastore: bool = field(default=True, kw_only=True)
 
     async def run(self) -> None:
         """Run all checks. Raises AssertionError."""
@@ -73,8 +77,12 @@ class Conformance:
         self._check_ports(engine, status)
         await self._check_loopback_certificate(kubeconfig)
         await self._check_pod_networks(engine)
+        plan = self.plan
+        if self.has_datastore and engine.datastore() is not None:
+            with tempfile.TemporaryDirectory() as directory:
+                plan = await check_datastore(engine, plan, Path(directory), self.patience)
         await self._check_deleted_node(kubeconfig)
-        await self._check_lost_data(engine)
+        await replace(self, plan=plan)._check_lost_data(engine)
 
     def _check_ports(self, engine: Engine, status: EngineStatus) -> None:
         inbound = engine.preview(self.plan).inbound
@@ -135,14 +143,20 @@ class Conformance:
         return status
 
 
-def main(data_directory: str, patience: str) -> None:
+def main(data_directory: str, patience: str, datastore: str = "datastore") -> None:
     """Check the engine that this machine's configuration names."""
     plugins = load_plugins()
     config = parse_config([(CONFIG, Path(CONFIG).read_text())], plugins.sections())
     offer = engine_offer(config, plugins)
     assert offer is not None, "no engine is installed"
     plan = replace(PLAN, role=Role.CLUSTER_INIT, attachment=replace(lan_attachment(), carries_pods=True))
-    checks = Conformance(lambda: offer.create(config.settings), plan, Path(data_directory), float(patience))
+    checks = Conformance(
+        lambda: offer.create(config.settings),
+        plan,
+        Path(data_directory),
+        float(patience),
+        has_datastore=bool(datastore),
+    )
     asyncio.run(check_engine(checks.make, plan, checks.patience, then=checks.run))
 
 

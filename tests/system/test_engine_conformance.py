@@ -18,7 +18,9 @@ async def test_the_k3s_engine_passes_the_conformance_checks(lab: Lab):
 
 async def test_the_k0s_engine_passes_the_conformance_checks(lab: Lab):
     k0s.install_fake_k0s(lab.programs)
-    await check_engine_on_machine(await lab.add("node"), "k0s", data_directory="/var/lib/k0s", patience=20)
+    await check_engine_on_machine(
+        await lab.add("node"), "k0s", data_directory="/var/lib/k0s", patience=20, datastore=False
+    )  # the fake has no etcd
 
 
 @pytest.mark.thorough

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 from collections.abc import Sequence
 from contextlib import suppress
@@ -10,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from kairos_core import (
+    Datastore,
     Disk,
     DiskState,
     Engine,
@@ -41,9 +43,10 @@ from kairos_engine_k0s.binary import (
     program_version,
     reset,
 )
+from kairos_engine_k0s.following import RESTORED, moved_kubeconfig, restart_kube_proxy
 from kairos_engine_k0s.health import HealthChecker
 from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS, Issuer, invalidate_tokens_of, saved_tokens
-from kairos_engine_k0s.launch import ADMIN, HOME, Launch, launch_of, launch_on
+from kairos_engine_k0s.launch import ADMIN, CONTROLLER, HOME, Launch, launch_of, launch_on
 from kairos_engine_k0s.log_patterns import JOURNAL
 from kairos_engine_k0s.members import CONTROL_NODE, member_of, members, remove_member
 from kairos_engine_k0s.membership import check_cluster, check_data, has_new_token, rejoin_advice, rejoin_token
@@ -99,10 +102,15 @@ class K0sEngine(Engine):
             if plan.join and not launch.is_controller:
                 await asyncio.to_thread(self._retire_controller, state.data_directory)
         await create_users(self._disk, launch)
+        if moved := await asyncio.to_thread(moved_kubeconfig, self._disk, launch, plan):
+            await self._supervisor.stop(launch.service)  # pods keep running
+            await asyncio.to_thread(self._disk.write, moved)
+        facts = json.dumps({"node_name": launch.node_name, "has_etcd": launch.spec.has_etcd})
+        later = (*launch.manifests, File(CONTROLLER, facts)) if launch.is_controller else launch.manifests
         wanted = WantedService(
             name=launch.service,
             read_at_start=self._read_at_start(launch),
-            read_later=(launch.token, *launch.manifests) if launch.token else launch.manifests,
+            read_later=(launch.token, *later) if launch.token else later,
             compared=self._read_at_start(lasting),
             has_news=await asyncio.to_thread(has_new_token, self._disk, launch),
             data_directory=launch.data_directory,
@@ -198,6 +206,15 @@ class K0sEngine(Engine):
         service = await asyncio.to_thread(SupervisedService, self._supervisor, self._disk, JOURNAL.blotted)
         return service if service.name else None
 
+    def datastore(self) -> Datastore:
+        from kairos_engine_k0s.datastore import K0sDatastore  # noqa: PLC0415 - keeps the agent's start fast
+
+        def prepare(plan: NodePlan) -> Launch:
+            self._find_or_install()
+            return self._launch_of(plan)
+
+        return K0sDatastore(self._disk, self._supervisor, self._changing, prepare)
+
     def _find_or_install(self) -> str:
         program = find_program(self._root)
         if program is not None:
@@ -240,6 +257,7 @@ class K0sEngine(Engine):
             Path(state.program).unlink(missing_ok=True)
         self._disk.remove(TOKENS)
         self._disk.remove(REVOCATIONS)
+        self._disk.remove(RESTORED)
         self._disk.forget()
 
     async def _status_for_agent(self, plan: NodePlan, launch: Launch) -> EngineStatus:
@@ -254,6 +272,7 @@ class K0sEngine(Engine):
             return status
         host = plan.attachment.endpoint or plan.attachment.node_ip
         status = replace(status, kubeconfig=SecretStr(with_server(kubeconfig, host) if host else kubeconfig))
+        await restart_kube_proxy(self._disk, self._program, launch, plan)
         tokens, ranges = await self._issued_tokens(plan, launch), launch.spec.routed_ranges
         if not tokens:
             return status

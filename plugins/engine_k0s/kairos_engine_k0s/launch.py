@@ -43,6 +43,8 @@ from kairos_engine_k0s.spec import Spec, spec_of
 from kairos_engine_k0s.tokens import routed_ranges_in, token_for, with_host
 
 HOME = Home(state="/var/lib/kairos/engine_k0s", settings="/etc/k0s")
+CONTROLLER = f"{HOME.state}/controller.json"
+"""A controller's node name and kind of storage, for snapshots in a process that has applied no plan."""
 DATA_DIRECTORY = "/var/lib/k0s"
 CONFIG = "/etc/k0s/k0s.yaml"
 TOKEN = "/etc/k0s/token"  # noqa: S105 - a path, not a secret

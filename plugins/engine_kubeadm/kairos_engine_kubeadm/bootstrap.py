@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import logging
 import shutil
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
 from kairos_core import ClusterObjects, Disk, EngineError, File, NodePlan, run_program
 from kairos_engine_kubeadm import etcd, paths
 from kairos_engine_kubeadm.configuration import init_config, join_config
-from kairos_engine_kubeadm.membership import Action, FoundFiles, Membership, next_action
+from kairos_engine_kubeadm.membership import Action, FoundFiles, Membership, check_is_ours, next_action
 from kairos_engine_kubeadm.programs import require, run_kubeadm
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets, ca_hash_of
@@ -43,12 +43,18 @@ class Bootstrap:
 
     def next_action(self, plan: NodePlan, secrets: JoinSecrets) -> Action:
         """Return what kubeadm must do next on this machine to fulfil the engine plan."""
-        found = FoundFiles(
+        return next_action(plan, secrets, self.record(), self._found())
+
+    def check_is_ours(self) -> None:
+        """Raise EngineError if this machine is in a cluster that Kairos did not set up."""
+        check_is_ours(self.record(), self._found())
+
+    def _found(self) -> FoundFiles:
+        return FoundFiles(
             has_kubeconfig=self._disk.path(paths.KUBELET_KUBECONFIG).exists(),
             has_etcd_data=self._disk.path(self._etcd_data).exists(),
             etcd_directory=self._settings.etcd_directory,
         )
-        return next_action(plan, secrets, self.record(), found)
 
     async def prepare(self, plan: NodePlan, secrets: JoinSecrets) -> None:
         """Record a new kubeadm run, and clean up after the previous run. The caller must stop the kubelet first.
@@ -78,6 +84,21 @@ class Bootstrap:
         await run_kubeadm(self._disk, "init", _CONFIG, "--skip-token-print", "--skip-certificate-key-print")
         self._finish()
 
+    async def init_with_data(
+        self, plan: NodePlan, secrets: JoinSecrets, create_data: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Start an existing cluster from its keys. `create_data` starts the kubelet and writes etcd's data.
+
+        The add-ons, CoreDNS and kube-proxy, stay as they are in that data.
+        """
+        await self._write_init_config(plan, secrets)
+        for phase in (("preflight",), ("certs", "all"), ("kubeconfig", "all")):
+            await run_kubeadm(self._disk, "init", "phase", *phase, _CONFIG)
+        await create_data()
+        skipped = "--skip-phases=preflight,certs,kubeconfig,kubelet-start,addon"
+        await run_kubeadm(self._disk, "init", _CONFIG, skipped, "--skip-token-print", "--skip-certificate-key-print")
+        self._finish()
+
     async def join(self, plan: NodePlan, secrets: JoinSecrets) -> None:
         record = self.record()
         secrets = replace(secrets, ca_hash=record.ca_hash) if record else secrets
@@ -97,7 +118,7 @@ class Bootstrap:
         """Delete the Kubernetes containers and data if Kairos set them up. The caller must stop the kubelet first."""
         if self._disk.path(_RECORD).exists():
             await self._reset()
-        for name in (paths.KUBEADM_CONFIG, paths.KUBEADM_LOG, _RECORD):
+        for name in (paths.KUBEADM_CONFIG, paths.KUBEADM_LOG, paths.JOINED_SERVER, _RECORD):
             self._disk.remove(name)
 
     async def _remove_own_etcd_member(self, plan: NodePlan) -> None:

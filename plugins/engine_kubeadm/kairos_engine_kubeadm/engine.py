@@ -10,6 +10,7 @@ from secrets import token_hex
 
 from kairos_core import (
     Address,
+    Datastore,
     Disk,
     Engine,
     EngineError,
@@ -141,6 +142,11 @@ class KubeadmEngine(Engine):
     async def service(self) -> SupervisedService | None:
         service = SupervisedService(self._supervisor, self._disk, JOURNAL.blotted)
         return service if service.name else None
+
+    def datastore(self) -> Datastore:
+        from kairos_engine_kubeadm.datastore import KubeadmDatastore  # noqa: PLC0415 - keeps the agent's start fast
+
+        return KubeadmDatastore(self._disk, self._settings, self._supervisor, self._stop_work)
 
     def _secrets(self, plan: NodePlan) -> JoinSecrets:
         """Return the secrets to create or join the cluster. Raises EngineError if the engine plan is invalid."""

@@ -59,11 +59,7 @@ class Action(Enum):
 
 def next_action(plan: NodePlan, secrets: JoinSecrets, record: Membership | None, found: FoundFiles) -> Action:
     """Return what kubeadm must do for an engine plan. Raises EngineError if the administrator must decide."""
-    if record is None and (found.has_kubeconfig or found.has_etcd_data):
-        raise EngineError(
-            "this machine belongs to a Kubernetes cluster that Kairos did not set up. Nothing was changed. "
-            "To erase that cluster's data here and continue, run: kubeadm reset"
-        )
+    check_is_ours(record, found)
     known = record if record is not None and record.is_same_cluster(secrets) else None
     if known is not None and known.is_complete and known.is_master == plan.role.is_master:
         if known.is_master and found.has_etcd_data:
@@ -78,6 +74,15 @@ def next_action(plan: NodePlan, secrets: JoinSecrets, record: Membership | None,
             "create a second cluster. Restore the data, start another master, or run: kairos cluster new-generation"
         )
     return Action.INIT
+
+
+def check_is_ours(record: Membership | None, found: FoundFiles) -> None:
+    """Raise EngineError if this machine has the files of a cluster that Kairos did not set up."""
+    if record is None and (found.has_kubeconfig or found.has_etcd_data):
+        raise EngineError(
+            "this machine belongs to a Kubernetes cluster that Kairos did not set up. Nothing was changed. "
+            "To erase that cluster's data here and continue, run: kubeadm reset"
+        )
 
 
 def _check_master(plan: NodePlan, record: Membership, found: FoundFiles) -> None:

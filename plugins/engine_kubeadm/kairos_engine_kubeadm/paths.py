@@ -18,5 +18,8 @@ KUBELET_CERTIFICATE = "/var/lib/kubelet/pki/kubelet-client-current.pem"
 KUBEADM_CONFIG = f"{HOME.state}/kubeadm.yaml"
 KUBEADM_LOG = f"{HOME.state}/kubeadm.log"
 
+JOINED_SERVER = "/run/kairos/kubeadm-joined-server"
+"""On a worker, the master in the last engine plan."""
+
 ETCD_EXPECTED = f"{HOME.state}/etcd-expected"
 """Exists while this machine is a master that must have etcd data. See `kubelet.py`."""

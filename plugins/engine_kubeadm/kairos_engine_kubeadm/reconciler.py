@@ -17,6 +17,7 @@ from kairos_core import (
     DesiredState,
     Disk,
     EngineError,
+    File,
     KernelReconciler,
     NodePlan,
     Role,
@@ -24,6 +25,7 @@ from kairos_core import (
     converge_service,
     run_program,
 )
+from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.addons import apply_addons, forget_addons
 from kairos_engine_kubeadm.bootstrap import Bootstrap
 from kairos_engine_kubeadm.endpoint import ApiEndpoint
@@ -91,6 +93,12 @@ class Reconciler:
         wanted = wanted_service(self.plan, self._settings, self._supervisor, require("kubelet", self._disk.root))
         await converge_service(self._supervisor, self._disk, wanted)
 
+    async def reset_for_restore(self) -> None:
+        """Leave the current cluster and prepare to be a master, without `run`. A master's data is moved aside."""
+        await self._enable_forwarding()
+        await self._reset()
+        await self._endpoint.point_at(None)
+
     async def _repeat(self, name: str, step: Callable[[], Awaitable[None]]) -> None:
         waker, delay = asyncio.Event(), RETRY_DELAYS[0]
         self._wakers.append(waker)
@@ -126,10 +134,12 @@ class Reconciler:
         action = self._bootstrap.next_action(self.plan, self.secrets)
         if action is not Action.NOTHING:
             self._is_member.clear()
+            self._disk.remove(paths.JOINED_SERVER)
             try:
                 await self._run_kubeadm(action)
             finally:
                 self.activity = ""
+        await self._follow_moved_master()
         await self._endpoint.point_at(
             None if self.plan.role.is_master else await self._endpoint.choose(self._masters())
         )
@@ -137,9 +147,23 @@ class Reconciler:
             self._is_member.set()
             self.wake()
 
-    async def _run_kubeadm(self, action: Action) -> None:
-        is_init = action is Action.INIT
-        self.activity = "kubeadm is creating the cluster" if is_init else "kubeadm is joining the cluster"
+    async def _follow_moved_master(self) -> None:
+        """Use the plan's master if it has changed, as after a restore, even if the previous one still answers.
+
+        The kubelet is restarted, and then registers its node again if the backup lacks it. Pods keep running.
+        """
+        before = self._disk.read(paths.JOINED_SERVER)
+        if self.plan.role.is_master or self.plan.join is None or before == self.plan.join.server:
+            return
+        server = self.plan.join.server
+        if before is not None:
+            host = urlsplit(server).hostname
+            masters = sorted(self._masters(), key=lambda each: each.host != host)
+            await self._endpoint.point_at(next(iter(masters), self._endpoint.current))
+            await self._supervisor.restart(SERVICE)
+        self._disk.write(File(paths.JOINED_SERVER, server))
+
+    async def _reset(self) -> None:
         if self._bootstrap.record() is not None:
             await self._supervisor.stop(SERVICE)
             await self.pod_network.remove()
@@ -148,6 +172,11 @@ class Reconciler:
             await self._bootstrap.prepare(self.plan, self.secrets)
         finally:
             await self.converge_kubelet()
+
+    async def _run_kubeadm(self, action: Action) -> None:
+        is_init = action is Action.INIT
+        self.activity = "kubeadm is creating the cluster" if is_init else "kubeadm is joining the cluster"
+        await self._reset()
         self._addons, self._nodes.subnets = (None, 0.0), None
         masters = [] if is_init else self._masters()
         if not is_init and not masters:

@@ -1,0 +1,190 @@
+"""The datastore of a k0s cluster: snapshots of its own etcd with the cluster's keys, and restores.
+
+`k0s backup` is not used: it needs a running k0s, and copies all container images. `k0s restore` creates etcd's data
+from an archive that is built here. Source: pkg/backup of k0sproject/k0s.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import shutil
+import socket
+import tarfile
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+
+from kairos_core import (
+    Datastore,
+    Disk,
+    EngineError,
+    ExternalDatastoreError,
+    File,
+    NodePlan,
+    Snapshot,
+    SnapshotFiles,
+    Supervisor,
+    argument_value,
+    check_restorable,
+    datastore_errors,
+    finish_in_thread,
+    run_program,
+    sync_to_disk,
+)
+from kairos_engine_k0s.binary import MISSING, find_program, program_version
+from kairos_engine_k0s.following import RESTORED
+from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS
+from kairos_engine_k0s.launch import CONFIG, CONTROLLER, HOME, KUBELET_CONFIG, Launch
+from kairos_engine_k0s.tokens import authority_in, format_tokens
+
+TIMEOUT = 900.0
+"""Seconds for `k0s restore`. Gigabytes on a memory card take minutes."""
+
+KEYS = ("ca.crt", "ca.key")
+OTHER_KEYS = ("sa.key", "sa.pub", "front-proxy-ca.crt", "front-proxy-ca.key", "etcd/ca.crt", "etcd/ca.key")
+"""The files in `pki` that all controllers share. k0s issues the other certificates from them."""
+
+_STATE = ("tokens.json", "revocations")
+_SERVICE = "k0scontroller"
+_STORAGE = "p2p.auto.ha.external_db, or a spec.storage other than k0s' own etcd"
+_log = logging.getLogger(__name__)
+
+
+class K0sDatastore(Datastore):
+    """The etcd of the k0s on this machine. `prepare` returns a plan's start configuration, and may install k0s."""
+
+    def __init__(
+        self, disk: Disk, supervisor: Supervisor, changing: asyncio.Lock, prepare: Callable[[NodePlan], Launch]
+    ) -> None:
+        self._disk, self._supervisor, self._changing, self._prepare = disk, supervisor, changing, prepare
+
+    async def snapshot(self, directory: Path) -> Snapshot:
+        data, name = self._controller()
+        async with SnapshotFiles.create(directory, "etcd") as files:
+            client = ("etcd/ca.crt", "apiserver-etcd-client.crt", "apiserver-etcd-client.key")
+            await files.add_running_etcd(*(data / "pki" / each for each in client))
+            return await self._finish(files, data, name)
+
+    async def final_snapshot(self, directory: Path) -> Snapshot:
+        data, name = self._controller()
+        await self.stop_api()  # k0s stops the API server before etcd
+        async with SnapshotFiles.create(directory, "etcd") as files:
+            await files.add_database(data / "etcd/member/snap/db")
+            return await self._finish(files, data, name)
+
+    async def stop_api(self) -> None:
+        async with self._changing:
+            if self._disk.state().service == _SERVICE:
+                await self._supervisor.stop(_SERVICE)
+
+    async def set_aside(self) -> None:
+        await self.stop_api()
+        state = self._disk.state()
+        if state.service == _SERVICE:
+            self._disk.remove(TOKENS)
+            self._retire(f"{state.data_directory}/etcd")
+
+    async def check(self, snapshot: Snapshot) -> None:
+        check_restorable(snapshot, "k0s", None)
+        check_restorable(snapshot, "k0s", await program_version(self._program()))
+
+    async def restore(self, directory: Path, snapshot: Snapshot, plan: NodePlan) -> NodePlan:
+        check_restorable(snapshot, "k0s", None)
+        launch = await finish_in_thread(self._prepare, plan)
+        if not launch.spec.has_etcd:
+            raise ExternalDatastoreError(_STORAGE)
+        await self.check(snapshot)
+        files = await SnapshotFiles.verified(directory, snapshot)
+        work = self._disk.path(f"{launch.data_directory}/kairos-restore")
+        async with self._changing:
+            try:
+                with datastore_errors("restore this backup"):
+                    files.require(KEYS)
+                    tokens = json.loads(files.read(_STATE[0]) or b"{}")
+                    await self._create_data(files, launch, work)
+                    await finish_in_thread(self._move_into_place, files, launch.data_directory, work / "data")
+            finally:
+                await finish_in_thread(shutil.rmtree, work, ignore_errors=True)
+        if "worker" not in tokens:
+            return plan
+        return replace(
+            plan,
+            cluster_token=format_tokens(tokens, routed_ranges=launch.spec.routed_ranges),
+            worker_token=format_tokens({"worker": tokens["worker"]}, routed_ranges=launch.spec.routed_ranges),
+        )
+
+    async def _create_data(self, files: SnapshotFiles, launch: Launch, work: Path) -> None:
+        """Stop k0s, and let it create etcd's data in `work/data`. If that fails, start k0s again as it was."""
+        await finish_in_thread(shutil.rmtree, work, ignore_errors=True)
+        files.check_space(work, copies=4)
+        await finish_in_thread(work.parent.mkdir, mode=0o755, parents=True, exist_ok=True)
+        await files.export_data(work / "etcd-snapshot.db")
+        path = argument_value(launch.arguments, "config") or CONFIG
+        config = launch.configuration.content if launch.configuration else self._disk.read(path) or ""
+        archive = await finish_in_thread(_pack, work, config)
+        service = self._disk.state().service
+        was_running = bool(service) and await self._supervisor.is_running(service)
+        if service:
+            await self._supervisor.stop(service)
+        flags = (f"--data-dir={work}/data", f"--config-out={work}/unused.yaml")
+        try:
+            await run_program("env", f"TMPDIR={work}", self._program(), "restore", *flags, archive, timeout=TIMEOUT)
+        except EngineError:
+            if was_running:
+                await self._supervisor.start(service)
+            raise
+
+    def _move_into_place(self, files: SnapshotFiles, data: str, new: Path) -> None:
+        """Replace the keys and the data. etcd's directory comes last: without it, Kairos does not start the master."""
+        self._disk.remember(data_directory=data)
+        for name, target in zip(_STATE, (TOKENS, REVOCATIONS), strict=True):
+            self._disk.write(File(target, files.read(name).decode()))
+        self._disk.write(File(RESTORED, ""))
+        known = self._disk.read(f"{data}/pki/ca.crt") or authority_in(self._disk.read(f"{data}/{KUBELET_CONFIG}") or "")
+        is_foreign = known.strip() != files.read("ca.crt").decode().strip()
+        for name in (*((KUBELET_CONFIG, "kubelet/pki") if is_foreign else ()), "etcd", "pki"):
+            self._retire(f"{data}/{name}")
+        for path in files.export_keys(self._disk.path(f"{data}/pki"), (*KEYS, *OTHER_KEYS)):
+            if path.suffix != ".key":
+                path.chmod(0o644)  # k0s runs each component as a user of its own
+        sync_to_disk(*(new / "etcd").rglob("*"), new / "etcd")
+        (new / "etcd").rename(self._disk.path(f"{data}/etcd"))
+        sync_to_disk(self._disk.path(data))
+
+    def _retire(self, name: str) -> None:
+        if kept := self._disk.retire(name):
+            _log.warning("the previous %s is kept in %s", name, kept)
+
+    def _controller(self) -> tuple[Path, str]:
+        """Return this controller's data directory and node name. Raises EngineError."""
+        state, text = self._disk.state(), self._disk.read(CONTROLLER)
+        if state.service != _SERVICE or text is None:
+            raise EngineError("only a k0s controller has the cluster's data, and none is set up on this machine.")
+        with datastore_errors(f"read {CONTROLLER}"):
+            saved = json.loads(text)
+        if not saved["has_etcd"]:
+            raise ExternalDatastoreError(_STORAGE)
+        return self._disk.path(state.data_directory), saved["node_name"] or socket.gethostname().lower()
+
+    async def _finish(self, files: SnapshotFiles, data: Path, node_name: str) -> Snapshot:
+        files.add_keys(data / "pki", KEYS, OTHER_KEYS)
+        files.add_keys(self._disk.path(HOME.state), (), _STATE)
+        return await files.finish("k0s", await program_version(self._program()), node_name)
+
+    def _program(self) -> str:
+        program = find_program(self._disk.root)
+        if program is None:
+            raise EngineError(MISSING)
+        return program
+
+
+def _pack(work: Path, config: str) -> str:
+    """Pack the snapshot in `work` with a k0s.yaml, which gives etcd its new address. Return the archive's path."""
+    (work / "k0s.yaml").write_text(config)
+    with tarfile.open(work / "backup.tar.gz", "w:gz", compresslevel=0, format=tarfile.GNU_FORMAT) as archive:
+        for name in ("k0s.yaml", "etcd-snapshot.db"):
+            archive.add(work / name, name)
+            (work / name).unlink()
+    return str(work / "backup.tar.gz")

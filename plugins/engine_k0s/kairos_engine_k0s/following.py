@@ -1,0 +1,47 @@
+"""Points workers at a master that was restored at another address. k0s itself keeps the address of the first join."""
+
+from __future__ import annotations
+
+from urllib.parse import urlsplit
+
+from kairos_core import Disk, EngineError, File, NodePlan, run_program, with_server
+from kairos_engine_k0s.launch import ADMIN, HOME, KUBELET_CONFIG, Launch
+
+RESTORED = f"{HOME.state}/restored"
+"""Exists on a restored master until kube-proxy uses its address."""
+
+
+def moved_kubeconfig(disk: Disk, launch: Launch, plan: NodePlan) -> File | None:
+    """Return a worker's kubelet.conf with the plan's master, or None if it needs no change. Raises EngineError."""
+    name, host = f"{launch.data_directory}/{KUBELET_CONFIG}", urlsplit(plan.join.server).hostname if plan.join else None
+    if launch.is_controller or not host or launch.token is None or not (text := disk.read(name)):
+        return None
+    if disk.read(launch.token.path) in (None, launch.token.content):  # the token names the master too
+        return None
+    try:
+        is_current = f"//{host}:" in text or f"//[{host}]:" in text
+        return None if is_current else File(name, with_server(text, host))
+    except (ValueError, KeyError, TypeError):
+        raise EngineError(f"{name} is damaged. Delete it, and this worker joins again.") from None
+
+
+async def restart_kube_proxy(disk: Disk, program: str, launch: Launch, plan: NodePlan) -> None:
+    """After a restore, replace kube-proxy's pods once k0s has given them the new address. Raises EngineError.
+
+    kube-proxy reads the address only at its start. Services keep working while it restarts.
+    """
+    if not disk.path(RESTORED).exists():
+        return
+    kubectl = (
+        program,
+        "kubectl",
+        f"--kubeconfig={disk.path(launch.data_directory)}/{ADMIN}",
+        "--namespace=kube-system",
+    )
+    _, config = await run_program(*kubectl, "get", "configmap", "kube-proxy", "--ignore-not-found", "--output=yaml")
+    hosts = (plan.attachment.node_ip, f"[{plan.attachment.node_ip}]", "localhost")
+    if any(f"https://{host}:" in config for host in hosts):
+        await run_program(*kubectl, "delete", "pods", "--selector=k8s-app=kube-proxy", "--wait=false")
+    elif config and "externalAddress" not in (launch.configuration.content if launch.configuration else ""):
+        return  # k0s has not updated it yet
+    disk.remove(RESTORED)

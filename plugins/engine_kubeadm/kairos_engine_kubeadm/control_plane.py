@@ -1,0 +1,65 @@
+"""Stops the control plane's containers, which keep running when the kubelet stops."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import time
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+
+from kairos_core import Disk, EngineError, Supervisor
+from kairos_engine_kubeadm.kubelet import SERVICE
+
+COMMIT_DELAY = 0.3
+"""Seconds until etcd has written an acknowledged change to its database file. It does that every 0.1 s."""
+
+STOP_TIMEOUT = 20.0
+"""Seconds that a process has to exit after a signal."""
+
+_API = ("kube-apiserver",)
+
+
+async def stop_control_plane(disk: Disk, supervisor: Supervisor) -> None:
+    """Stop the API server, the kubelet, and then the other static pods of a master. Raises EngineError.
+
+    The API server is killed first, so that etcd's file is complete even if the power fails after the kubelet is
+    disabled. It keeps no state, and would take up to a minute to stop by itself.
+    """
+    proc = disk.path("/proc")
+    await _end(proc, _API, signal.SIGKILL)
+    await asyncio.sleep(COMMIT_DELAY)
+    await supervisor.stop(SERVICE)
+    await _end(proc, (*_API, "kube-controller-manager", "kube-scheduler"), signal.SIGKILL)
+    if not (await _end(proc, ("etcd",), signal.SIGTERM) or await _end(proc, ("etcd",), signal.SIGKILL)):
+        raise EngineError("etcd does not exit after SIGKILL: it is blocked in the kernel. Reboot.")
+
+
+async def _end(proc: Path, programs: Collection[str], number: signal.Signals) -> bool:
+    """Send a signal to these programs of the control plane. Return True when they have exited, False at the timeout."""
+    pids = [pid for pid in await asyncio.to_thread(_pids, proc) if _program(proc, pid) in programs]
+    for pid in pids:
+        with suppress(ProcessLookupError):
+            os.kill(pid, number)
+    deadline = time.monotonic() + STOP_TIMEOUT
+    while (is_running := any(_program(proc, pid) for pid in pids)) and time.monotonic() < deadline:  # noqa: ASYNC110
+        await asyncio.sleep(0.05)
+    return not is_running
+
+
+def _pids(proc: Path) -> list[int]:
+    return [int(path.name) for path in proc.glob("[0-9]*")]
+
+
+def _program(proc: Path, pid: int) -> str:
+    """Return a process's program if it can be one of kubeadm's static pods, else "".
+
+    Those use this machine's network, unlike the control plane of a cluster that runs in containers.
+    """
+    with suppress(OSError):
+        command = (proc / f"{pid}/cmdline").read_text(errors="replace")
+        if "=/etc/kubernetes/" in command and (proc / f"{pid}/ns/net").readlink() == (proc / "self/ns/net").readlink():
+            return command.partition("\0")[0].rpartition("/")[2]
+    return ""

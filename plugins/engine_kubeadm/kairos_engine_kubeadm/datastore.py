@@ -1,0 +1,128 @@
+"""The datastore of a kubeadm cluster: snapshots of etcd with the cluster's keys, and restores."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from pathlib import Path
+
+from kairos_core import (
+    Datastore,
+    Disk,
+    EngineError,
+    ExternalDatastoreError,
+    NodePlan,
+    Snapshot,
+    SnapshotFiles,
+    Supervisor,
+    check_restorable,
+    datastore_errors,
+    load_yaml_documents,
+)
+from kairos_engine_kubeadm import paths
+from kairos_engine_kubeadm.bootstrap import Bootstrap, kubeadm_version
+from kairos_engine_kubeadm.control_plane import stop_control_plane
+from kairos_engine_kubeadm.etcd_restore import EtcdRestore
+from kairos_engine_kubeadm.membership import Membership
+from kairos_engine_kubeadm.programs import PROGRAMS, require
+from kairos_engine_kubeadm.reconciler import Reconciler
+from kairos_engine_kubeadm.settings import KubeadmSettings
+from kairos_engine_kubeadm.tokens import JoinSecrets
+
+KEYS = (
+    "sa.key",
+    "sa.pub",
+    *(f"{name}.{part}" for name in ("ca", "front-proxy-ca", "etcd/ca") for part in ("crt", "key")),
+)
+"""The files in /etc/kubernetes/pki that all masters share. kubeadm issues the other certificates from them."""
+
+_TOKEN = "token.json"  # noqa: S105 - a file name
+_log = logging.getLogger(__name__)
+
+
+class KubeadmDatastore(Datastore):
+    """The etcd of this machine. `stop_work` ends the engine's background work until its next `apply`."""
+
+    def __init__(
+        self, disk: Disk, settings: KubeadmSettings, supervisor: Supervisor, stop_work: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._disk, self._settings, self._supervisor, self._stop_work = disk, settings, supervisor, stop_work
+        self._bootstrap, self._member = Bootstrap(disk, settings), f"{settings.etcd_directory}/member"
+
+    async def snapshot(self, directory: Path) -> Snapshot:
+        record, names = self._master(), ("ca.crt", "healthcheck-client.crt", "healthcheck-client.key")
+        async with SnapshotFiles.create(directory, "etcd") as files:
+            await files.add_running_etcd(*(self._disk.path(f"{paths.PKI}/etcd/{name}") for name in names))
+            return await self._finish(files, record)
+
+    async def final_snapshot(self, directory: Path) -> Snapshot:
+        record = self._master()
+        await self.stop_api()
+        async with SnapshotFiles.create(directory, "etcd") as files:
+            await files.add_database(self._disk.path(f"{self._member}/snap/db"))
+            return await self._finish(files, record)
+
+    async def stop_api(self) -> None:
+        record = self._bootstrap.record()
+        if record is not None and record.is_master:
+            await self._stop_work()
+            await stop_control_plane(self._disk, self._supervisor)
+
+    async def set_aside(self) -> None:
+        await self.stop_api()
+        record = self._bootstrap.record()
+        if record is not None and record.is_master and (kept := self._disk.retire(self._member)):
+            _log.warning("the etcd data of this machine's previous control plane is kept in %s", kept)
+
+    async def check(self, snapshot: Snapshot) -> None:
+        check_restorable(snapshot, "kubeadm", None)
+        programs = {name: require(name, self._disk.root) for name in PROGRAMS}
+        check_restorable(snapshot, "kubeadm", await kubeadm_version(programs["kubeadm"]))
+        self._bootstrap.check_is_ours()
+
+    async def restore(self, directory: Path, snapshot: Snapshot, plan: NodePlan) -> NodePlan:
+        if plan.datastore is not None:
+            raise ExternalDatastoreError
+        if plan.attachment.node_ip is None or ":" in plan.attachment.node_ip:
+            raise EngineError("this machine has no IPv4 address, which the kubeadm engine needs. Turn on the VPN.")
+        await self.check(snapshot)
+        files, etcd = await SnapshotFiles.verified(directory, snapshot), EtcdRestore(self._disk, self._settings, plan)
+        try:
+            with datastore_errors("restore this backup"):
+                files.require((*KEYS, _TOKEN))
+                saved = json.loads(files.read(_TOKEN))
+                secrets = JoinSecrets.parse(saved["token"])
+                # The snapshot's master has already deleted the workers' older tokens.
+                current = replace(plan, revocations=max(plan.revocations, saved["revocations"]))
+                await etcd.stage(files)
+                await self.stop_api()
+                await self._stop_work()
+                await Reconciler(current, secrets, self._settings, self._disk, self._supervisor).reset_for_restore()
+                files.export_keys(self._disk.path(paths.PKI), KEYS)
+                await self._bootstrap.init_with_data(current, secrets, etcd.run)
+        finally:
+            await etcd.clean()
+        return replace(
+            plan, cluster_token=secrets.master_token(), worker_token=secrets.worker_token(current.revocations)
+        )
+
+    def _master(self) -> Membership:
+        record = self._bootstrap.record()
+        if record is None or not (record.is_master and record.is_complete):
+            raise EngineError("only a master has the cluster's data, and this machine is not one.")
+        return record
+
+    async def _finish(self, files: SnapshotFiles, record: Membership) -> Snapshot:
+        files.add_keys(self._disk.path(paths.PKI), KEYS)
+        token = JoinSecrets.of_master(record.secret, record.ca_hash).master_token().get_secret_value()
+        files.write(_TOKEN, json.dumps({"token": token, "revocations": record.revocations}).encode())
+        version = await kubeadm_version(require("kubeadm", self._disk.root))
+        return await files.finish("kubeadm", version, self._node_name())
+
+    def _node_name(self) -> str:
+        for document in load_yaml_documents(self._disk.read(paths.KUBEADM_CONFIG) or ""):
+            if isinstance(document, dict) and "nodeRegistration" in document:
+                return str(document["nodeRegistration"]["name"])
+        raise ValueError(f"{paths.KUBEADM_CONFIG} is missing or names no node")

@@ -1,0 +1,110 @@
+"""Turns a snapshot into etcd's data directory. Only etcd's image has the tool, so the kubelet runs it as a static pod.
+
+Source: etcd.io, op-guide/recovery.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import time
+from pathlib import Path
+from secrets import token_hex
+from typing import Any
+
+from kairos_core import (
+    Disk,
+    EngineError,
+    File,
+    NodePlan,
+    SnapshotFiles,
+    finish_in_thread,
+    format_manifest,
+    load_yaml,
+    sync_to_disk,
+)
+from kairos_engine_kubeadm import paths
+from kairos_engine_kubeadm.programs import run_kubeadm
+from kairos_engine_kubeadm.settings import KubeadmSettings
+
+TIMEOUT = 600.0
+"""Seconds for the kubelet to start the pod, and for the pod to write the data."""
+
+MANIFEST = f"{paths.STATIC_PODS}/kairos-etcd-restore.yaml"
+_ETCD_MANIFEST = f"{paths.STATIC_PODS}/etcd.yaml"
+_ETCDUTL_SINCE = (3, 6)  # etcdctl can restore until then, and older images may lack etcdutl
+
+
+class EtcdRestore:
+    """One restore of etcd's data on this machine. Its methods raise EngineError, OSError and ValueError."""
+
+    def __init__(self, disk: Disk, settings: KubeadmSettings, plan: NodePlan) -> None:
+        self._disk, self._settings, self._plan = disk, settings, plan
+        self._directory = f"{settings.etcd_directory}/kairos-restore"
+        self._name = f"etcd-restore-{token_hex(4)}"
+        self._tool = "etcdutl"
+
+    async def stage(self, files: SnapshotFiles) -> None:
+        """Copy the snapshot to etcd's disk. The existing data is not touched."""
+        await self.clean()
+        files.check_space(self._disk.path(self._directory), copies=2)
+        self._tool = "etcdutl" if await files.etcd_version() >= _ETCDUTL_SINCE else "etcdctl"
+        await files.export_data(self._disk.path(f"{self._directory}/snapshot.db"))
+
+    async def run(self) -> None:
+        """Create etcd's `member` directory, with this machine as the only member. The kubelet must not run yet."""
+        config = f"--config={paths.KUBEADM_CONFIG}"
+        await run_kubeadm(self._disk, "init", "phase", "etcd", "local", config)
+        etcd: Any = load_yaml(self._disk.read(_ETCD_MANIFEST) or "")
+        self._disk.remove(_ETCD_MANIFEST)
+        self._disk.write(File(MANIFEST, format_manifest([self._pod(etcd["spec"]["containers"][0]["image"])])))
+        await run_kubeadm(self._disk, "init", "phase", "kubelet-start", config)
+        deadline = time.monotonic() + TIMEOUT
+        while not self._logs("done"):
+            if (failed := self._logs("restore"))[1:]:  # the kubelet has restarted the container
+                lines = failed[0].read_text(errors="replace").strip().splitlines() or ["no output"]
+                raise EngineError(f"{self._tool} could not restore the snapshot: {lines[-1][-300:]}")
+            if time.monotonic() > deadline:
+                raise EngineError(f"the kubelet did not restore etcd within {TIMEOUT:.0f} s. See: kairos engine logs")
+            await asyncio.sleep(0.2)
+        await finish_in_thread(self._move_into_place)
+        await self.clean()
+
+    async def clean(self) -> None:
+        """Remove the pod and the temporary files, also those of an interrupted restore."""
+        self._disk.remove(MANIFEST)
+        await finish_in_thread(shutil.rmtree, self._disk.path(self._directory), ignore_errors=True)
+
+    def _move_into_place(self) -> None:
+        member, target = self._disk.path(f"{self._directory}/data/member"), self._disk.path(self._directory).parent
+        sync_to_disk(*member.rglob("*"), member)
+        member.rename(target / "member")
+        sync_to_disk(target)
+
+    def _logs(self, container: str) -> list[Path]:
+        """Return a container's log files, one for each start. Source: kubernetes.io, cluster-administration/logging."""
+        logs = self._disk.path(str(self._settings.kubelet.get("podLogsDir") or "/var/log/pods"))
+        return sorted(logs.glob(f"kube-system_{self._name}-*/{container}/*.log"))
+
+    def _pod(self, image: str) -> dict[str, Any]:
+        """Return the pod. Its container `done` starts only after the restore has succeeded. The image has no shell."""
+        name, peer = self._plan.node_name, f"https://{self._plan.attachment.node_ip}:2380"
+        flags = [f"--name={name}", f"--initial-cluster={name}={peer}", f"--initial-advertise-peer-urls={peer}"]
+        # A new token gives a new etcd cluster ID, so the members of the old cluster cannot talk to this one.
+        flags += [f"--initial-cluster-token={self._name}", "--data-dir=/work/data"]
+        common = {"image": image, "imagePullPolicy": self._settings.pull_policy}
+        restore = {
+            "name": "restore",
+            "command": [self._tool, "snapshot", "restore", "/work/snapshot.db", *flags],
+            "volumeMounts": [{"name": "work", "mountPath": "/work"}],
+        }
+        spec = {
+            "hostNetwork": True,
+            "restartPolicy": "OnFailure",
+            "priorityClassName": "system-node-critical",
+            "initContainers": [common | restore],
+            "containers": [common | {"name": "done", "command": ["etcd", "--version"]}],
+            "volumes": [{"name": "work", "hostPath": {"path": self._directory}}],
+        }
+        metadata = {"name": self._name, "namespace": "kube-system"}
+        return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
