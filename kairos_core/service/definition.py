@@ -36,6 +36,8 @@ class Service:
 
     The service inherits the agent's HTTP proxy, except for private addresses and for the addresses, networks and
     domains in `no_proxy`. With `no_proxy=None` it gets `environment` unchanged.
+
+    `guard` has two paths: once the first exists, the init system starts the service only if the second exists too.
     """
 
     name: str
@@ -46,6 +48,13 @@ class Service:
     block: str = "engine's"
     notifies: bool = False
     no_proxy: tuple[str, ...] | None = field(default=(), kw_only=True)
+    guard: tuple[str, str] | None = field(default=None, kw_only=True)
+
+    @property
+    def guard_command(self) -> tuple[str, ...]:
+        """A command that fails if `guard` forbids a start; empty without a guard."""
+        script = 'test ! -e "$1" || test -e "$2" || { echo "not starting: $2 is missing" >&2; exit 1; }'
+        return ("/bin/sh", "-c", script, "sh", *self.guard) if self.guard else ()
 
 
 @dataclass(frozen=True, slots=True)

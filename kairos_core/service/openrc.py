@@ -36,7 +36,7 @@ depend() {{
     after network-online
     want cgroups
 }}
-
+{guard}
 set -o allexport
 if [ -f /etc/environment ]; then . /etc/environment; fi
 . {environment}
@@ -155,4 +155,5 @@ def format_script(service: Service, program: str, environment: str) -> str:
         block=service.block,
         daemon=Script(service.name).format_daemon(program, service.arguments),
         environment=environment,
+        guard=f"\nstart_pre() {{\n    {shlex.join(service.guard_command)}\n}}\n" if service.guard else "",
     )

@@ -30,7 +30,7 @@ EnvironmentFile=-/etc/sysconfig/%N
 EnvironmentFile={environment}
 ExecStartPre=-/sbin/modprobe br_netfilter
 ExecStartPre=-/sbin/modprobe overlay
-ExecStart={command}
+{guard}ExecStart={command}
 KillMode=process
 Delegate=yes
 # A limit other than infinity would cost accounting in the kernel; cgroups limit containers.
@@ -168,6 +168,7 @@ def format_unit(service: Service, program: str) -> str:
         block=service.block,
         type="notify" if service.notifies else "exec",
         environment=f"{Unit(service.name).file}.env",
+        guard=f"ExecStartPre={format_command(service.guard_command)}\n" if service.guard else "",
         command=format_command((program, *service.arguments)),
     )
 

@@ -52,6 +52,7 @@ from kairos_engine_k3s.installer import Installer
 from kairos_engine_k3s.launch import (
     AGENT_TOKEN,
     ARGUMENTS,
+    HAS_DATA,
     HOME,
     ISOLATED_LOG,
     MEMORY,
@@ -285,8 +286,14 @@ class K3sEngine(Engine):
         if begins and is_gone and has_run and argument_value(launch.effective, "server") is None:
             raise EngineError(
                 f"a cluster was created on this machine, but its data in {server}/db is gone, so k3s would create "
-                "a new one. Restore the data, or start another master to join: see docs/how-to/lost-master.md"
+                "a new one. Start another master to join, or run: kairos restore (docs/how-to/lost-master.md)"
             )
+        if not (server / "db").exists():  # this start is meant to create or copy the data
+            self._disk.remove(HAS_DATA)
+
+    def _note_data(self, launch: Launch) -> None:
+        if not self._disk.path(HAS_DATA).exists() and self._disk.path(f"{launch.data_directory}/server/db").exists():
+            self._disk.write(File(HAS_DATA, ""))
 
     async def _needs_restart(self, launch: Launch, tokens: TokenState) -> bool:
         """Return True if a change of the join token or the join server requires a restart of k3s.
@@ -322,6 +329,8 @@ class K3sEngine(Engine):
         kubeconfig = await asyncio.to_thread(self._disk.read, launch.kubeconfig) or ""
         if not (found and kubeconfig):
             return status
+        if self._launch is not None:
+            await asyncio.to_thread(self._note_data, launch)
         token = await asyncio.to_thread(self._shared, found.strip())
         reachable = with_server(kubeconfig, self._host) if self._host else kubeconfig
         return replace(
@@ -351,7 +360,7 @@ class K3sEngine(Engine):
         """Remove the remaining files that Kairos created: binary, images, kubeconfig, log and saved state."""
         remove_partial_downloads(self._disk.path(PROGRAM).parent)
         unlink_kubectl(self._disk)
-        for name in (state.program, state.images, state.kubeconfig, MEMORY, ISOLATED_LOG):
+        for name in (state.program, state.images, state.kubeconfig, HAS_DATA, MEMORY, ISOLATED_LOG):
             if name:
                 self._disk.remove(name)
         self._disk.forget()

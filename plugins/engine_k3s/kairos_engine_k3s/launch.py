@@ -64,6 +64,9 @@ _LONGEST_NAME = 253
 _NAME = re.compile(r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*")
 HOME = Home(state="/var/lib/kairos/engine_k3s", settings="/etc/rancher/k3s")
 
+HAS_DATA = f"{HOME.state}/has-data"
+"""Exists once this server has had a datastore. If that is lost, the init system must not start an empty cluster."""
+
 MEMORY = f"{HOME.state}/tokens.json"
 """The file that stores the last known join tokens, to distinguish a newer token from an older one."""
 
@@ -151,6 +154,7 @@ class Launch:
             block="k3s" if self.is_server else "k3s-agent",
             notifies=self.is_server,
             no_proxy=None if self.replaces_env else self._no_proxy,
+            guard=(HAS_DATA, f"{self.data_directory}/server/db") if self.is_server else None,
         )
 
     @property
@@ -168,6 +172,7 @@ class Launch:
         """The k3s service definition without the settings that only joining needs. k3s is restarted if this changes."""
         return replace(
             self.definition,
+            guard=None,
             arguments=tuple(
                 _INITIALISES if text == self.rejoins else text
                 for text in self.arguments
