@@ -66,6 +66,7 @@ _EXPORTS = {
     "kubernetes.kernel_checks": "check_kernel",
     "kubernetes.leader_election": "CONTROLLER_LEASE",
     "kubernetes.manifests": "format_manifest",
+    "kubernetes.node_pods": "NodePods",
     "kubernetes.node_status": "NodeHealth OwnNode",
     "kubernetes.objects": "ClusterObjects has_fields",
     "linux": "TCP_NOTSENT_LOWAT memfd_create pidfd_open pidfd_send_signal spawn_in_session",

@@ -105,6 +105,7 @@ from kairos_core.kubernetes.health import server_health as server_health
 from kairos_core.kubernetes.kernel_checks import check_kernel as check_kernel
 from kairos_core.kubernetes.leader_election import CONTROLLER_LEASE as CONTROLLER_LEASE
 from kairos_core.kubernetes.manifests import format_manifest as format_manifest
+from kairos_core.kubernetes.node_pods import NodePods as NodePods
 from kairos_core.kubernetes.node_status import NodeHealth as NodeHealth
 from kairos_core.kubernetes.node_status import OwnNode as OwnNode
 from kairos_core.kubernetes.objects import ClusterObjects as ClusterObjects

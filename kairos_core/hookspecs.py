@@ -125,4 +125,4 @@ def register_routes(register: Register[Sequence[Any]]) -> None:
 
 @hookspec
 def register_commands(register: Register[click.Command]) -> None:
-    """Register subcommands of `kairos`; the factory returns the click command."""
+    """Register subcommands of `kairos` (or `cluster.NAME`); the factory returns the click command."""

@@ -214,13 +214,13 @@ def _encode(durable: DurableState) -> dict[str, Any]:
     return {
         "incarnation": durable.incarnation,
         "intent": durable.intent,
-        "tokens": [tokens.cluster_id, *(each.get_secret_value() for each in (tokens.masters, tokens.workers))]
-        if tokens
-        else None,
+        "tokens": [tokens.cluster_id, *map(_text, (tokens.masters, tokens.workers))] if tokens else None,
         "node_name": durable.node_name,
         "generation": durable.generation,
         "runs": durable.runs,
         "serves": durable.serves,
+        "origin": durable.origin,
+        "demoted": durable.is_demoted,
         "past": list(durable.past),
         "leaving": durable.leaving.value,
         "max_round": ballots.max_round,
@@ -228,6 +228,10 @@ def _encode(durable: DurableState) -> dict[str, Any]:
         "decided": pack(ballots.decided.encode()).hex() if ballots.decided else None,
         "recovery": [recovery.barrier.encode().hex() if recovery.barrier else "", recovery.step] if recovery else None,
     }
+
+
+def _text(secret: SecretStr | None) -> str:
+    return secret.get_secret_value() if secret else ""
 
 
 def _decode(document: Mapping[str, Any]) -> DurableState:
@@ -249,11 +253,13 @@ def _decode(document: Mapping[str, Any]) -> DurableState:
         serves=bool(document["serves"]),
         past=tuple(map(str, document["past"])),
         leaving=Leaving(document.get("leaving", "")),
+        origin=str(document.get("origin", "")),
+        is_demoted=bool(document.get("demoted")),
     )
 
 
 def _decode_tokens(cluster_id: str, masters: str, workers: str) -> ClusterTokens:
-    return ClusterTokens(cluster_id, SecretStr(masters), SecretStr(workers))
+    return ClusterTokens(cluster_id, SecretStr(masters), SecretStr(workers) if workers else None)
 
 
 def _decode_recovery(barrier: str, step: int) -> Recovery:

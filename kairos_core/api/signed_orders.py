@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from base64 import b64decode, b64encode
 from typing import Any
 
@@ -10,6 +11,7 @@ from starlette.responses import Response
 from kairos_core.api.route import Call, Refusal, Route, json_response, read_body
 from kairos_core.api.schema import GenerationWish, shape
 from kairos_core.api.v1 import find_peer
+from kairos_core.cluster.continuation import Change
 
 
 @shape(title="Order")
@@ -73,6 +75,41 @@ class SubjectShape:
     time: int
 
 
+@shape(title="ClusterChange", extra="forbid")
+class ClusterChange:
+    """The changes in the generation that follows generation `after`. Nodes are given by name or peer id.
+
+    `restore` becomes the only master, with the snapshot that a job offers as `origin`. The nodes in `add` become
+    additional masters. `pause` stops all API servers until the next generation.
+    """
+
+    after: int
+    restore: str = ""
+    origin: str = ""
+    add: tuple[str, ...] = ()
+    pause: bool = False
+    dry_run: bool = False
+
+
+async def _continue(call: Call) -> Response:
+    body, machines = read_body(call), call.control.status().machines
+    defaults = {"restore": "", "origin": "", "add": [], "pause": False, "dry_run": False}
+    match defaults | body if isinstance(body, dict) else None:
+        case {
+            "after": int(after),
+            "restore": str(node),
+            "origin": str(origin),
+            "add": list(add),
+            "pause": bool(pause),
+            "dry_run": bool(dry_run),
+            **others,
+        } if not others and (not node or re.fullmatch("[0-9A-Za-z]{1,64}", origin)):
+            restore = (find_peer(machines, node), origin) if node else None
+            change = Change(restore=restore, add=tuple(find_peer(machines, str(each)) for each in add), pause=pause)
+            return json_response(dict(await call.control.continue_cluster(change, after=after, dry_run=dry_run)))
+    raise Refusal(400, "bad_body", 'the body must be like {"after": 1, "restore": NODE, "origin": LETTERS AND DIGITS}')
+
+
 async def _subject(call: Call) -> Response:
     drafts = call.control.drafts()
     return json_response(drafts.subject(find_peer(call.control.status().machines, call.parameters["node"])))
@@ -123,4 +160,5 @@ OPERATIONS = (
     ),
     Route("GET", "/api/v1/drafts/cluster", _undisputed, "The cluster to confirm", ClusterDraft | None),
     Route("POST", "/api/v1/drafts/cluster", _next_generation, "Draft a new cluster", ClusterDraft, GenerationWish),
+    Route("POST", "/api/v1/cluster/continue", _continue, "Change the cluster's masters", ClusterDraft, ClusterChange),
 )

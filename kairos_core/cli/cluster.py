@@ -14,12 +14,29 @@ This abandons the cluster {cluster} (generation {generation}) and creates a new,
 - all nodes of the network stop taking roles in the old cluster and elect a new first master;
 - workers leave the old cluster and join the new one; their workloads stop;
 - the data of the old cluster stays on its masters, untouched; an old master that returns needs your decision.
-Do this if the only master and its disk are permanently lost. If it can be repaired, restart it instead."""
+Do this only if the master is permanently lost and has no backup. To keep the data, run instead: kairos restore"""
 
 
-@click.group()
+class _ClusterGroup(click.Group):
+    """Also has the commands that plugins register as `cluster.NAME`."""
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        from kairos_core.cli.plugin_commands import plugin_command_names
+
+        return sorted({*super().list_commands(ctx), *plugin_command_names("cluster")})
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        from kairos_core.cli.plugin_commands import find_plugin_command
+
+        if (builtin := super().get_command(ctx, cmd_name)) is not None:
+            return builtin
+        offer = find_plugin_command(f"cluster.{cmd_name}")
+        return offer.create() if offer else None
+
+
+@click.group(cls=_ClusterGroup)
 def cluster() -> None:
-    """Replace a lost cluster, or choose between two clusters."""
+    """Change the masters, or replace a lost cluster."""
 
 
 @cluster.command("new-generation")
@@ -28,7 +45,7 @@ def cluster() -> None:
 @api_option
 @json_option
 def new_generation(yes: bool, force: bool, api: str | None, as_json: bool) -> None:
-    """Abandon the cluster and create a new, empty one. Use this if the only master is permanently lost."""
+    """Abandon the cluster and create a new, empty one. Use this if `kairos restore` has no backup."""
     from kairos_core.cli.signing import Signer
 
     client = ApiClient(api)

@@ -42,7 +42,7 @@ COMMANDS: dict[str, Builtin] = {
     "doctor": Builtin("kairos_core.cli.doctor:doctor", "Check this node and its network, and suggest fixes."),
     "get-kubeconfig": Builtin("kairos_core.cli.kubeconfig:get_kubeconfig", "Print the kubeconfig of the cluster."),
     "role": Builtin("kairos_core.cli.role:role", "List and set the roles of nodes."),
-    "cluster": Builtin("kairos_core.cli.cluster:cluster", "Replace a lost cluster, or choose between two clusters."),
+    "cluster": Builtin("kairos_core.cli.cluster:cluster", "Change the masters, or replace a lost cluster."),
     "operator": Builtin("kairos_core.cli.operator:operator", "Create, show or recover the operator key."),
     "revoke": Builtin("kairos_core.cli.revoke:revoke", "Permanently ban a stolen or lost machine."),
     "leave": Builtin("kairos_core.cli.leave:leave", "Remove this machine from the cluster and the network."),

@@ -1,7 +1,8 @@
 """Finds the commands of plugins, and imports as few plugins as possible.
 
 A plugin declares a command in the entry point group `kairos.commands`, as `"NAME - One line of help." = "module"`.
-The module implements `register_commands`, and is imported only when the command runs.
+The module implements `register_commands`, and is imported only when the command runs. The name `cluster.NAME` adds a
+subcommand to `kairos cluster`.
 """
 
 from __future__ import annotations
@@ -18,11 +19,12 @@ if TYPE_CHECKING:
     from kairos_core.registry.providers import Provider
 
 
-def plugin_command_names() -> dict[str, str | None]:
-    """Return the sorted names of all plugin commands, with their help if the plugin declares it."""
+def plugin_command_names(group: str = "") -> dict[str, str | None]:
+    """Return the sorted names of the plugin commands in a group, with their help if the plugin declares it."""
     declared = dict(point.name.partition(" - ")[::2] for point in _declared())
     found = sorted({**dict.fromkeys(undeclared_commands()), **declared}.items())
-    return {name: text or None for name, text in found if name not in COMMANDS and name not in ALIASES}
+    found = [(name.rpartition(".")[2], text) for name, text in found if name.rpartition(".")[0] == group]
+    return {name: text or None for name, text in found if group or name not in (*COMMANDS, *ALIASES)}
 
 
 def find_plugin_command(name: str) -> Provider | None:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from kairos_core.cluster.election import Rules
-from kairos_core.cluster.local_state import LocalState
+from kairos_core.cluster.local_state import LocalState, Restore
 from kairos_core.cluster.node_removal import NodeRemoval
 from kairos_core.cluster.paxos import Decision
 from kairos_core.model import NodePlan, PeerId, Role
@@ -65,3 +65,4 @@ class Actions:
     phase: str = "discovering"
     message: str = ""
     wake_at: float = float("inf")
+    restore: Restore | None = field(default=None, kw_only=True)  # replace this machine's datastore

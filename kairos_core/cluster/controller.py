@@ -10,13 +10,14 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from kairos_core.cluster import master_replacement, node_removal, roles
+from kairos_core.cluster import continuation, master_replacement, node_removal, roles
 from kairos_core.cluster.actions import Actions, Publication, Spec
 from kairos_core.cluster.durable_state import ClusterTokens, DurableState, fenced_off, in_generation, without_kubernetes
 from kairos_core.cluster.election import SETTLE, Candidacy, Moment, elect
+from kairos_core.cluster.engine_plan import first_tokens, with_plan
 from kairos_core.cluster.fencing import DISPUTED, is_disputed, stronger
-from kairos_core.cluster.join_target import find_join, find_rejoin, remembered
-from kairos_core.cluster.local_state import LocalState
+from kairos_core.cluster.join_target import find_join
+from kairos_core.cluster.local_state import LocalState, Restore
 from kairos_core.cluster.node_name import kubernetes_name, own_name
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.role_authorization import (
@@ -31,8 +32,7 @@ from kairos_core.cluster.secret_distribution import KUBECONFIG, tokens_to_share
 from kairos_core.cluster.view import GENERATION_BYTES, View
 from kairos_core.deprecation import keep_old_names
 from kairos_core.ledger import buckets
-from kairos_core.model import API_PORT, EngineState, EngineStatus, Join, NodePlan, Role
-from kairos_core.settings import SecretStr
+from kairos_core.model import API_PORT, EngineState, EngineStatus, NodePlan, Role
 
 __all__ = ["Actions", "DurableState", "LocalState", "Publication", "Spec", "reconcile"]
 
@@ -70,7 +70,8 @@ def reconcile(view: View, spec: Spec, local: LocalState, moment: Moment) -> Acti
         return _leave(base, view, spec, moment)
     if decision is None:
         return replace(base, phase=election.phase, message=election.message)
-    if master_replacement.is_replaced(view, decision, local.durable):
+    is_outdated = continuation.is_outdated(decision, local.durable) and view.me != decision.init
+    if is_outdated or master_replacement.is_replaced(view, decision, local.durable):
         base = _step_down(base, view, decision)
     if base.phase == "waiting":
         return base
@@ -98,9 +99,12 @@ def _leave(base: Actions, view: View, spec: Spec, moment: Moment) -> Actions:
 
 def _step_down(base: Actions, view: View, decision: Decision) -> Actions:
     """Stop this replaced master and request its removal from the cluster, so that it can rejoin as a worker."""
+    is_outdated = continuation.is_outdated(decision, base.local.durable)
     if base.local.is_stopped and node_removal.is_over(view, decision, base.local.durable):
+        base = _with_durable(base, is_demoted=True, tokens=None, intent=None) if is_outdated else base
         return _with_durable(base, serves=False)
     message = "this master was replaced while it was unreachable: it joins again as a worker"
+    message = continuation.FENCED if is_outdated else message
     base = replace(base, phase="waiting", message=message)
     if not base.local.is_stopped:
         return replace(base, stop=True)
@@ -137,8 +141,13 @@ def _generation(
         due = local.unserved + (spec.outage if decision else SETTLE)
     if number == 1:
         return (), due
-    value = [number.to_bytes(GENERATION_BYTES), None]
-    return (Publication(buckets.GENERATIONS, f"{spec.rules.network_id}/{view.me}", value),), due
+    key = f"{spec.rules.network_id}/{view.me}"
+    vote = Publication(buckets.GENERATIONS, key, [number.to_bytes(GENERATION_BYTES), None])
+    if decision is None or decision.continues is None or view.mandate is not None:
+        return (vote,), due
+    # A vote for this generation would make older versions elect a new, empty cluster in it.
+    repeated = Publication(buckets.CONTINUATIONS, key, decision.encode())
+    return ((repeated, vote) if number > decision.generation else (repeated,)), due
 
 
 def _follow(base: Actions, view: View, spec: Spec, decision: Decision, moment: Moment) -> Actions:
@@ -178,18 +187,54 @@ def _fence(base: Actions, view: View, rival: Decision) -> Actions:
 
 def _take_role(base: Actions, view: View, spec: Spec, decision: Decision, moment: Moment) -> Actions:
     """Return the actions for this node's role in the elected cluster."""
-    role = roles.role_of(view, decision, view.me)
+    is_demoted = base.local.durable.is_demoted and view.me != decision.init
+    role = Role.WORKER if is_demoted else roles.role_of(view, decision, view.me)
     initialises = role in (Role.MASTER, Role.CLUSTER_INIT)
     if role is None or (initialises and _is_other_disk(decision, base.local.durable)):
         return replace(base, phase="waiting", message=_why_no_role(view, decision))
     if why := _why_held(decision, role, base.local.durable):
         return replace(base, phase="waiting", message=why)
     base = replace(base, role=role)
+    if role.is_master and decision.is_paused:
+        return replace(base, stop=bool(base.local.durable.served), phase="waiting", message=continuation.PAUSED)
     if role.is_master:
         base = _assign(base, view, spec, decision, moment)
     if base.local.attachment is None:
         return replace(base, phase="attaching", message="waiting for an address in the network")
     base = _name_node(base, view, spec)
+    if initialises and continuation.must_restore(decision, base.local.durable):
+        base = _restore(base, view, spec, decision)
+        if continuation.must_restore(decision, base.local.durable):
+            return base
+    return _start(base, view, spec, decision, moment)
+
+
+def _restore(base: Actions, view: View, spec: Spec, decision: Decision) -> Actions:
+    """Make the first master restore its snapshot. It gets no engine plan until it has saved that this is done."""
+    local, cluster_id = base.local, decision.cluster_id
+    failure = local.engine if local.engine.state is EngineState.FAILED else None
+    base = replace(base, local=replace(local, engine=failure or EngineStatus(EngineState.STARTING)))
+    if local.durable.origin != continuation.RESTORING or not decision.origin:
+        if not decision.origin or (local.durable.served and not local.is_stopped):
+            message = continuation.WAITING if decision.origin else continuation.NO_DATA
+            return replace(base, stop=bool(local.durable.served), phase="waiting", message=message)
+        base = _with_durable(base, runs=cluster_id, serves=True, origin=continuation.RESTORING, is_demoted=False)
+    elif (done := local.restored) is not None and done.origin == decision.origin:
+        masters = done.plan.cluster_token or spec.cluster_token(cluster_id)
+        tokens = ClusterTokens(cluster_id, masters, done.plan.worker_token)
+        return _with_durable(base, origin=done.origin, intent=cluster_id, tokens=tokens)
+    plan = with_plan(base, view, spec, decision, None).plan
+    assert plan is not None
+    request = Restore(decision.origin, replace(plan, cluster_token=None, worker_token=None, rejoin=None))
+    message = failure.message if failure else continuation.WAITING
+    return replace(base, restore=request, phase="failed" if failure else "starting", message=message)
+
+
+def _start(base: Actions, view: View, spec: Spec, decision: Decision, moment: Moment) -> Actions:
+    """Return the actions that run Kubernetes in this node's role, or that wait for a server to join."""
+    role = base.role
+    assert role is not None
+    initialises = role in (Role.MASTER, Role.CLUSTER_INIT)
     if (base.local.durable.runs, base.local.durable.serves) != (decision.cluster_id, role is not Role.WORKER):
         # If Kubernetes is ready here, it still runs the old plan: as a worker, or in an earlier generation's cluster.
         base = replace(base, local=replace(base.local, engine=EngineStatus(EngineState.STARTING)))
@@ -203,17 +248,16 @@ def _take_role(base: Actions, view: View, spec: Spec, decision: Decision, moment
         if base.phase == "waiting":
             return base
     if initialises:
-        base = _record_intent(base, spec, decision)
+        tokens = first_tokens(base.local, spec, decision)
+        if tokens is None and decision.continues is not None:
+            return replace(base, phase="waiting", message="waiting for the cluster's join token")
+        base = _with_durable(base, intent=decision.cluster_id, tokens=tokens)
+    if role is not Role.WORKER:
+        base = _with_durable(base, origin=decision.origin)
+    elif base.local.engine.state is EngineState.READY and not base.local.is_stopped:
+        base = _with_durable(base, is_demoted=False)
     base = _with_durable(base, runs=decision.cluster_id, serves=role is not Role.WORKER)
-    return _run(base, view, spec, decision, None if initialises else join)
-
-
-def _record_intent(base: Actions, spec: Spec, decision: Decision) -> Actions:
-    """Record that this node will initialise the cluster. The first time, also create the join tokens."""
-    if base.local.durable.intent == decision.cluster_id or spec.make_token is None:
-        return _with_durable(base, intent=decision.cluster_id)
-    tokens = ClusterTokens(decision.cluster_id, masters=spec.make_token(), workers=spec.make_token())
-    return _with_durable(base, intent=decision.cluster_id, tokens=tokens)
+    return _with_engine_phase(with_plan(base, view, spec, decision, None if initialises else join))
 
 
 def _wait_for_earlier_masters(base: Actions, view: View, decision: Decision, moment: Moment) -> Actions:
@@ -246,47 +290,6 @@ def _why_held(decision: Decision, role: Role, durable: DurableState) -> str:
         f"the control plane of cluster {served} is on this machine, and the network has moved on to "
         f"{decision.cluster_id}. Nothing here is touched. When its data is not needed any more: {advice}"
     )
-
-
-def _run(base: Actions, view: View, spec: Spec, decision: Decision, join: Join | None) -> Actions:
-    attachment, role = base.local.attachment, base.role
-    assert attachment is not None
-    assert role is not None
-    rejoin = find_rejoin(view, decision, base.local) if role is Role.CLUSTER_INIT else None
-    server = join.server if join else rejoin
-    base = replace(base, local=remembered(base.local, server, view, decision))
-    plan = NodePlan(
-        role=role,
-        node_name=base.local.durable.node_name or spec.name,
-        attachment=attachment if role.is_master else replace(attachment, manifests=()),
-        cluster_token=None if join else _cluster_token(base.local, spec, decision),
-        join=join,
-        rejoin=rejoin,
-        datastore=spec.datastore if role.is_master else None,
-        tls_names=base.local.tls_names if role.is_master else (),
-        worker_token=_worker_token(base.local, decision, joins=join is not None) if role.is_master else None,
-        revocations=len(view.revoked) if role.is_master else 0,
-    )
-    return _with_engine_phase(replace(base, plan=plan))
-
-
-def _cluster_token(local: LocalState, spec: Spec, decision: Decision) -> SecretStr:
-    """Return the token with which the first master starts Kubernetes: the rotated one if any, else the original."""
-    rotated, tokens = local.join_token, _tokens_of(local, decision)
-    if rotated and rotated.rotation:
-        return rotated.text
-    return tokens.masters if tokens else spec.cluster_token(decision.cluster_id)
-
-
-def _worker_token(local: LocalState, decision: Decision, *, joins: bool) -> SecretStr | None:
-    """Return the worker join token for this master. All masters must use the same one."""
-    tokens = _tokens_of(local, decision)
-    return local.worker_token if joins else tokens.workers if tokens else None
-
-
-def _tokens_of(local: LocalState, decision: Decision) -> ClusterTokens | None:
-    tokens = local.durable.tokens
-    return tokens if tokens and tokens.cluster_id == decision.cluster_id else None
 
 
 def _with_engine_phase(base: Actions) -> Actions:
@@ -329,13 +332,14 @@ def _assign(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
         if last == before and base.local.engine.state is EngineState.READY:
             removal = master_replacement.master_to_remove(view, decision, lost, has_etcd=spec.datastore is None)
             base = replace(base, expel=(removal,) if removal else ())
-    if last.epoch == 0:
-        return base
+    key = f"{decision.cluster_id}/{view.me}"
+    if last.epoch == 0:  # older versions would still read the list of an earlier generation
+        withdrawn = (Publication(buckets.ASSIGNMENTS, key, None),) if decision.continues else ()
+        return replace(base, publish=(*base.publish, *withdrawn))
     # Advisory: once the cluster is up, its etcd is authoritative. Generation and epoch identify the latest copy.
     value = {"ha": [peer.public_key for peer in last.ha], "generation": decision.generation, "epoch": last.epoch}
     if last.expelled:
         value["expelled"] = [peer.public_key for peer in last.expelled]
-    key = f"{decision.cluster_id}/{view.me}"
     return replace(base, publish=(*base.publish, Publication(buckets.ASSIGNMENTS, key, value)))
 
 
@@ -392,7 +396,7 @@ def _why_no_role(view: View, decision: Decision) -> str:
         advice = (
             "Let it come back as a new node: kairos leave, then kairos join"
             if others
-            else "Restore its disk, or give the cluster up: kairos cluster new-generation"
+            else "Restore a backup: kairos restore. Or give the cluster up: kairos cluster new-generation"
         )
         return (
             f"this machine initialised cluster {decision.cluster_id}, but its disk was replaced since; it will not "

@@ -24,7 +24,7 @@ class ClusterTokens:
 
     cluster_id: str
     masters: SecretStr
-    workers: SecretStr
+    workers: SecretStr | None  # None if a continued cluster has one token for all nodes
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +41,8 @@ class DurableState:
     past: tuple[str, ...] = ()  # the clusters of earlier generations
     leaving: Leaving = Leaving.NO  # the administrator wants this machine to leave the network permanently
     tokens: ClusterTokens | None = None  # of the cluster in `intent`; None if its token is derived
+    origin: str = field(default="", kw_only=True)  # the restore that this master's data comes from
+    is_demoted: bool = field(default=False, kw_only=True)  # outdated data is here until it has run as a worker
 
     @classmethod
     def after_loss(cls, incarnation: str) -> DurableState:
@@ -107,5 +109,5 @@ def without_kubernetes(durable: DurableState, draw: Callable[[], float]) -> Dura
 
     It gets a new incarnation, as after a disk loss, so that a first master never initialises its cluster again.
     """
-    incarnation = _new_incarnation(draw)
-    return replace(durable, incarnation=incarnation, intent=None, tokens=None, runs=None, serves=False)
+    durable = replace(durable, incarnation=_new_incarnation(draw), intent=None, tokens=None)
+    return replace(durable, runs=None, serves=False, origin="", is_demoted=False)

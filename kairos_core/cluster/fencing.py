@@ -32,7 +32,7 @@ def stronger(view: View, decision: Decision, has_begun: bool) -> Decision | None
 
     `has_begun`: this node is the initialiser of `decision` and has started it; the ledger may not show that yet.
     """
-    if view.mandate is not None:
+    if view.mandate is not None or view.confirmed is not None:
         return view.confirmed if view.confirmed != decision else None
     begun = {claim.cluster_id: claim for peer, claim in view.claims.items() if claim.init == peer != view.me}
     if has_begun:

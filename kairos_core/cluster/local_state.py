@@ -8,8 +8,16 @@ from dataclasses import dataclass, field
 from kairos_core.cluster.durable_state import DurableState
 from kairos_core.cluster.election import Candidacy
 from kairos_core.cluster.join_token_versions import JoinToken
-from kairos_core.model import Attachment, EngineState, EngineStatus, PeerId
+from kairos_core.model import Attachment, EngineState, EngineStatus, NodePlan, PeerId
 from kairos_core.settings import SecretStr
+
+
+@dataclass(frozen=True, slots=True)
+class Restore:
+    """The restore of the snapshot with this origin. In a completed one, the plan has the snapshot's join tokens."""
+
+    origin: str
+    plan: NodePlan
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,3 +38,4 @@ class LocalState:
     worker_token: SecretStr | None = None  # the separate join token for workers, if masters share one
     is_dismissed: bool = False  # this process has removed Kubernetes from the machine
     is_stopped: bool = False  # this process has stopped Kubernetes and kept its data
+    restored: Restore | None = field(default=None, kw_only=True)  # the snapshot that this process has restored

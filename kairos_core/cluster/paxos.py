@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from kairos_core.model import PeerId
@@ -59,6 +59,22 @@ class Ballot:
 
 
 @dataclass(frozen=True, slots=True)
+class Continuation:
+    """Marks a generation that continues the previous cluster instead of creating one; see `continuation`."""
+
+    origin: str = ""  # the ID of the latest restore; "" if the cluster was never restored
+    is_paused: bool = False  # all API servers are stopped
+
+    @classmethod
+    def decode(cls, content: Mapping[str, Any]) -> Continuation:
+        """Decode a continuation from a ledger value. Raises ValueError, KeyError or TypeError."""
+        origin = content["origin"]
+        if not (isinstance(origin, str) and len(origin) <= 64 and (origin.isalnum() or not origin)):
+            raise ValueError("the ID of a restore must have at most 64 letters and digits")
+        return cls(origin, content["paused"] is True)
+
+
+@dataclass(frozen=True, slots=True)
 class Decision:
     """The election result: the cluster ID, the first master and its disk ID (incarnation), and the HA masters."""
 
@@ -70,8 +86,20 @@ class Decision:
     generation: int = 1
     seen: int = 0  # live nodes when it was first proposed
     round: int = 0  # the round in which it was first proposed
+    continues: Continuation | None = field(default=None, kw_only=True)
+
+    @property
+    def origin(self) -> str:
+        """The ID of the restore that the cluster's data comes from, or "" if it was never restored."""
+        return self.continues.origin if self.continues else ""
+
+    @property
+    def is_paused(self) -> bool:
+        """True if the masters must keep their API servers stopped."""
+        return self.continues is not None and self.continues.is_paused
 
     def encode(self) -> dict[str, Any]:
+        continues = {"continues": {"origin": self.origin, "paused": self.is_paused}} if self.continues else {}
         return {
             "cluster_id": self.cluster_id,
             "init": self.init.public_key,
@@ -81,6 +109,7 @@ class Decision:
             "generation": self.generation,
             "seen": self.seen,
             "round": self.round,
+            **continues,
         }
 
     @classmethod
@@ -93,7 +122,8 @@ class Decision:
         masters, counts = content["masters"], [content[name] for name in ("generation", "seen", "round")]
         if not (masters is None or type(masters) is int) or not all(type(count) is int for count in counts):
             raise ValueError("the election result has a non-integer master count, generation, node count or round")
-        return cls(cluster_id, PeerId(content["init"]), incarnation, ha, masters, *counts)
+        continues = Continuation.decode(content["continues"]) if "continues" in content else None
+        return cls(cluster_id, PeerId(content["init"]), incarnation, ha, masters, *counts, continues=continues)
 
 
 @dataclass(frozen=True, slots=True)

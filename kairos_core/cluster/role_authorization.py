@@ -12,7 +12,7 @@ can a quorum of members. Other nodes support a single request once no master has
 is then lost, and an administrator may make the request on any machine.
 
 In a network with an operator key, only signed orders set roles and generations, or give a bridge the kubeconfig
-(`view.OrderedState`).
+(`view.OrderedState`). Without one, any member can restore the cluster (`continuation`), as it can read the backups.
 """
 
 from __future__ import annotations
@@ -35,8 +35,10 @@ def authorized_view(view: View, decision: Decision | None) -> View:
     masters = roles.masters(view, decision)
     unauthorized = {peer for peer, role in view.overrides.items() if not _is_authorized(view, masters, peer, role)}
     late = {p for p, node in view.nodes.items() if node.wish and node.wish.is_master and p not in masters}
-    if decision.masters is None:
+    if decision.masters is None and decision.continues is None:
         late = set()  # a second master would create a second cluster: it waits for an administrator
+    if decision.continues is not None:  # the administrator has chosen these masters, whatever their p2p.role is
+        late |= {peer for peer in decision.ha if peer in view.nodes and view.nodes[peer].wish is Role.WORKER}
     if unauthorized:
         view = replace(
             view, overrides={peer: role for peer, role in view.overrides.items() if peer not in unauthorized}
@@ -53,9 +55,13 @@ def following_confirmed_cluster(local: LocalState, view: View) -> LocalState:
     decided = durable.ballots.decided
     if confirmed is None or confirmed == decided or confirmed.generation != durable.generation:
         return local
-    if decided is not None and decided.cluster_id in (durable.runs, durable.intent):
+    if decided is not None and confirmed.continues is not None and decided.cluster_id == confirmed.cluster_id:
+        if view.mandate is None and decided.continues is not None and confirmed.round < decided.round:
+            return local  # a crash has erased the later entry from this node's ledger
+    elif decided is not None and decided.cluster_id in (durable.runs, durable.intent):
         return local
-    return replace(local, durable=replace(durable, ballots=replace(durable.ballots, decided=confirmed)))
+    durable = replace(durable, ballots=replace(durable.ballots, decided=confirmed))
+    return replace(local, durable=durable, joined=None, join_token=None)
 
 
 def leaving_if_revoked(local: LocalState, view: View) -> LocalState:

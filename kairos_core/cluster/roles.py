@@ -151,6 +151,7 @@ def assignment(
     wanted, generation = (decision.masters or 0) + is_headless, decision.generation
     kept = tuple(p for p in listed if view.wish_of(p) not in (Role.WORKER, Role.NONE) and p not in expelled)
     barred = {*barred, *(p for p in expelled if _serves(view, decision, p)), *({init} - set(expelled))}
+    barred.update(p for p, n in view.nodes.items() if n.serves == decision.cluster_id and n.origin != decision.origin)
     ranked = [p for p in order(view.candidates(), generation) if p not in barred and p not in kept]
     ranked = _nearest(view, ranked, kept[0] if is_headless and kept else init)
     if view.mandate is not None:
@@ -230,7 +231,8 @@ def role_of(view: View, decision: Decision, peer: PeerId) -> Role | None:
         return _init_role(view, decision)
     if decision.masters is None:
         # Another forced master would create a second cluster, so it waits for an administrator.
-        return None if requested is not None and requested.is_master else Role.WORKER
+        is_forced = requested is not None and requested.is_master and decision.continues is None
+        return None if is_forced else Role.WORKER
     if peer in last.ha:
         return Role.HA
     is_awaited = len(last.ha) < decision.masters and decision.init in view.alive and is_first_come(view, decision)

@@ -33,13 +33,14 @@ class NodeEntry:
     serves: str = ""  # the cluster whose control plane is on its disk
     node: str = ""  # its name in Kubernetes
     seal_key: bytes = b""  # X25519, for secrets
-    reads: tuple[str, ...] = ()  # the newer secret names that it can read
+    reads: tuple[str, ...] = ()  # the newer secrets and ledger values that it can read
     addresses: tuple[str, ...] = ()
     os: str = ""
     arch: str = ""
     version: str = ""
     site: str = ""  # its site, if configured
     twin: str = ""  # a clone: another machine with this identity, from a copied disk
+    origin: str = field(default="", kw_only=True)  # the restore that its control plane's data comes from
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,6 +154,7 @@ class View:
     hidden_voters: frozenset[PeerId] = frozenset()  # see `peer_filter`
     hidden_votes: Mapping[PeerId, VoterRegister] = field(default_factory=dict)  # they help to prove a decision
     mandate: OrderedState | None = None  # the state set by signed orders; None without an operator key
+    continued: Decision | None = field(default=None, kw_only=True)  # without that key: the latest continuation
 
     @property
     def revoked(self) -> Mapping[PeerId, str]:
@@ -161,8 +163,8 @@ class View:
 
     @property
     def confirmed(self) -> Decision | None:
-        """The cluster that a signed order has confirmed for the current generation, if any."""
-        cluster = self.mandate.cluster if self.mandate else None
+        """The cluster that a signed order or a continuation has set for the current generation, if any."""
+        cluster = self.mandate.cluster if self.mandate else self.continued
         return cluster if cluster and cluster.generation == self.generation else None
 
     def wish_of(self, peer: PeerId) -> Role | None:

@@ -28,7 +28,7 @@ from kairos_core.cluster.view import (
 )
 from kairos_core.crypto.seal import is_exchange_key
 from kairos_core.ledger import buckets
-from kairos_core.ledger.entry import Entry
+from kairos_core.ledger.entry import Entry, pack
 from kairos_core.ledger.ledger import is_visible, shown_from, shown_until
 from kairos_core.model import API_PORT, PeerId, Role
 
@@ -82,6 +82,7 @@ class ViewBuilder:
         self._network_id = network_id
         self._generation = 0
         self._asked: dict[PeerId, int] = {}  # the generations in the entries of nodes
+        self._continuations: list[Decision] = []  # the latest first
         self._entries: dict[Place, Entry] = {}
         self._changed: set[Place] = set()
         self._rows: dict[str, dict[str, Row]] = {bucket: {} for bucket in (*_READERS, buckets.GENERATIONS)}
@@ -124,18 +125,21 @@ class ViewBuilder:
             self._alive = alive
             view = self._assemble(me, alive | {me}, stale)
             if mandate is not None:
-                view = replace(view, mandate=mandate, overrides=mandate.roles, setters={}, asked=0)
+                view = replace(view, mandate=mandate, overrides=mandate.roles, setters={}, asked=0, continued=None)
             self._view = view
         return view
 
     def _read_again(self, unix_now: float | None, least: int, electorate: Electorate) -> set[str]:
         """Parse the changed ledger entries, and return the buckets whose parsed data has changed."""
         changed, self._changed = self._changed, set()
-        asked = {place for place in changed if place[0] == buckets.GENERATIONS}
+        asked = {place for place in changed if place[0] in (buckets.GENERATIONS, buckets.CONTINUATIONS)}
         stale = {bucket for bucket, key in asked if self._read(bucket, key, unix_now)}
         if stale:
             self._asked = {author: number for number, author in self._rows[buckets.GENERATIONS].values()}
-        generation = self._latest(least, electorate) if self._asked or electorate.mandate else max(1, least)
+            continuations = (decision for _, decision in self._rows[buckets.CONTINUATIONS].values())
+            self._continuations = sorted(continuations, key=_continuation_rank, reverse=True)
+        is_plain = not (self._asked or self._continuations or electorate.mandate)
+        generation = max(1, least) if is_plain else self._latest(least, electorate)
         if generation != self._generation:
             self._generation = generation
             changed.update(place for place in self._entries if place[0] in _OF_A_GENERATION)
@@ -151,7 +155,8 @@ class ViewBuilder:
         following = max(1, least) + 1
         by_masters = (min(number, following) for peer, number in asked.items() if peer in electorate.masters)
         by_many = sorted(asked.values(), reverse=True)[electorate.quorum - 1 :]
-        return max([1, least, *by_masters, *by_many[:1]])
+        continued = (each.generation for each in self._continuations if each.generation <= least + GENERATION_REACH)
+        return max([1, least, *by_masters, *by_many[:1], *continued])
 
     def _read(self, bucket: str, key: str, unix_now: float | None) -> bool:
         """Parse one ledger entry; return True if the parsed data differs from the cached data."""
@@ -206,7 +211,13 @@ class ViewBuilder:
             reports=tables[buckets.REPORTS],
             departures=tables[buckets.DEPARTURES],
             farewells=tables[buckets.FAREWELLS],
+            continued=next((each for each in self._continuations if each.generation == self._generation), None),
         )
+
+
+def _continuation_rank(decision: Decision) -> tuple[int, int, bytes]:
+    """Return the sort key by which all nodes choose the same one of several continuations."""
+    return decision.generation, decision.round, pack(decision.encode())
 
 
 # -- row parsers: return a table's key and value, or None for another cluster's entry ------------------------------
@@ -224,11 +235,16 @@ def _read_generation(entry: Entry, election: str) -> Row | None:
     return (int.from_bytes(rank), entry.author) if is_asked and _is_of(entry, election.rpartition("/")[0]) else None
 
 
+def _read_continuation(entry: Entry, election: str) -> Row | None:
+    decision = Decision.decode(entry.content)
+    return (entry.author, decision) if decision.continues and _is_of(entry, election.rpartition("/")[0]) else None
+
+
 def _read_node(entry: Entry, election: str) -> Row | None:
     content = entry.content
     if entry.key != str(entry.author) or content["network_id"] != election.rpartition("/")[0]:
         return None
-    names = ("name", "kind", "incarnation", "serves", "node", "os", "arch", "version", "site", "twin")
+    names = ("name", "kind", "incarnation", "serves", "node", "os", "arch", "version", "site", "twin", "origin")
     texts = {name: str(content.get(name, ""))[:MAX_NAME] for name in names}
     wish, seal_key = content.get("wish"), content.get("seal_key")
     addresses = tuple(str(text)[:128] for text in (content.get("addresses") or ())[:8])
@@ -280,10 +296,10 @@ def _read_server(entry: Entry, _: str) -> Row | None:
     return (cluster_id, entry.author), ApiServer(entry.author, cluster_id, endpoint, port, node_ip=node_ip)
 
 
-def _read_assignment(entry: Entry, _: str) -> Row | None:
-    cluster_id = entry.key.partition("/")[0]
-    if not _is_of(entry, cluster_id):
-        return None
+def _read_assignment(entry: Entry, election: str) -> Row | None:
+    cluster_id, generation = entry.key.partition("/")[0], int(election.rpartition("/")[2])
+    if not _is_of(entry, cluster_id) or entry.content.get("generation", generation) < generation:
+        return None  # a generation that continues the cluster has its own list of masters
     ha, expelled = (tuple(PeerId(raw) for raw in entry.content.get(name, ())[:64]) for name in ("ha", "expelled"))
     return (cluster_id, entry.author), (ha, int(entry.content.get("epoch", 0)), expelled)
 
@@ -312,6 +328,7 @@ def _read_override(entry: Entry, _: str) -> Row | None:
 
 _READERS: Mapping[str, Callable[[Entry, str], Row | None]] = {
     buckets.GENERATIONS: _read_generation,
+    buckets.CONTINUATIONS: _read_continuation,
     buckets.PEERS: _read_node,
     buckets.REPORTS: _read_report,
     buckets.PREPARES: _read_prepare,
@@ -325,4 +342,4 @@ _READERS: Mapping[str, Callable[[Entry, str], Row | None]] = {
     buckets.FAREWELLS: _read_removal_status,
 }
 
-_OF_A_GENERATION = (buckets.PREPARES, buckets.REGISTERS, buckets.PROPOSALS, buckets.DECISIONS)
+_OF_A_GENERATION = (buckets.PREPARES, buckets.REGISTERS, buckets.PROPOSALS, buckets.DECISIONS, buckets.ASSIGNMENTS)

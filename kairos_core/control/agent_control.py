@@ -12,6 +12,7 @@ from kairos_core.agent.agent import Node
 from kairos_core.agent.traffic import Traffic, TunnelMeter, total
 from kairos_core.cluster import roles
 from kairos_core.cluster.api_servers import ranked_servers
+from kairos_core.cluster.continuation import Change
 from kairos_core.cluster.election import guarantee
 from kairos_core.cluster.fencing import DISPUTED, is_disputed
 from kairos_core.cluster.role_authorization import may_set
@@ -40,10 +41,10 @@ from kairos_core.model import API_PORT, Finding, PeerId, Role, Severity
 from kairos_core.runtime.admin_requests import NEEDS_ORDER, request_adoption, request_generation, request_leave
 from kairos_core.runtime.connectivity import read_reaches
 from kairos_core.runtime.master_reports import read_master_reports
+from kairos_core.runtime.order_preview import OrderPreview
 from kairos_core.runtime.remote_leave import LEAVE_REQUEST, check_leave_request
 
 if TYPE_CHECKING:
-    from kairos_core.runtime.order_preview import OrderPreview
     from kairos_core.trust.signed_orders import OrderBook
 
 logger = logging.getLogger(__name__)
@@ -344,6 +345,9 @@ class AgentControl(Control):
 
     async def new_generation(self, *, force: bool = False) -> int:
         return await request_generation(self._driver, self._reconciler, force=force)
+
+    async def continue_cluster(self, change: Change, *, after: int, dry_run: bool = False) -> Mapping[str, Any]:
+        return await OrderPreview(self._driver, self._reconciler).continue_cluster(change, after=after, dry_run=dry_run)
 
     async def adopt(self, cluster_id: str) -> None:
         await request_adoption(self._reconciler, cluster_id)

@@ -18,6 +18,7 @@ from kairos_core.ledger import buckets
 from kairos_core.model import Finding, PeerId, Role, Severity
 
 if TYPE_CHECKING:
+    from kairos_core.cluster.continuation import Change
     from kairos_core.runtime.order_preview import OrderPreview
     from kairos_core.trust.signed_orders import OrderBook
 
@@ -132,6 +133,13 @@ class Control(ABC):
 
         Without `force`, raises ControlError while a master of the cluster is alive and ready.
         """
+
+    async def continue_cluster(self, change: Change, *, after: int, dry_run: bool = False) -> Mapping[str, Any]:
+        """Draft the generation after `after`, which keeps the cluster and changes its masters. Raises ControlError.
+
+        Without an operator key the generation begins now, unless `dry_run` is set. With one, the draft must be signed.
+        """
+        raise ControlError("this node cannot change the masters of its cluster")
 
     @abstractmethod
     async def adopt(self, cluster_id: str) -> None:

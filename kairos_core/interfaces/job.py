@@ -16,6 +16,7 @@ from kairos_core.settings import SecretStr
 if TYPE_CHECKING:
     from kairos_core.crypto.identity import Identity
     from kairos_core.interfaces import Engine
+    from kairos_core.interfaces.datastore import Snapshot
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,13 +42,18 @@ class Member:
 class ClusterInfo:
     """The cluster that this node belongs to. Unlike `Member.role`, no worker can add itself to these lists of masters.
 
-    `former_masters` were removed from the cluster or revoked during this generation.
+    `former_masters` were removed from the cluster or revoked during this generation. `origin` is the ID of the latest
+    restore, if any. `has_data` is True if this node has a control plane with the cluster's current data. While the
+    cluster `is_paused`, masters keep their API servers stopped.
     """
 
     id: str
     generation: int
     masters: frozenset[PeerId]
     former_masters: frozenset[PeerId] = frozenset()
+    origin: str = ""
+    has_data: bool = False
+    is_paused: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +113,14 @@ class JobHost(ABC):
     def network_secret(self, purpose: str) -> bytes:
         """Derive 32 bytes from the network token. They never change, so revoked machines know them too."""
         raise PluginError(f"this host cannot derive the secret {purpose!r}")
+
+    def offer_snapshot(self, origin: str, directory: Path, snapshot: Snapshot) -> None:
+        """Provide the data for the restore with this origin. The node restores it only if a generation orders that."""
+        raise PluginError("this host cannot restore snapshots")
+
+    async def prepare_growth(self) -> None:
+        """Call `Datastore.prepare_growth` on this master, while the node applies no plan. Raises KairosError."""
+        raise PluginError("this host cannot prepare for more masters")
 
     def job(self, name: str) -> Job | None:
         """Return one of this node's jobs, or None. A plugin's peer service uses this to reach the plugin's job."""

@@ -1,4 +1,4 @@
-"""Force-deletes the pods of a node that is no longer trusted.
+"""Force-deletes the pods of a node that is no longer trusted, or that a restore has replaced.
 
 The Node authorizer lets a kubelet read the Secrets of every pod object that is bound to its node's name, whether or not
 the Node exists. Only that kubelet confirms a graceful deletion, and a drain skips the pods of DaemonSets.
@@ -75,6 +75,10 @@ class NodePods:
                     await self._request("PATCH", path, {"metadata": {**same, "finalizers": None}})
             except EngineError as error:
                 self._refusal = str(error)
+
+    async def delete_node(self, uid: str | None) -> None:
+        """Delete the Node without draining it, unless it was replaced by one with another UID. Raises EngineError."""
+        await self._request("DELETE", path_of("Node", name=self._name), {"preconditions": {"uid": uid}})
 
     async def keep_deleting(self) -> None:
         """Keep deleting the node's pods until cancelled, so that a new pod cannot block a drain."""

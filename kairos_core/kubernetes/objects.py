@@ -26,6 +26,7 @@ KINDS = {
     "ConfigMap": ("v1", "configmaps"),
     "EndpointSlice": ("discovery.k8s.io/v1", "endpointslices"),
     "Namespace": ("v1", "namespaces"),
+    "Node": ("v1", "nodes"),
     "Pod": ("v1", "pods"),
     "Service": ("v1", "services"),
 }

@@ -42,6 +42,7 @@ PREPARES = "prepares"  # the election: see kairos_core.cluster.paxos
 REGISTERS = "registers"
 PROPOSALS = "proposals"
 GENERATIONS = "generations"  # <network id>/<peer id>: the generation of the cluster that this node takes part in
+CONTINUATIONS = "continuations"  # <network id>/<peer id>: the generation that continues the cluster, if unsigned
 DECISIONS = "decisions"  # <network id>/<generation>/<peer id>: the election result that this node has learned
 CLUSTERS = "clusters"  # <cluster id>/<peer id>: a master's API server is up
 ASSIGNMENTS = "assignments"  # <cluster id>/<peer id>: the initialiser's list of HA masters

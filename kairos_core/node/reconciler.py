@@ -10,23 +10,23 @@ effect, not even on this node's own status, until the driver reports that it is 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from math import inf
 from random import Random
 from typing import Any
 
-from kairos_core.cluster import roles
+from kairos_core.cluster import continuation, roles
 from kairos_core.cluster.actions import Actions, Spec
 from kairos_core.cluster.controller import reconcile
 from kairos_core.cluster.durable_state import DurableState, Leaving, adopted, forgotten
 from kairos_core.cluster.election import Moment
-from kairos_core.cluster.local_state import LocalState
+from kairos_core.cluster.local_state import LocalState, Restore
 from kairos_core.cluster.node_removal import NodeRemoval, with_secrets_of
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.secret_distribution import SERVER_TOKEN
 from kairos_core.cluster.view import GENERATION_BYTES, MAX_OWN, OrderedState, RemovalStatus, Report, View, shortened
 from kairos_core.cluster.view_builder import Electorate, ViewBuilder
-from kairos_core.ledger.buckets import FAREWELLS, GENERATIONS, PEERS, REPORTS
+from kairos_core.ledger.buckets import CONTINUATIONS, FAREWELLS, GENERATIONS, PEERS, REPORTS
 from kairos_core.model import Attachment, EngineState, EngineStatus, Role
 from kairos_core.node.join_tokens import JoinTokens
 from kairos_core.node.ready import Level
@@ -65,6 +65,7 @@ class Observation:
     engine: EngineStatus | None = None  # None without an engine
     is_dismissed: bool = False
     is_stopped: bool = False
+    restored: Restore | None = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,6 +148,7 @@ class Reconciler:
             engine=seen.engine or before.engine,
             is_dismissed=seen.is_dismissed,
             is_stopped=seen.is_stopped,
+            restored=seen.restored,
         )
         actions = reconcile(self.view, self.spec, local, Moment(self._replica.now, self._sources.random.random))
         if actions.local.durable == before.durable:
@@ -184,6 +186,11 @@ class Reconciler:
         value = [generation.to_bytes(GENERATION_BYTES), {"gives_up": decision.cluster_id if decision else ""}]
         self._replica.publish(GENERATIONS, f"{self.spec.rules.network_id}/{self._replica.me}", value)
 
+    def continue_as(self, decision: Decision) -> None:
+        """Begin a generation that continues the cluster, in a network without an operator key. Raises ValueError."""
+        self._replica.publish(CONTINUATIONS, f"{self.spec.rules.network_id}/{self._replica.me}", decision.encode())
+        self._replica.output.is_changed = True
+
     def bid_farewell(self, who: NodeRemoval, farewell: RemovalStatus) -> None:
         """Publish the removal status of a leaving node."""
         key = f"{who.cluster_id}/{who.peer}/{self._replica.me}"
@@ -203,7 +210,8 @@ class Reconciler:
             "serves": durable.served,
             "node": durable.node_name or "",
             "seal_key": self.vault.public_key,
-            "reads": [SERVER_TOKEN],
+            "reads": [SERVER_TOKEN, continuation.FEATURE],
+            **({"origin": durable.origin} if durable.origin else {}),
             **({"site": spec.site} if spec.site else {}),
             **self._sources.marks(),
         }
@@ -287,6 +295,6 @@ def _essentials(report: Any) -> tuple[object, ...]:
     return role if role != Role.WORKER else "", engine if engine in (EngineState.READY, EngineState.FAILED) else ""
 
 
-def _introduction(durable: DurableState) -> tuple[str, str, str | None]:
+def _introduction(durable: DurableState) -> tuple[str, str, str | None, str]:
     """Return the parts of the durable state that this node publishes in its `peers` entry."""
-    return durable.incarnation, durable.served, durable.node_name
+    return durable.incarnation, durable.served, durable.node_name, durable.origin

@@ -179,7 +179,8 @@ class Registrar:
         return register
 
     def _check(self, kind: Kind, name: str, factory: object) -> None:
-        if not (isinstance(name, str) and _NAME.fullmatch(name)):
+        group = "cluster." if kind is Kind.COMMANDS else ""
+        if not (isinstance(name, str) and _NAME.fullmatch(name.removeprefix(group))):
             raise Misuse(f"{kind.hook} offers the name {name!r}; a name has lower-case letters, digits, - and _")
         if not callable(factory):
             raise Misuse(f"{kind.hook} offers {name!r} with a {type(factory).__name__} that cannot be called")

@@ -7,10 +7,17 @@ import contextlib
 import logging
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
 
+from kairos_core.cluster.local_state import Restore
 from kairos_core.errors import EngineError
 from kairos_core.interfaces import Engine
-from kairos_core.model import Address, EngineState, EngineStatus, NodePlan, PodNetworks
+from kairos_core.model import Address, EngineState, EngineStatus, NodePlan, PodNetworks, Role
+
+if TYPE_CHECKING:
+    from kairos_core.interfaces.datastore import Datastore, Snapshot
 
 logger = logging.getLogger(__name__)
 
@@ -45,6 +52,11 @@ class EngineRunner:
         """True if Kubernetes was removed from this machine, and there has been no new plan since."""
         self.is_stopped = False
         """True if Kubernetes was stopped with its data intact, and there has been no new plan since."""
+        self.restored: Restore | None = None
+        """The completed restore, if there has been no other request since."""
+        self._restore: Restore | None = None
+        self._snapshots: dict[str, tuple[Path, Snapshot]] = {}  # by origin
+        self._changing = asyncio.Lock()
         self._engine = engine
         self._plan: NodePlan | None = None
         self._servers: tuple[Address, ...] = ()
@@ -54,16 +66,44 @@ class EngineRunner:
     @property
     def outlives_agent(self) -> bool:
         """True if Kubernetes is on this machine, and so keeps running after the agent exits."""
-        return self._plan is not None or (self._was_installed and not self._is_dismissing)
+        return self._plan is not None or self._restore is not None or (self._was_installed and not self._is_dismissing)
 
     def follow(self, plan: NodePlan) -> None:
         """Set the desired Kubernetes state (the plan) that the engine must apply from now on."""
         if plan != self._plan:
-            if self._plan is not None and (plan.role, plan.join) != (self._plan.role, self._plan.join):
+            is_other = self._plan is not None and (plan.role, plan.join) != (self._plan.role, self._plan.join)
+            if is_other or self._is_stopping:
                 self.status = EngineStatus(EngineState.STARTING)  # a ready Kubernetes still runs the old plan
-            self._plan, self._is_dismissing, self.is_dismissed = plan, False, False
-            self._is_stopping = self.is_stopped = False
+            self._request(plan=plan)
+
+    def restore(self, request: Restore) -> None:
+        """Replace this machine's datastore with a snapshot, as soon as `offer_snapshot` has provided it."""
+        if self._restore is not None and self._restore.origin == request.origin:
+            self._restore = request
+        else:
+            self.status = EngineStatus(EngineState.STARTING)
+            self._request(restore=request)
+
+    def offer_snapshot(self, origin: str, directory: Path, snapshot: Snapshot) -> None:
+        """Provide the snapshot for the restore with this origin. It replaces any snapshot that was offered before."""
+        if origin not in self._snapshots and self._restore is not None:
             self._new_plan.set()
+        self._snapshots = {origin: (directory, snapshot)}
+
+    async def prepare_growth(self) -> None:
+        """Prepare this master's datastore for more masters; no plan is applied meanwhile. Raises EngineError."""
+        async with self._changing:
+            if self._plan is None or not self._plan.role.is_master:
+                raise EngineError("this machine is not a running master. See: kairos status")
+            await self._datastore().check_growth()
+            if self._plan.role is Role.MASTER:
+                await self._datastore().prepare_growth(replace(self._plan, role=Role.CLUSTER_INIT))
+
+    def _request(self, *, plan: NodePlan | None = None, restore: Restore | None = None) -> None:
+        """Replace the previous request, and forget its result."""
+        self._plan, self._restore, self.restored = plan, restore, None
+        self._is_dismissing = self.is_dismissed = self._is_stopping = self.is_stopped = False
+        self._new_plan.set()
 
     def use_servers(self, servers: tuple[Address, ...]) -> None:
         """Tell the engine about the API servers of live masters, if they changed. An empty list is not passed on."""
@@ -77,14 +117,16 @@ class EngineRunner:
     def dismiss(self) -> None:
         """Remove Kubernetes and its data from this machine."""
         if not self._is_dismissing:
-            self._plan, self._is_dismissing, self._is_stopping = None, True, False
-            self._new_plan.set()
+            self._request()
+            self._is_dismissing = True
 
     def stop(self) -> None:
         """Stop Kubernetes on this machine, but keep its data."""
         if not self._is_stopping:
-            self._plan, self._is_stopping = None, True
-            self._new_plan.set()
+            self._request()
+            self._is_stopping = True
+            if self.status.state is EngineState.FAILED:  # from now on, a failure means that it could not be stopped
+                self.status = EngineStatus(EngineState.STARTING)
 
     async def run(self) -> None:
         """Apply Kubernetes configurations and poll the status until cancelled. Kubernetes outlives the agent."""
@@ -103,16 +145,41 @@ class EngineRunner:
                 await self._new_plan.wait()
                 continue
             began = time.monotonic()
-            self._set(await self._poll_status())
+            status = await self._poll_status()
+            if not self._new_plan.is_set():  # otherwise it describes the previous request
+                self._set(status)
             is_steady = self.status.state in (EngineState.READY, EngineState.STOPPED)
             slowest = max(0.9 * slowest, time.monotonic() - began)
             await self._pause(LOOK_RUNNING if is_steady else min(LOOK_RUNNING, max(LOOK_STARTING, REST * slowest)))
 
     async def _execute(self) -> bool:
-        """Carry out the latest request (apply, stop or remove); return True on success."""
-        if self._plan is not None:
-            return await self._apply(self._plan)
-        return await (self._halt() if self._is_stopping else self._remove())
+        """Carry out the latest request (apply, restore, stop or remove); return True on success."""
+        async with self._changing:
+            if self._plan is not None:
+                return await self._apply(self._plan)
+            if self._restore is not None:
+                return await self._replace_data(self._restore)
+            return await (self._halt() if self._is_stopping else self._remove())
+
+    async def _replace_data(self, request: Restore) -> bool:
+        if request.origin not in self._snapshots or self.restored:
+            return True
+        logger.info("restoring the cluster's data")
+        return await self._attempt(self._restored(request))
+
+    async def _restored(self, request: Restore) -> None:
+        for prepare in self.preparations:  # a restore may already start Kubernetes
+            await prepare(request.plan)
+        plan = await self._datastore().restore(*self._snapshots[request.origin], request.plan)
+        if self._restore is not None and self._restore.origin == request.origin:
+            self.restored, self.status = Restore(request.origin, plan), EngineStatus(EngineState.STARTING)
+            self._changed()
+
+    def _datastore(self) -> Datastore:
+        datastore = self._engine.datastore()
+        if datastore is None:
+            raise EngineError(f"{type(self._engine).__name__} cannot restore or convert a cluster's datastore.")
+        return datastore
 
     async def _apply(self, plan: NodePlan) -> bool:
         logger.info("starting Kubernetes as %s", plan.role)
@@ -130,13 +197,14 @@ class EngineRunner:
     async def _halt(self) -> bool:
         logger.info("stopping Kubernetes")
         if await self._attempt(self._stopped()) and self._is_stopping:
-            self.is_stopped = True
+            self.is_stopped, self.status = True, EngineStatus(EngineState.STOPPED)
             self._changed()
         return self.is_stopped or not self._is_stopping
 
     async def _stopped(self) -> None:
-        service = await self._engine.service()
-        if service is not None:
+        if (datastore := self._engine.datastore()) is not None:
+            await datastore.stop_api()  # the API server may be a container, which outlives the service
+        elif (service := await self._engine.service()) is not None:
             await service.stop()
 
     async def _attempt(self, work: Awaitable[None]) -> bool:

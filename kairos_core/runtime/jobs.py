@@ -11,12 +11,14 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core.cluster import roles
+from kairos_core.cluster.continuation import has_current_data
 from kairos_core.cluster.fencing import is_disputed
 from kairos_core.cluster.view_builder import MAX_NAME
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.errors import KairosError
 from kairos_core.interfaces import Engine, Stream
+from kairos_core.interfaces.datastore import Snapshot
 from kairos_core.interfaces.job import ClusterInfo, Job, JobHost, Member
 from kairos_core.ledger.buckets import LEASES, PEERS, REPORTS, VALUES
 from kairos_core.model import EngineState, PeerId, Role
@@ -88,7 +90,13 @@ class NodeJobHost(JobHost):
         masters, last = frozenset(roles.masters(view, decision)), roles.assigned(view, decision)
         former = frozenset((decision.init, *decision.ha, *last.ha, *last.expelled)) - masters
         return ClusterInfo(
-            id=decision.cluster_id, generation=decision.generation, masters=masters, former_masters=former
+            id=decision.cluster_id,
+            generation=decision.generation,
+            masters=masters,
+            former_masters=former,
+            origin=decision.origin,
+            has_data=has_current_data(decision, actions.local.durable),
+            is_paused=decision.is_paused,
         )
 
     @property
@@ -110,6 +118,14 @@ class NodeJobHost(JobHost):
     def network_secret(self, purpose: str) -> bytes:
         # The prefix keeps a job's secrets apart from the core's.
         return self._keyring.secret(f"job {purpose}") if self._keyring else super().network_secret(purpose)
+
+    def offer_snapshot(self, origin: str, directory: Path, snapshot: Snapshot) -> None:
+        if self._reconciler.engine is not None:
+            self._reconciler.engine.offer_snapshot(origin, directory, snapshot)
+
+    async def prepare_growth(self) -> None:
+        engine = self._reconciler.engine
+        await (engine.prepare_growth() if engine is not None else super().prepare_growth())
 
     def job(self, name: str) -> Job | None:
         return self._jobs.get(name)

@@ -1,13 +1,15 @@
-"""Provides the data that the administrator's commands need before they sign an order. Read-only."""
+"""Provides the data that the administrator's commands need before they sign an order."""
 
 from __future__ import annotations
 
 import secrets
 from base64 import b64encode
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
-from kairos_core.cluster import roles
+from kairos_core.cluster import continuation, roles
+from kairos_core.cluster.fencing import is_disputed
 from kairos_core.cluster.ordered_state import draft_generation
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import View
@@ -54,6 +56,26 @@ class OrderPreview:
             return None
         return self._described(view, decision)
 
+    async def continue_cluster(self, change: continuation.Change, *, after: int, dry_run: bool) -> dict[str, Any]:
+        """Describe the generation that follows generation `after`, and continues the cluster with a change.
+
+        Without an operator key it begins now, unless `dry_run` is set. Raises ControlError, StoreError.
+        """
+        view, decision = self._reconciler.look(), self._reconciler.actions.decision
+        if decision is None or is_disputed(view, decision) or self._reconciler.actions.fenced_by is not None:
+            raise ControlError("this network has not agreed on one cluster yet. See: kairos doctor")
+        if not after == decision.generation == view.generation:
+            raise ControlError("another command has changed the cluster meanwhile. Check it first: kairos status")
+        following = continuation.draft(view, decision, change, int(self._driver.clock.now() * 1000))
+        if view.mandate is None and not dry_run:
+            try:
+                self._reconciler.steering.continue_as(following)
+            except ValueError as error:
+                raise ControlError(f"generation {following.generation} cannot begin: {error}") from error
+            self._driver.flush()
+            await self._driver.saved()
+        return self._described(view, following)
+
     def next_generation(self, *, force: bool) -> dict[str, Any]:
         """Describe the new cluster that would replace a lost cluster. Raises ControlError."""
         view, decision = self._reconciler.look(), self._reconciler.actions.decision
@@ -74,7 +96,9 @@ class OrderPreview:
             if (entry.author, entry.key.partition("/")[0]) == (peer, self._network_id):
                 with suppress(ValueError, KeyError, TypeError):
                     claims.append(Decision.decode(entry.content))
-        return max(claims, key=lambda claim: claim.generation, default=None)
+        latest, ours = max(claims, key=lambda claim: claim.generation, default=None), self._reconciler.actions.decision
+        # Older versions omit `continues`. Confirming their claim would make the restored data look outdated.
+        return ours if ours is not None and latest == replace(ours, continues=None) else latest
 
     def _described(self, view: View, decision: Decision) -> dict[str, Any]:
         masters = (decision.init, *decision.ha)

@@ -140,7 +140,8 @@ class ReconcilerDriver:
         seen = Observation(attached.used, attached.lan, attached.address, attached.error)
         if runner is None:
             return seen
-        return replace(seen, engine=runner.status, is_dismissed=runner.is_dismissed, is_stopped=runner.is_stopped)
+        seen = replace(seen, engine=runner.status, restored=runner.restored)
+        return replace(seen, is_dismissed=runner.is_dismissed, is_stopped=runner.is_stopped)
 
     async def _flush(self) -> Ready:
         """Save the node's state if the last input changed it, and return the next `Ready`. Raises StoreError."""
@@ -172,6 +173,8 @@ class ReconcilerDriver:
             self.engine.dismiss()
         elif self.engine is not None and actions.stop:
             self.engine.stop()
+        elif self.engine is not None and actions.restore is not None:
+            self.engine.restore(actions.restore)
         elif self.engine is not None and actions.plan is not None:
             self.engine.follow(actions.plan)
         if self.expeller is not None:

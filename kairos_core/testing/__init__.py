@@ -19,7 +19,6 @@ KIT = "kairos_testing"
 MOVED = {
     "simulator.description": "simulator.node",
     "simulator.upkeep": "simulator.node",
-    "simulator.kubernetes": "simulator.node",
     "simulator.notary": "simulator.verifier",
 }
 """Modules whose job another module of the kit does."""

@@ -4,6 +4,7 @@ from dataclasses import replace
 import pytest
 
 from kairos_core import SecretStr
+from kairos_core.cluster.local_state import Restore
 from kairos_core.errors import EngineError
 from kairos_core.model import Address, EngineState, EngineStatus, Join, NodePlan, PodNetworks, Role
 from kairos_core.runtime import engines as engines_module
@@ -264,3 +265,23 @@ def test_the_engine_is_notified_once_per_change_of_the_api_servers():
     for servers in ((first, second), (first, second), (), (second,)):
         runner.use_servers(servers)
     assert reported == [(first, second), (second,)]
+
+
+async def test_a_restore_waits_for_its_snapshot_and_is_retried_until_the_files_are_intact(run, tmp_path):
+    source = FakeEngine()
+    await source.apply(PLAN)
+    snapshot = await source.datastore().snapshot(tmp_path / "snapshot")
+    target = FakeEngine(cluster=FakeCluster())
+    runner, _, until = run(target)
+    runner.restore(Restore("wanted", PLAN))
+    runner.offer_snapshot("another", tmp_path / "snapshot", snapshot)
+    await asyncio.sleep(0.02)
+    assert (runner.restored, runner.status.state) == (None, EngineState.STARTING)
+    runner.offer_snapshot("wanted", tmp_path / "late", snapshot)
+    await until(EngineState.FAILED)
+    (tmp_path / "snapshot").rename(tmp_path / "late")
+    await until(EngineState.STARTING)
+    assert (runner.restored.origin, target.cluster.uid) == ("wanted", source.cluster.uid)
+    assert (await target.status()).state is EngineState.ABSENT, "only a plan starts Kubernetes"
+    runner.follow(runner.restored.plan)
+    assert runner.restored is None

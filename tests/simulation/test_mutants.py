@@ -11,6 +11,7 @@ from dataclasses import replace
 import pytest
 
 from kairos_core.cluster import (
+    continuation,
     controller,
     election,
     fencing,
@@ -310,6 +311,14 @@ def nothing_is_republished(patch: Patch) -> None:
     patch.setattr(Republisher, "plan", lambda *_: {})
 
 
+def a_restored_master_starts_without_data(patch: Patch) -> None:
+    patch.setattr(continuation, "must_restore", lambda *_: False)
+
+
+def an_old_master_is_not_fenced(patch: Patch) -> None:
+    patch.setattr(continuation, "is_outdated", lambda *_: False)
+
+
 FIRST_SEEDS = {nothing_is_republished: 78, the_larger_claim_stays: 18, signing_again_is_writing: 49}
 """The first seed to try, for bugs that few seeds expose."""
 
@@ -326,6 +335,8 @@ FIRST_SEEDS = {nothing_is_republished: 78, the_larger_claim_stays: 18, signing_a
         (no_signature_is_checked, "false_carriers", "reads forged"),
         (keeps_its_votes, "new_generations", "follows a decision of generation"),
         (discards_its_control_plane, "new_generations", "gives up the control plane"),
+        (a_restored_master_starts_without_data, "restores", "starts an API server with the data"),
+        (an_old_master_is_not_fenced, "restores", "keeps serving"),
         (both_clusters_stay, "two_clusters_meet", "not fenced off"),
         (fenced_still_offers, "two_clusters_meet", "fenced off and shares"),
         (any_round_is_accepted, "absurd_claims", "after the last fault"),

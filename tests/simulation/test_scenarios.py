@@ -54,6 +54,7 @@ def test_many_machines_join_through_a_few_known_peers(machines: int) -> None:
         ("departures", 268420142),  # the first master crashes before it has saved its role assignments
         ("departures", 42429435),  # a node restarts after uninstalling Kubernetes, before it has left
         ("new_generations", 203313621),  # a partitioned node sees its former master request the generation after next
+        ("restores", 76),  # a second order for the same generation arrives while an old master is being removed
         ("long_absences", 303),  # two nodes that joined after the proposal expired form a quorum
     ],
 )

@@ -28,7 +28,7 @@ BUDGET = "stand-in/budget"
 
 NODES = ("node", "nodes", "no")
 
-_OBJECTS = {word: kind for kind, (_, plural) in KINDS.items() for word in (kind.lower(), plural)}
+_OBJECTS = {word: kind for kind, (_, plural) in KINDS.items() if kind != "Node" for word in (kind.lower(), plural)}
 _SHORT = {"o": "output", "n": "namespace", "f": "filename"}
 _EVERYWHERE = {"namespace": "value", "kubeconfig": "value", "request-timeout": "time"}
 _FLAGS = {

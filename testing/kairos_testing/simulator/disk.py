@@ -27,6 +27,8 @@ class SimulatedDisk:
     orders: list[bytes] = field(default_factory=list, repr=False)
     roll: Mapping[str, Any] | None = None
     has_kubernetes: bool = False
+    datastore: str | None = field(default=None, kw_only=True)  # the control plane's data; see `datastore_of`
+    is_api_stopped: bool = field(default=False, kw_only=True)  # the API server does not start with the machine
     _previous: DurableState | None = None
     _young: deque[tuple[float, Place, bytes | None]] = field(default_factory=deque, repr=False)  # with the old bytes
 
@@ -65,5 +67,5 @@ class SimulatedDisk:
         """Erase the disk except for the node's identity. If `identity` is given, it replaces the old one."""
         self.identity = identity or self.identity
         self.durable, self._previous, self.entries, self.has_kubernetes = durable, None, {}, False
-        self.orders, self.roll = [], None
+        self.orders, self.roll, self.datastore = [], None, None
         self._young.clear()

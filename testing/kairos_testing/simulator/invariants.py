@@ -4,6 +4,8 @@ At most one node initialises a cluster in each generation. A decision never chan
 generation. No ballot gets votes for two values. No node runs in a role that the decision does not give it. No control
 plane is discarded unless an administrator requests it. Nothing is published or started before it is saved. After the
 network heals, all nodes agree.
+
+A node that knows of a restore serves only the restored data, and joins only the restored cluster's masters.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from kairos_core.cluster.paxos import Ballot, Decision
 from kairos_core.deprecation import keep_old_names
 from kairos_core.ledger.entry import Entry
 from kairos_core.model import PeerId, Role
+from kairos_testing.simulator.kubernetes import datastore_of
 from kairos_testing.simulator.node import Environment, SimulatedNode
 
 Generation = tuple[str, int]
@@ -62,10 +65,16 @@ class InvariantChecker:
             self._world.note(node, f"takes the role {after.role or 'none yet'}")
         if decision is not None and after.plan is not None:
             self._took_role(node, after, decision)
+        if decision is not None and decision.continues is not None:
+            self._continued(node, after, decision)
 
     def started(self, node: SimulatedNode, actions: Actions) -> None:
         """Check the invariants when a node starts Kubernetes. A node that joins no API server creates a new cluster."""
         self.joined(node)
+        if actions.decision is not None and actions.decision.continues is not None:
+            if node.kubernetes.serves not in (None, datastore_of(actions.decision)):
+                raise self._violation(f"{node.name} starts an API server with the data {node.kubernetes.serves}")
+            return
         if actions.plan is None or actions.plan.join is not None or actions.decision is None:
             return
         durable = actions.local.durable
@@ -87,6 +96,8 @@ class InvariantChecker:
         is_asked = (
             is_leaving or who.peer in master.view().revoked or (who.cluster_id, who.peer) in node.view().departures
         )
+        # A fenced master withdraws its request when it hears of a later restore, which the remover may not know yet.
+        is_asked |= who.stopped and node.actions.decision is not None and node.actions.decision.continues is not None
         since = master.actions.local.absent.get(who.peer, self._world.now)
         decision = self.begun.get(who.cluster_id)
         is_wiped = decision is not None and roles.is_without_disk(master.view(), decision, who.peer)
@@ -114,6 +125,18 @@ class InvariantChecker:
         if is_of_it and (runs, node.peer) not in self._expelled and node.peer not in node.view().revoked:
             raise self._violation(f"{node.name} removes Kubernetes, and no master has removed it from {runs}")
 
+    def _continued(self, node: SimulatedNode, after: Actions, decision: Decision) -> None:
+        """Check that a node offers and uses only one cluster: the one with the data of its current generation."""
+        is_outdated = node.kubernetes.serves not in (None, datastore_of(decision))
+        if is_outdated and not after.stop:
+            raise self._violation(f"{node.name} knows of a restore, and keeps serving {node.kubernetes.serves}")
+        if decision.is_paused and node.kubernetes.serves and not after.stop:
+            raise self._violation(f"{node.name} keeps serving while the cluster is paused")
+        if after.plan is not None and after.plan.join is not None:
+            server = next(other for other in self._world.nodes if f"//{other.address.host}:" in after.plan.join.server)
+            if server.peer not in roles.masters(node.steering.view, decision):
+                raise self._violation(f"{node.name} joins {server.name}, which is no longer a master")
+
     def _kept(self, node: SimulatedNode, before: Actions, after: Actions) -> None:
         served, durable = before.local.durable.served, after.local.durable
         is_out = durable.runs is None and (served, node.peer) in self._expelled
@@ -128,6 +151,8 @@ class InvariantChecker:
     def _learnt(self, node: SimulatedNode, decision: Decision) -> None:
         generation = _generation(node, decision)
         self._world.note(node, f"learns that {decision.init.short} initialises {decision.cluster_id}")
+        if decision.continues is not None:
+            return  # not elected: of two orders for one generation, the later one wins
         first = self.decided.setdefault(generation, decision)
         if first != decision and not self.allows_rivals:
             raise self._violation(

@@ -17,12 +17,12 @@ from kairos_core.cluster.durable_state import DurableState, Leaving
 from kairos_core.cluster.election import Rules
 from kairos_core.cluster.node_removal import NodeRemoval
 from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.view import RemovalStatus, View
+from kairos_core.cluster.view import View
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.gossip.state_machine import Gossip
 from kairos_core.ledger.entry import Entry
-from kairos_core.model import Address, Attachment, EngineState, EngineStatus, PeerId, Role
+from kairos_core.model import Address, Attachment, PeerId, Role
 from kairos_core.node.dialer import Dial
 from kairos_core.node.enrollment import TrustState
 from kairos_core.node.network_time import NetworkTime
@@ -35,6 +35,7 @@ from kairos_testing.simulator.alarm import NEVER, Alarm
 from kairos_testing.simulator.cpu import BATCH, INPUT_COST, SOCKET_BUFFER, Cpu
 from kairos_testing.simulator.disk import SimulatedDisk
 from kairos_testing.simulator.etcd import Etcd
+from kairos_testing.simulator.kubernetes import SimulatedKubernetes
 from kairos_testing.simulator.network import SimulatedNetwork
 from kairos_testing.simulator.verifier import SharedVerifier, VouchingLedger
 
@@ -45,21 +46,6 @@ pause is a multiple of it."""
 
 SLOW_SAVE = 0.3
 """The maximum seconds of a slow save, on a machine with `fragility`."""
-
-START, END, EXPULSION = 1.0, 0.5, 0.8
-"""Virtual seconds to start Kubernetes, to uninstall it, and to remove a node from the cluster."""
-
-RETURNS = 0.3
-"""The fraction of removed nodes that rejoin on their own while their Kubernetes still runs."""
-
-KUBECONFIG = SecretStr("an administrator")
-READY_WORKER = EngineStatus(EngineState.READY)
-
-REJOINS = 5.0
-"""The maximum virtual seconds from boot until a server that was removed from etcd rejoins it."""
-
-JOIN_RETRY = 1.0
-"""Virtual seconds between retries of a master that etcd did not add, or that has lost its quorum."""
 
 
 class Observer(Protocol):
@@ -382,6 +368,7 @@ class SimulatedNode:
             engine=kubernetes.status(self.actions.local.engine),
             is_dismissed=kubernetes.is_dismissed,
             is_stopped=kubernetes.is_stopped,
+            restored=kubernetes.restored,
         )
 
     def _try_to_save(self, durable: DurableState) -> None:
@@ -450,98 +437,3 @@ class SimulatedNode:
         self.flush()
         self.world.note(self, "has left")
         self.later(DEPARTURE_TIME, lambda: self.wipe(keep_identity=False))
-
-
-class SimulatedKubernetes:
-    """A node's simulated Kubernetes, which starts, removes nodes and is uninstalled after fixed delays."""
-
-    def __init__(self, node: SimulatedNode) -> None:
-        self.is_dismissed = self.is_stopped = False
-        self._node = node
-        self._runs: tuple[str | None, bool] | None = None
-        self._served = EngineStatus(EngineState.READY)  # as a master
-        self._ready_at: float | None = None
-        self._is_ending = False
-        self._expelling: set[NodeRemoval] = set()
-
-    def status(self, before: EngineStatus) -> EngineStatus:
-        """Return the status of the simulated Kubernetes. While it is not ready, return the argument `before`."""
-        if self._ready_at is None or self._node.world.now < self._ready_at or self._runs is None:
-            return before
-        cluster_id, serves = self._runs
-        if not serves or cluster_id is None:
-            return READY_WORKER
-        etcd = self._node.world.etcd
-        if etcd.join(self._node, cluster_id) and etcd.has_quorum(self._node, cluster_id):
-            return self._served
-        self._node.later(JOIN_RETRY, self._node.look_soon)
-        return EngineStatus(EngineState.STARTING)
-
-    def carry_out(self, actions: Actions) -> None:
-        durable = actions.local.durable
-        if actions.plan is not None and self._runs != (durable.runs, durable.serves):
-            self._start(actions)
-        if actions.stop and not self.is_stopped:
-            self._runs, self._ready_at, self.is_stopped = None, None, True
-            self._node.look_soon()
-        if actions.dismiss and not self._is_ending:
-            self._is_ending = True
-            self._node.later(END, self._end)
-        for who in actions.expel:
-            if who not in self._expelling:
-                self._expelling.add(who)
-                self._node.later(EXPULSION, partial(self._expel, who))
-
-    def _start(self, actions: Actions) -> None:
-        node, durable = self._node, actions.local.durable
-        self._runs, self._is_ending = (durable.runs, durable.serves), False
-        self.is_dismissed = self.is_stopped = False
-        node.disk.has_kubernetes = True
-        plan = actions.plan
-        assert plan is not None
-        token = plan.join.token if plan.join else plan.cluster_token
-        self._served = replace(self._served, join_token=token, worker_token=plan.worker_token, kubeconfig=KUBECONFIG)
-        self._ready_at = node.world.now + START
-        node.later(START, node.look_soon)
-        node.world.watch.started(node, actions)
-
-    def _end(self) -> None:
-        self._node.world.watch.ended(self._node)
-        self._runs, self._ready_at, self.is_dismissed = None, None, True
-        self._node.disk.has_kubernetes = False
-        self._node.look_soon()
-
-    def _expel(self, who: NodeRemoval) -> None:
-        node = self._node
-        self._expelling.discard(who)
-        if not node.world.etcd.has_quorum(node, who.cluster_id):
-            node.later(JOIN_RETRY, node.look_soon)
-            return
-        if who.is_revoked:  # the controller keeps requesting this removal
-            self._expelling.add(who)
-        node.world.watch.expelled(node, who)
-        node.world.etcd.remove(who.peer, who.cluster_id)
-        node.steering.bid_farewell(who, RemovalStatus(is_done=True, stopped=who.stopped))
-        node.flush()
-
-    def was_expelled(self) -> None:
-        """Sometimes make a removed node rejoin, as if Kubernetes restarted before the node learned of its removal."""
-        random = self._node.world.random
-        if self._runs is not None and random.random() < RETURNS:
-            self._node.later(random.uniform(0.0, 2 * END), self._return)
-
-    def started_with_machine(self) -> None:
-        """Start Kubernetes at boot, as an init system does, even if the cluster has removed this node meanwhile."""
-        served = self._node.durable.served if self._node.disk.has_kubernetes else None
-        if served and self._node.peer not in self._node.world.etcd.voters(served):
-            self._node.later(self._node.world.random.uniform(0.0, REJOINS), partial(self._rejoin, served))
-
-    def _rejoin(self, cluster_id: str) -> None:
-        if self._node.disk.has_kubernetes and not self.is_stopped and self._node.durable.served == cluster_id:
-            self._node.world.etcd.join(self._node, cluster_id)
-
-    def _return(self) -> None:
-        if self._runs is not None:
-            self._node.world.watch.joined(self._node)
-            if self._runs[1] and self._runs[0] is not None:
-                self._node.world.etcd.join(self._node, self._runs[0])

@@ -11,7 +11,7 @@ from dataclasses import replace
 from kairos_core.cluster.election import Rules
 from kairos_core.deprecation import keep_old_names
 from kairos_core.model import Role
-from kairos_testing.simulator import absent, departing, hostile, operated, rotating, stolen
+from kairos_testing.simulator import absent, departing, hostile, operated, restoring, rotating, stolen
 from kairos_testing.simulator.cpu import Cpu
 from kairos_testing.simulator.invariants import unsettled
 from kairos_testing.simulator.network import Conditions
@@ -33,7 +33,18 @@ from kairos_testing.simulator.scenario import (
 )
 from kairos_testing.simulator.world import World
 
-__all__ = ["SCENARIOS", "Scenario", "absent", "big_network", "departing", "hostile", "operated", "rotating", "stolen"]
+__all__ = [
+    "SCENARIOS",
+    "Scenario",
+    "absent",
+    "big_network",
+    "departing",
+    "hostile",
+    "operated",
+    "restoring",
+    "rotating",
+    "stolen",
+]
 
 YEAR = 365 * 86_400.0
 

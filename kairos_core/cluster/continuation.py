@@ -1,0 +1,143 @@
+"""Continues a cluster in a new generation: to restore it, to pause its API, or to give it more masters. No I/O.
+
+Such a generation keeps the cluster ID, so workers keep their pods. It has no election: with an operator key it is a
+signed order; without one it is an entry in the bucket `continuations`, which any member may write and all repeat.
+
+Each restore has a random ID, the *origin* of the data from then on. A master saves the origin of the data on its disk.
+If that differs from the current origin, its data is *outdated*:
+
+- The first master starts nothing until it has restored the snapshot with the new origin, and has saved that fact.
+- Any other master stops its API server and rejoins as a worker, which moves its data aside.
+
+So no master serves an empty or outdated datastore once it knows of the restore.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, replace
+
+from kairos_core.cluster import roles
+from kairos_core.cluster.durable_state import DurableState
+from kairos_core.cluster.paxos import Continuation, Decision
+from kairos_core.cluster.view import View
+from kairos_core.errors import ControlError
+from kairos_core.model import PeerId, Role
+
+FEATURE = "continuation"
+"""A node lists this in the `reads` of its `peers` entry if its version follows these rules."""
+
+RESTORING = "(restoring)"
+"""The origin that a master saves while it replaces its data. No generation has it, so that data is never served."""
+
+WAITING = "restoring the cluster's data from a backup. If this never ends, run again: kairos restore"
+NO_DATA = "this master does not have the cluster's data, and will not start an empty cluster. Run: kairos restore"
+FENCED = "the cluster was restored on another master. This one keeps its old data, and joins again as a worker"
+PAUSED = (
+    "the API server is paused for a move or a restore. To continue, run that command again. To cancel it: "
+    "kairos cluster move-master --cancel"
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Change:
+    """What an administrator wants to change in the next generation. An empty change ends a pause."""
+
+    restore: tuple[PeerId, str] | None = None
+    """The node that becomes the only master, and the origin of the snapshot that it restores."""
+    add: tuple[PeerId, ...] = ()
+    """The nodes that become additional masters."""
+    pause: bool = False
+
+
+def has_current_data(decision: Decision, durable: DurableState) -> bool:
+    """Return True if this disk has the cluster's control plane, and no restore has replaced its data since."""
+    return durable.served == decision.cluster_id and durable.origin == decision.origin
+
+
+def is_outdated(decision: Decision, durable: DurableState) -> bool:
+    """Return True if this disk has a control plane of the cluster whose data a restore has replaced."""
+    return durable.served == decision.cluster_id and durable.origin != decision.origin
+
+
+def must_restore(decision: Decision, durable: DurableState) -> bool:
+    """Return True if the first master of a continued cluster lacks the data, and so would start an empty cluster."""
+    return decision.continues is not None and not has_current_data(decision, durable)
+
+
+def draft(view: View, decision: Decision, change: Change, serial: int) -> Decision:
+    """Return the next generation of a cluster. Of two with the same number, the one with the higher `serial` wins.
+
+    Raises ControlError if a node could not take its new role.
+    """
+    if change.restore is not None:
+        first, origin = change.restore
+        _check_can_be_master(view, decision, first)
+        # etcd restarts with one member. No position is vacant, so no node can make itself a master.
+        others, wanted = list[PeerId](), None if decision.masters is None else 0
+    else:
+        first, *others = _current_masters(view, decision)
+        for peer in change.add:
+            _check_can_be_master(view, decision, peer)
+            if view.overrides.get(peer) is Role.WORKER:
+                name = _name(view, peer)
+                raise ControlError(f"the role of {name} is set to worker. First run: kairos role set {name} auto")
+        others, origin = list(dict.fromkeys(p for p in (*others, *change.add) if p != first)), decision.origin
+        wanted = len(others) if change.add else decision.masters
+    is_same_disk = change.restore is None and first == decision.init and first not in view.nodes
+    following = replace(
+        decision,
+        init=first,
+        incarnation=decision.incarnation if is_same_disk else view.nodes[first].incarnation,
+        ha=tuple(others),
+        masters=wanted,
+        generation=view.generation + 1,
+        round=serial,
+        continues=Continuation(origin, is_paused=change.pause),
+    )
+    _check_versions(view, decision, following)
+    return following
+
+
+def _current_masters(view: View, decision: Decision) -> list[PeerId]:
+    """Return the masters, beginning with the one that is first master in the next generation. Raises ControlError."""
+    masters = roles.masters(view, decision)
+    listed = [peer for peer in dict.fromkeys((decision.init, *roles.ha_masters(view, decision))) if peer in masters]
+    is_kept = decision.init not in roles.assigned(view, decision).expelled
+    if is_kept and not roles.is_gone(view, decision, decision.init, ()):
+        return listed
+    for peer in listed:
+        node = view.nodes.get(peer)
+        if peer in view.alive and node and (node.serves, node.origin) == (decision.cluster_id, decision.origin):
+            return [peer, *(other for other in listed if other != peer)]
+    raise ControlError("no master with the cluster's data is online. Start one, or run: kairos restore")
+
+
+def _check_can_be_master(view: View, decision: Decision, peer: PeerId) -> None:
+    if peer not in view.candidates():
+        is_left_out = peer in view.alive and peer in view.nodes
+        why = "is a bridge, is leaving or has the role none" if is_left_out else "is not online in this cluster"
+        raise ControlError(f"{_name(view, peer)} cannot become a master: it {why}. See: kairos role list")
+    if (serves := view.nodes[peer].serves) not in ("", decision.cluster_id):
+        raise ControlError(
+            f"{_name(view, peer)} has the control plane of the abandoned cluster {serves}. Choose another node"
+        )
+
+
+def _check_versions(view: View, decision: Decision, following: Decision) -> None:
+    """Raise ControlError if an online node is too old for its part.
+
+    An old master would create an empty cluster, or keep serving outdated data. An old worker follows a signed order,
+    but does not read the bucket `continuations`.
+    """
+    masters = {*roles.masters(view, decision), following.init, *following.ha}
+    concerned = masters & view.alive if view.mandate is not None else view.candidates()
+    old = sorted(_name(view, p) for p in concerned if p in view.nodes and FEATURE not in view.nodes[p].reads)
+    if old:
+        raise ControlError(f"Kairos on {', '.join(old)} is too old for this. Upgrade it there first")
+
+
+def _name(view: View, peer: PeerId) -> str:
+    """Return a node's name for a message or a command, or its short peer ID if the name is not a host name."""
+    name = view.nodes[peer].name if peer in view.nodes else ""
+    return name if re.fullmatch(r"\w[\w.-]*", name) else peer.short

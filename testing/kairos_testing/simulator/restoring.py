@@ -1,0 +1,188 @@
+"""Scenarios that continue a cluster in a new generation: restores, moves of the master, and growth."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+
+from kairos_core.cluster import continuation, roles
+from kairos_core.cluster.continuation import Change
+from kairos_core.cluster.election import Rules
+from kairos_core.cluster.paxos import Decision
+from kairos_core.errors import ControlError
+from kairos_core.trust.signed_orders import GENERATION
+from kairos_testing.simulator.governed import GovernedNode, give
+from kairos_testing.simulator.invariants import Violation, unsettled
+from kairos_testing.simulator.kubernetes import datastore_of
+from kairos_testing.simulator.node import SimulatedNode
+from kairos_testing.simulator.scenario import AGREE, revive, scenario, split
+from kairos_testing.simulator.world import World
+
+
+def restores(world: World) -> None:
+    """The cluster is restored on other machines, during partitions and crashes, and the old masters return.
+
+    The administrator may restore again on the other side of a partition, without knowing of the first restore.
+    """
+    nodes = _form(world, world.random.choice((None, None, 2)))
+    for _ in range(world.random.randint(1, 2)):
+        _lose_masters(world, nodes)
+        _restore_anywhere(world)
+        for _ in range(world.random.randint(0, 3)):
+            _disturb(world, nodes)
+            if world.random.random() < 0.25:
+                _restore_anywhere(world)
+        _recover(world, nodes)
+
+
+scenario(restores, weight=3)
+
+
+def moves_and_growth(world: World) -> None:
+    """The only master moves, or its move is cancelled. Then the cluster grows, and survives the loss of that master."""
+    nodes = _form(world, None)
+    [master] = _serving(world)
+    _order(world, master, Change(pause=True))
+    for _ in range(world.random.randint(0, 2)):
+        _disturb(world, nodes)
+    _recover(world, nodes, is_paused=True)
+    target = world.random.choice(nodes)
+    _order(
+        world, master, Change() if target is master else Change(restore=(target.peer, world.random.randbytes(4).hex()))
+    )
+    _disturb(world, nodes)
+    _recover(world, nodes)
+    added = world.random.sample([node for node in nodes if node is not target], 2)
+    _order(world, target, Change(add=tuple(node.peer for node in added)))
+    _disturb(world, nodes)
+    _recover(world, nodes)
+    target.crash()
+    world.run(until=world.now + 5.0)
+    if lost := [node.name for node in added if node.actions.phase != "ready" or not node.durable.served]:
+        raise Violation(f"{', '.join(lost)} did not survive the loss of the first master as masters")
+
+
+scenario(moves_and_growth, weight=3)
+
+
+def _form(world: World, ha_masters: int | None) -> list[SimulatedNode]:
+    """Form a cluster. Half of the networks have an operator key."""
+    if world.random.random() < 0.5:
+        world.node_type = GovernedNode
+    count = world.random.choice((4, 5) if ha_masters else (3, 4))
+    rules = Rules("kairos", quorum=count // 2 + 1, nodes_to_start=count, expected=count, ha_masters=ha_masters)
+    nodes = [world.add(rules) for _ in range(count)]
+    world.meet_all(within=0.5)
+    world.settle(AGREE)
+    world.after_crash = lambda node: world.at(world.now + world.random.uniform(0.1, 3.0), lambda: revive(world, node))
+    return nodes
+
+
+def _serving(world: World) -> list[SimulatedNode]:
+    return [node for node in world.up() if node.kubernetes.serves]
+
+
+def _lose_masters(world: World, nodes: list[SimulatedNode]) -> None:
+    """Partition most masters from the other nodes, crash them, or erase their disks. Or leave them running."""
+    masters, fault = _serving(world), world.random.random()
+    lost = world.random.sample(masters, world.random.randint(len(masters) // 2 + 1, len(masters)))
+    if fault < 0.35:
+        world.part(lost)
+    elif fault < 0.9:
+        for node in lost:
+            (node.crash if fault < 0.7 else node.wipe)()
+    world.run(until=world.now + world.random.choice((0.1, 8.0)))
+
+
+def _restore_anywhere(world: World) -> None:
+    """Order a restore through any node, onto any node that it sees. The command may refuse."""
+    asking = world.random.choice(world.up() or world.nodes)
+    if asking.is_up and (candidates := asking.view().candidates()):
+        with suppress(ControlError):
+            _order(world, asking, Change(restore=(world.random.choice(candidates), world.random.randbytes(4).hex())))
+
+
+def _order(world: World, node: SimulatedNode, change: Change) -> None:
+    """Begin the next generation through a node, as the commands do. Raises ControlError."""
+    view, decision = node.view(), node.actions.decision
+    if decision is None or decision.generation != view.generation:
+        raise ControlError("the node does not know its cluster yet")
+    following = continuation.draft(view, decision, change, int(world.now * 1000))
+    world.note(node, f"orders generation {following.generation}: {change}")
+    if isinstance(node, GovernedNode):
+        give(node, GENERATION, f"kairos/{following.generation}", following.encode())
+    else:
+        node.steering.continue_as(following)
+        node.flush()
+    world.run(until=world.now + 0.1)  # the command returns after the agent has saved its ledger
+
+
+def _disturb(world: World, nodes: list[SimulatedNode]) -> None:
+    """Let a random time pass, then partition the network, restart a machine, or make one crash at a random step."""
+    world.run(until=world.now + world.random.choice((0.05, 0.6, 4.0)) * world.random.random())
+    node, fault = world.random.choice(nodes), world.random.random()
+    if fault < 0.35:
+        split(world, nodes)
+    elif fault < 0.7:
+        node.crash()
+        revive(world, node)
+    else:
+        node.fragility = 0.15
+        revive(world, node)
+    world.run(until=world.now + world.random.uniform(0.0, 3.0))
+
+
+def _recover(world: World, nodes: list[SimulatedNode], *, is_paused: bool = False) -> None:
+    """End all faults, and wait until all nodes use one cluster with the latest data."""
+    for node in nodes:
+        node.fragility = 0.0
+        revive(world, node)
+    world.heal()
+    world.meet_all(within=2.0)
+    world.settle(AGREE, complaints=_disagreements)
+    if is_paused:
+        world.settle(AGREE, complaints=lambda _: (f"{node.name} serves during a pause" for node in _serving(world)))
+        return
+    while _needs_restore(world):
+        _restore_anywhere(world)
+        world.settle(AGREE, complaints=_disagreements)
+    world.settle(AGREE, complaints=_unrestored)
+
+
+def _latest(world: World) -> Decision:
+    decision = world.nodes[0].actions.decision
+    assert decision is not None
+    return decision
+
+
+def _needs_restore(world: World) -> bool:
+    """Return True if no restore was ordered after disks were erased, or if the restore's target was among them."""
+    decision = _latest(world)
+    return not any((n.peer, n.durable.incarnation) == (decision.init, decision.incarnation) for n in world.nodes) or (
+        decision.continues is None and any(n.peer in decision.ha and not n.durable.served for n in world.nodes)
+    )
+
+
+def _disagreements(world: World) -> Iterator[str]:
+    running = world.up()
+    if len({node.ledger.digest for node in running}) > 1 or any(len(n.view().alive) < len(running) for n in running):
+        yield "the ledgers or the lists of live nodes differ"
+    elif len({node.view().confirmed for node in running}) > 1:
+        yield "the nodes know different orders"
+    elif any(
+        node.actions.decision is None or node.view().confirmed not in (None, node.actions.decision) for node in running
+    ):
+        yield "a node does not follow the latest order"
+
+
+def _unrestored(world: World) -> Iterator[str]:
+    yield from unsettled(world)
+    decision = _latest(world)
+    masters = roles.masters(world.nodes[0].view(), decision)
+    if (serving := {node.peer for node in _serving(world)}) != masters:
+        yield f"{len(serving)} API servers run, and the cluster has {len(masters)} masters"
+    for node in world.up():
+        if node.kubernetes.serves not in (None, datastore_of(decision)):
+            yield f"{node.name} still serves the datastore {node.kubernetes.serves}"
+        if node.durable.is_demoted or node.actions.phase != "ready":
+            yield f"{node.name} has not joined again: {node.actions.message}"

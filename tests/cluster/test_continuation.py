@@ -1,0 +1,157 @@
+"""A generation that continues a cluster never serves an empty or outdated datastore."""
+
+from dataclasses import replace
+
+import pytest
+
+from kairos_core import SecretStr
+from kairos_core.cluster import continuation
+from kairos_core.cluster.continuation import Change, draft
+from kairos_core.cluster.controller import Actions, DurableState, LocalState, Spec, reconcile
+from kairos_core.cluster.election import Moment, Rules
+from kairos_core.cluster.join_token_versions import JoinToken
+from kairos_core.cluster.local_state import Restore
+from kairos_core.cluster.node_removal import NodeRemoval
+from kairos_core.cluster.paxos import Ballots, Continuation, Decision
+from kairos_core.cluster.view import ApiServer, NodeEntry, OrderedState, RemovalStatus, Report, View
+from kairos_core.errors import ControlError
+from kairos_core.model import Attachment, EngineState, EngineStatus, PeerId, Role
+
+A, B, C, D = PEERS = tuple(PeerId(bytes([n]) * 32) for n in range(1, 5))
+ID = "kairos-1"
+FIRST = Decision(ID, A, "1")
+RESTORED = Decision(ID, B, "1", generation=2, continues=Continuation("x1"))
+READY = EngineStatus(EngineState.READY)
+WORKER_TOKEN = SecretStr("workers")
+
+
+def view(me: PeerId, decision: Decision = FIRST, *, old: tuple[PeerId, ...] = (), **changes: object) -> View:
+    """Four nodes called a to d, with an operator key. A has the original control plane; `old` run an old version."""
+    nodes = {
+        peer: NodeEntry(peer, name, incarnation="1", node=name, serves=ID if peer == A else "")
+        for peer, name in zip(PEERS, "abcd", strict=True)
+    }
+    nodes = {
+        peer: node if peer in old else replace(node, reads=(continuation.FEATURE,)) for peer, node in nodes.items()
+    }
+    reports = {peer: Report(role="master" if peer == decision.init else "worker", engine="ready") for peer in PEERS}
+    servers = (ApiServer(A, ID, "10.1.0.1"), ApiServer(B, ID, "10.1.0.2"))
+    made = View(me, decision.generation, nodes=nodes, alive=frozenset(PEERS), reports=reports, servers=servers)
+    return replace(made, **{"mandate": OrderedState(cluster=decision), **changes})
+
+
+def local(me: PeerId) -> LocalState:
+    """The state of a node that runs in the first generation."""
+    durable = DurableState("1", Ballots(decided=FIRST), ID if me == A else None, "abcd"[PEERS.index(me)], runs=ID)
+    made = LocalState(replace(durable, serves=me == A), attachment=Attachment("eth0", "10.0.0.1"), engine=READY)
+    return replace(made, join_token=JoinToken(SecretStr("K10")), worker_token=WORKER_TOKEN)
+
+
+def step(state: View, before: LocalState, **observed: object) -> Actions:
+    spec = Spec("n", Rules("kairos", "1"), make_token=lambda: SecretStr("random"))
+    return reconcile(state, spec, replace(before, **observed), Moment(0.0, lambda: 0.5))
+
+
+def restored(waiting: Actions, origin: str = "x1") -> Restore:
+    return Restore(origin, replace(waiting.restore.plan, cluster_token=SecretStr("masters"), worker_token=WORKER_TOKEN))
+
+
+def test_the_new_master_starts_only_after_its_snapshot_is_restored_and_keeps_its_tokens() -> None:
+    state = view(B, RESTORED)
+    waiting = step(state, local(B))
+    assert (waiting.plan, waiting.restore.origin, waiting.restore.plan.role) == (None, "x1", Role.MASTER)
+    assert (waiting.local.engine.state, waiting.share) == (EngineState.STARTING, {})
+    assert step(state, waiting.local, restored=restored(waiting, "another")).plan is None
+    running = step(state, waiting.local, restored=restored(waiting), worker_token=None)
+    assert (running.restore, running.plan.join, running.plan.worker_token) == (None, None, WORKER_TOKEN)
+    after_restart = step(state, LocalState(running.local.durable, attachment=running.local.attachment))
+    assert (after_restart.restore, after_restart.plan) == (None, running.plan)
+
+
+def test_a_master_that_was_interrupted_during_a_restore_does_not_trust_its_earlier_data() -> None:
+    own = replace(RESTORED, init=A)
+    stopping = step(view(A, own), local(A))
+    assert (stopping.stop, stopping.restore) == (True, None)
+    restoring = step(view(A, own), stopping.local, is_stopped=True)
+    assert restoring.restore is not None
+    rival = step(view(A, replace(own, continues=Continuation())), restoring.local)
+    assert (rival.plan, rival.stop, rival.message) == (None, True, continuation.NO_DATA)
+
+
+def test_a_worker_moves_to_the_restored_master_and_is_never_stopped() -> None:
+    joined = step(view(C), local(C))
+    assert joined.plan.join.server == "https://10.1.0.1:6443"
+    moved = step(view(C, RESTORED), joined.local)
+    assert (moved.plan.join.server, moved.stop, moved.dismiss) == ("https://10.1.0.2:6443", False, False)
+
+
+@pytest.mark.parametrize("requested", [None, Role.MASTER])
+def test_the_old_master_stops_and_rejoins_as_a_worker_once_its_node_is_deleted(requested: Role | None) -> None:
+    state = view(A, RESTORED, overrides={A: requested} if requested else {})
+    stopping = step(state, local(A))
+    assert (stopping.stop, stopping.dismiss, stopping.plan) == (True, False, None)
+    stopped = step(state, stopping.local, is_stopped=True)
+    assert stopped.plan is None
+    assert [each.value for each in stopped.publish if each.bucket == "clusters"] == [None]
+    removed = replace(state, farewells={(ID, A, B): RemovalStatus(is_done=True, stopped=True)})
+    assert step(removed, stopped.local).plan.role is Role.WORKER
+
+
+def test_the_restored_master_removes_a_machine_that_was_revoked_after_the_backup() -> None:
+    state = view(B, RESTORED, mandate=OrderedState(revoked={D: "d"}, cluster=RESTORED))
+    state = replace(state, nodes={peer: node for peer, node in state.nodes.items() if peer != D})
+    waiting = step(state, local(B))
+    started = step(state, waiting.local, restored=restored(waiting))
+    ready = step(state, started.local, engine=READY)
+    assert (ready.plan.revocations, ready.expel) == (1, (NodeRemoval(ID, D, "d", is_revoked=True),))
+
+
+def test_a_paused_master_stays_stopped_until_a_later_generation_ends_the_pause() -> None:
+    paused = draft(view(A), FIRST, Change(pause=True), 1)
+    stopped = step(view(A, paused), local(A))
+    assert (stopped.stop, stopped.plan) == (True, None)
+    resumed = view(A, draft(view(A, paused), paused, Change(), 2))
+    assert step(resumed, step(resumed, stopped.local).local, join_token=local(A).join_token).plan.role is Role.MASTER
+
+
+def test_growth_keeps_the_first_master_and_a_restore_leaves_no_vacancy() -> None:
+    grown = draft(view(A), FIRST, Change(add=(B, C, B, A)), 1)
+    assert (grown.cluster_id, grown.init, grown.ha, grown.masters, grown.generation) == (ID, A, (B, C), 2, 2)
+    restored = draft(view(D, grown), grown, Change(restore=(D, "x1")), 2)
+    assert (restored.init, restored.ha, restored.masters, restored.origin) == (D, (), 0, "x1")
+    assert Decision.decode(restored.encode()) == restored
+
+
+def test_growth_overrides_a_configured_worker_role_but_not_one_that_was_set() -> None:
+    grown = draft(view(A), FIRST, Change(add=(B, C)), 1)
+    state = view(A, grown)
+    state = replace(state, nodes={**state.nodes, B: replace(state.nodes[B], wish=Role.WORKER)})
+    assert not any(each.value for each in step(state, local(A)).publish if each.bucket == "assignments")
+    with pytest.raises(ControlError, match="kairos role set b auto"):
+        draft(view(A, overrides={B: Role.WORKER}), FIRST, Change(add=(B, C)), 1)
+
+
+@pytest.mark.parametrize(
+    ("changes", "reason"),
+    [
+        ({"old": (B,)}, "Kairos on b is too old"),
+        ({"old": (A,)}, "Kairos on a is too old"),
+        ({"old": (C, D), "mandate": None}, "Kairos on c, d is too old"),
+        ({"alive": frozenset((C,))}, "b cannot become a master: it is not online"),
+        ({"overrides": {B: Role.NONE}}, "has the role none"),
+    ],
+)
+def test_a_restore_is_refused_if_a_node_cannot_play_its_part(changes: dict[str, object], reason: str) -> None:
+    with pytest.raises(ControlError, match=reason):
+        draft(view(C, **changes), FIRST, Change(restore=(B, "x1")), 1)
+
+
+def test_old_workers_and_a_lost_old_master_do_not_prevent_a_signed_restore() -> None:
+    state = view(B, old=(A, C, D), alive=frozenset((B, C, D)))
+    assert draft(state, FIRST, Change(restore=(B, "x1")), 1).init == B
+
+
+def test_without_an_operator_key_nodes_repeat_the_continuation_and_call_no_election() -> None:
+    published = step(view(C, RESTORED, mandate=None, continued=RESTORED), local(C)).publish
+    assert [each.value for each in published if each.bucket == "continuations"] == [RESTORED.encode()]
+    assert "generations" not in {each.bucket for each in published}
