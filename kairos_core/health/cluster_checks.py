@@ -18,7 +18,7 @@ from kairos_core.cluster.view import View
 from kairos_core.health.summary import REVOCATION, Situation
 from kairos_core.model import EngineState, Finding, PeerId, Role, Severity
 
-LOST_MASTER = "docs/how-to/lost-master.md"
+RESTORE = "kairos restore"
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,22 +139,30 @@ def _initialiser(it: ClusterFacts) -> Finding | None:
     name, node = it.name_of(decision.init), view.nodes.get(decision.init)
     others = roles.masters(view, decision) & view.alive - {decision.init}
     verdict = Severity.NOTE if others else Severity.WRONG
-    give_up = "kairos cluster new-generation"
-    if decision.init in view.revoked:
-        return Finding("first master", verdict, f"{name} is revoked, and had the keys of the cluster", give_up)
+    if decision.init in view.revoked:  # a restore would keep those keys
+        message = f"{name} is revoked, and had the keys of the cluster"
+        return Finding("first master", verdict, message, "kairos cluster new-generation")
     if decision.init in roles.assigned(view, decision).expelled:
         return Finding("first master", Severity.OK, f"another master has replaced {name}")
     if node is not None and node.incarnation != decision.incarnation:
         message = f"the disk of {name}, which initialised the cluster, was replaced; it will not initialise another"
-        return Finding("first master", verdict, message, f"restore its disk, or: {give_up}")
+        return Finding("first master", verdict, message, f"on {name}: kairos status" if others else RESTORE)
     if it.situation.is_silent(decision.init):
         rest = f"; {len(others)} other masters are online" if others else ", and there is no other master"
         rest += f"; {why}" if (why := _obstacle(it)) else ""
-        remedy = f"restart {name}" + ("" if others else f"; if it is permanently lost: {give_up}")
+        is_replaceable = bool(others) and master_replacement.has_majority(view, decision)
+        remedy = f"restart {name}" + ("" if is_replaceable else f"; if it is permanently lost: {RESTORE}")
         if not view.alive - {view.me}:  # with no third machine, either of the two may be the disconnected one
-            remedy = f"check this machine's cable, then {name}; if that machine is permanently lost: {LOST_MASTER}"
+            remedy = f"check this machine's cable, then {name}; if that machine is permanently lost: {RESTORE}"
         return Finding("first master", verdict, f"{name} does not answer{rest}", remedy)
     return Finding("first master", Severity.OK, f"{name} is online")
+
+
+def _pause(it: ClusterFacts) -> Finding | None:
+    if it.actions.decision is None or not it.actions.decision.is_paused:
+        return None
+    remedy = "if that command was interrupted, run it again, or: kairos cluster move-master --cancel"
+    return Finding("pause", Severity.WRONG, "the API is paused for a move or a restore", remedy)
 
 
 def _further_masters(it: ClusterFacts) -> Finding | None:
@@ -165,7 +173,7 @@ def _further_masters(it: ClusterFacts) -> Finding | None:
     silent = sorted(it.name_of(peer) for peer in listed if it.situation.is_silent(peer))
     if silent and not master_replacement.has_majority(it.view, decision):
         message = f"{', '.join(silent)} does not answer; replacing a master needs a majority of ready masters"
-        return Finding("further masters", Severity.WRONG, message, f"restart it, or see {LOST_MASTER}")
+        return Finding("further masters", Severity.WRONG, message, f"restart it; if it is permanently lost: {RESTORE}")
     if silent:
         after = _obstacle(it) or f"it is replaced after {it.spec.patience:.0f} s if another node is free"
         message = f"{', '.join(silent)} does not answer; {after}"
@@ -266,6 +274,7 @@ CHECKS: tuple[Callable[[ClusterFacts], Finding | None], ...] = (
     _memory,
     _one_cluster,
     _initialiser,
+    _pause,
     _further_masters,
     _spares,
     _engines,

@@ -54,7 +54,7 @@ def test_a_machine_that_rejoined_with_a_new_identity_counts_as_one_voter() -> No
 def test_an_unresponsive_first_master_is_an_error_only_if_it_is_the_only_master() -> None:
     alone = look(alive=frozenset((B, C)))["first master"]
     assert alone.verdict is Severity.WRONG
-    assert "kairos cluster new-generation" in alone.remedy
+    assert "kairos restore" in alone.remedy
     ha = replace(DECISION, ha=(C,), masters=1)
     it = replace(
         HEALTHY, view=replace(VIEW, alive=frozenset((B, C)), claims={}), actions=replace(HEALTHY.actions, decision=ha)

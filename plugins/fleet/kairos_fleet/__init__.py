@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from kairos_core import Job, PeerService, Register, hookimpl
 from kairos_fleet.job import FleetJob, FleetService
+from kairos_fleet.restore.job import RestoreJob
 from kairos_fleet.settings import NAME, BackupSettings, FleetSettings
 
 if TYPE_CHECKING:
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
 @hookimpl
 def register_job(register: Register[Job]) -> None:
     register(NAME, FleetJob, settings={"p2p.fleet": FleetSettings, "p2p.backup": BackupSettings})
+    register("fleet-restore", RestoreJob)
 
 
 @hookimpl
@@ -27,8 +29,12 @@ def register_peer_service(register: Register[PeerService]) -> None:
 @hookimpl
 def register_routes(register: Register[Sequence[object]]) -> None:
     register(NAME, lambda: import_module("kairos_fleet.routes").ROUTES)
+    register("fleet-restore", lambda: import_module("kairos_fleet.restore.routes").ROUTES)
 
 
 @hookimpl
 def register_commands(register: Register[click.Command]) -> None:
     register("backup", lambda: import_module("kairos_fleet.backup.commands").group)
+    register("restore", lambda: import_module("kairos_fleet.restore.commands").restore)
+    register("cluster.move-master", lambda: import_module("kairos_fleet.restore.commands").move_master)
+    register("cluster.grow", lambda: import_module("kairos_fleet.restore.commands").grow)

@@ -1,0 +1,91 @@
+"""What the commands know about a cluster, and how they choose machines. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from kairos_core import ControlError
+from kairos_fleet.restore.requests import Progress
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Machine:
+    """A node of the cluster, as the status and its own progress entry describe it. `peer` is its peer id."""
+
+    peer: str
+    name: str
+    role: str = ""
+    site: str = ""
+    alive: bool = True
+    engine: str = ""
+    message: str = ""
+    progress: Progress = field(default_factory=Progress)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Cluster:
+    """The cluster's current generation. `master_peers` also has the masters that are no longer listed as machines."""
+
+    id: str
+    generation: int
+    master_peers: Collection[str]
+    machines: Sequence[Machine]
+    is_paused: bool = False
+
+    @property
+    def masters(self) -> list[Machine]:
+        return [machine for machine in self.machines if machine.peer in self.master_peers]
+
+    @property
+    def ready_masters(self) -> list[Machine]:
+        """The online masters whose API server is ready in this generation."""
+        return [m for m in self.masters if m.alive and m.progress.is_ready and m.progress.generation == self.generation]
+
+    @property
+    def survivors(self) -> list[Machine]:
+        """The online masters that have the cluster's data, if a restore should use that data instead of a backup.
+
+        That is so for etcd, which may only have lost its quorum, and for a master that a command has paused.
+        """
+        usable = [m for m in self.masters if m.alive and m.progress.has_data]
+        return [machine for machine in usable if self.is_paused or machine.role != "master"]
+
+    def find(self, name: str) -> Machine:
+        """Return the machine with this name or peer id. An online one is preferred. Raises ControlError."""
+        found = [machine for machine in self.machines if name in (machine.name, machine.peer)]
+        found = [machine for machine in found if machine.alive] or found
+        if len(found) != 1:
+            why = f"{len(found)} nodes are called {name!r}; use a peer id" if found else f"no node is called {name!r}"
+            raise ControlError(f"{why}. See: kairos role list")
+        return found[0]
+
+
+def ranked_workers(cluster: Cluster, spares: Collection[str]) -> list[Machine]:
+    """Rank the online machines that could become masters: spares first, then those at a master's site."""
+    sites = {master.site for master in cluster.masters}
+    workers = [m for m in cluster.machines if m.alive and m.peer not in cluster.master_peers and m.role != "none"]
+    return sorted(workers, key=lambda m: (m.peer not in spares, m.site not in sites, m.role != "worker", m.name))
+
+
+def choose_target(cluster: Cluster, spares: Collection[str]) -> Machine:
+    """Return the machine to restore a backup on: an online master, or else the best worker. Raises ControlError."""
+    online = [master for master in cluster.masters if master.alive and master.role]
+    for machine in (*online, *ranked_workers(cluster, spares)):
+        return machine
+    raise ControlError("no node is online to restore the cluster on. Start one, then check: kairos status")
+
+
+def choose_additional(cluster: Cluster, count: int, named: Sequence[str], spares: Collection[str]) -> list[Machine]:
+    """Return the workers to promote so that the cluster has `count` masters, `named` first. Raises ControlError."""
+    missing = count - len(cluster.master_peers)
+    chosen: Mapping[str, Machine] = {machine.peer: machine for machine in map(cluster.find, named)}
+    if masters := [machine.name for machine in chosen.values() if machine.peer in cluster.master_peers]:
+        raise ControlError(f"{masters[0]} is a master already. Name only the workers to promote")
+    if len(chosen) > missing:
+        raise ControlError(f"{count} masters need only {missing} more, but {len(chosen)} nodes are named")
+    others = [m for m in ranked_workers(cluster, spares) if m.role == "worker" and m.peer not in chosen]
+    added = [*chosen.values(), *others][:missing]
+    if len(added) < missing:
+        raise ControlError(f"{count} masters need {missing} online workers, and there are {len(added)}. Add machines")
+    return added

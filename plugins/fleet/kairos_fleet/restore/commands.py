@@ -1,0 +1,207 @@
+"""The commands `kairos restore`, `kairos cluster move-master` and `kairos cluster grow`."""
+
+from __future__ import annotations
+
+import os
+import time
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+
+import click
+
+from kairos_core import ApiClient, ControlError, api_option
+from kairos_fleet.restore.choices import Machine, choose_additional, choose_target
+from kairos_fleet.restore.session import Session, Source
+from kairos_fleet.text import clean, format_age
+
+yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+
+_PROBE = "0"
+"""The origin in a dry run."""
+
+
+@click.command("restore")
+@click.argument("backup", required=False)
+@click.option("--to", "node", metavar="NODE", help="The new master. Default: an online master, a spare, or a worker.")
+@click.option("--force", is_flag=True, help="Accept the backup of another cluster. All running pods are replaced.")
+@yes_option
+@api_option
+def restore(backup: str | None, node: str | None, force: bool, yes: bool, api: str | None) -> None:
+    """Restore the cluster after its master is lost, or after etcd has lost its quorum. Workers keep their pods.
+
+    BACKUP is an id from `kairos backup list`, or a downloaded file. Without it, the data of a remaining etcd member is
+    used, or else the newest backup.
+    """
+    session = Session(ApiClient(api), "restore the cluster", _say)
+    cluster = session.cluster
+    target = cluster.find(node) if node else choose_target(cluster, session.spares)
+    session.check(restore=target.peer, origin=_PROBE)
+    if backup is None and (serving := [each.name for each in cluster.masters if each.alive and each.engine == "ready"]):
+        raise ControlError(
+            f"the cluster is running on {', '.join(serving)}. To go back to an earlier state, name a backup from: "
+            "kairos backup list. To change the master: kairos cluster move-master NODE"
+        )
+    had_several = len(cluster.master_peers) > 1
+    if backup is None and cluster.survivors:
+        survivor = target if target in cluster.survivors else cluster.survivors[0]
+        _rebuild(session, survivor, target if node else survivor, yes=yes)
+    else:
+        _restore_backup(session, backup, target, force=force, yes=yes)
+    _finish(session, "The cluster is restored")
+    if had_several:
+        click.echo("It has one master now. To add more: kairos cluster grow --masters 3")
+
+
+def _restore_backup(session: Session, backup: str | None, target: Machine, *, force: bool, yes: bool) -> None:
+    backups = session.backups
+    if backup is not None and (os.path.exists(backup) or os.sep in backup or backup.endswith(".age")):
+        path, file = Path(backup), backups.inspect(Path(backup))
+        name, made, snapshot, source = backup, file.time, file.snapshot, Source(file.blob, file.key, ())
+    else:
+        path, listed = None, backups.find(backup)
+        name, made, snapshot = listed.record.id, listed.record.time, listed.record.snapshot
+        source = session.source(listed)
+    newest = next(iter(backups.listing()), None)
+    is_foreign = newest is not None and newest.record.snapshot.cluster_uid != snapshot.cluster_uid
+    if is_foreign and not force:
+        raise ControlError(
+            f"{name} is a backup of another cluster than the current one. To replace the current cluster and all its "
+            "pods with it, add --force"
+        )
+    when = f"{datetime.fromtimestamp(made, UTC):%Y-%m-%d %H:%M} UTC, {format_age(time.time() - made)}"
+    lines = [
+        f"This restores the backup {name} ({when}) on {target.name}, which becomes the only master.",
+        "- All changes to Kubernetes objects since then are lost. Volumes are not in the backup.",
+        "- All running pods are replaced." if is_foreign else "- Workers keep the pods that are in the backup.",
+        *_other_masters(session, target),
+    ]
+    _confirm(lines, "Restore the cluster?", yes=yes)
+    if path is not None:
+        source = replace(source, holders=[backups.upload(path, source.blob)])
+    _hand_over(session, source, target)
+
+
+def _rebuild(session: Session, survivor: Machine, target: Machine, *, yes: bool) -> None:
+    """Restore the data of a remaining master, which is newer than any backup."""
+    lines = [
+        f"This makes {target.name} the only master, with the data that is now on {survivor.name}.",
+        f"- Changes that {survivor.name} had not received from other masters are lost. Workers keep their pods.",
+        *_other_masters(session, target),
+    ]
+    _confirm(lines, "Restore the cluster?", yes=yes)
+    with session.paused():
+        _say(f"Backing up the data of {survivor.name}.")
+        try:
+            source = session.final_backup(survivor)
+        except ControlError as error:
+            raise ControlError(f"{error}\nTo restore a backup instead, name one from: kairos backup list") from None
+        _hand_over(session, source, target)
+
+
+@click.command("move-master")
+@click.argument("node", required=False)
+@click.option("--cancel", is_flag=True, help="End an interrupted move, and start the old master again.")
+@yes_option
+@api_option
+def move_master(node: str | None, cancel: bool, yes: bool, api: str | None) -> None:
+    """Move the only master to NODE, without losing a write. The API pauses meanwhile; workers keep their pods."""
+    if cancel == (node is not None):
+        raise click.UsageError("give either NODE or --cancel.")
+    session = Session(ApiClient(api), "move the master", _say)
+    cluster = session.cluster
+    if node is None:
+        if not cluster.is_paused:
+            raise ControlError("no move is in progress, so there is nothing to cancel. See: kairos status")
+        session.order()
+        click.echo("The API server starts again. Watch it: kairos status --watch")
+        return
+    target = cluster.find(node)
+    if len(cluster.master_peers) > 1:
+        raise ControlError(
+            f"this cluster has several masters, so none needs to be moved. Run: kairos role set {node} master/ha, and "
+            "then on the master to retire: kairos leave"
+        )
+    if target.peer not in cluster.master_peers or cluster.is_paused:
+        _move(session, target, yes=yes)
+    _finish(session, "The cluster runs")
+
+
+def _move(session: Session, target: Machine, *, yes: bool) -> None:
+    cluster = session.cluster
+    masters = cluster.survivors if cluster.is_paused else cluster.ready_masters
+    if not masters:
+        raise ControlError("the master is not ready, so it cannot hand over its data. If it is lost: kairos restore")
+    session.check(restore=target.peer, origin=_PROBE)
+    lines = [
+        f"This moves the master from {masters[0].name} to {target.name}. The API is unavailable meanwhile.",
+        f"- No write is lost, and workers keep their pods. Volumes on {masters[0].name} do not move.",
+        *_other_masters(session, target),
+    ]
+    _confirm(lines, "Move the master?", yes=yes)
+    if not cluster.is_paused:
+        _say(f"Checking with a backup that {target.name} can take over.")
+        session.stage(target, session.source(session.backups.create()))
+    with session.paused():
+        _say("The API is paused. Taking the final backup.")
+        _hand_over(session, session.final_backup(masters[0]), target)
+
+
+@click.command("grow")
+@click.argument("nodes", nargs=-1, metavar="[NODE]...")
+@click.option("--masters", type=click.IntRange(2, 9), required=True, help="The number of masters: 3 or 5.")
+@yes_option
+@api_option
+def grow(nodes: tuple[str, ...], masters: int, yes: bool, api: str | None) -> None:
+    """Promote workers to masters, so that the cluster survives the loss of one. NODEs and spares are chosen first."""
+    if masters % 2 == 0:
+        raise click.UsageError(f"{masters} masters survive no more losses than {masters - 1}. Use an odd number.")
+    session = Session(ApiClient(api), "add masters", _say)
+    cluster = session.cluster
+    if len(cluster.master_peers) > masters:
+        raise ControlError(
+            f"the cluster has {len(cluster.master_peers)} masters. To remove one, run there: kairos leave"
+        )
+    if len(cluster.master_peers) < masters:
+        if len(cluster.ready_masters) < len(cluster.master_peers):
+            raise ControlError("all masters must be ready before more are added. See: kairos status")
+        added, first = choose_additional(cluster, masters, nodes, session.spares), cluster.ready_masters[0]
+        session.check(add=[machine.peer for machine in added])
+        lines = [
+            f"This promotes {', '.join(machine.name for machine in added)} to masters. Their pods may restart.",
+            "- A backup is made first. A SQLite datastore is converted to etcd, permanently; the API pauses meanwhile.",
+        ]
+        _confirm(lines, "Add the masters?", yes=yes)
+        _say(f"Backing up and preparing {first.name}.")
+        session.prepare_growth(first)
+        session.order(add=[machine.peer for machine in added])
+    _finish(session, "The cluster runs")
+
+
+def _hand_over(session: Session, source: Source, target: Machine) -> None:
+    _say(f"Preparing the backup on {target.name}.")
+    origin = session.stage(target, source)
+    session.order(restore=target.peer, origin=origin)
+    _say(f"{target.name} takes over. It continues if you stop this command.")
+
+
+def _other_masters(session: Session, target: Machine) -> list[str]:
+    others = [each.name for each in session.cluster.masters if each.peer != target.peer]
+    return [f"- {name} keeps its old data on disk, and rejoins as a worker when it is online." for name in others]
+
+
+def _finish(session: Session, result: str) -> None:
+    session.wait_for_masters()
+    names = ", ".join(each.name for each in session.cluster.masters)
+    click.echo(f"{result} on {clean(names, 500)}. Fetch your kubeconfig again: kairos get-kubeconfig")
+
+
+def _confirm(lines: list[str], question: str, *, yes: bool) -> None:
+    for line in lines:
+        _say(line)
+    if not yes and not click.confirm(question, default=False, err=True):
+        raise ControlError("nothing was changed. To skip the confirmation, use --yes.")
+
+
+def _say(line: str) -> None:
+    click.echo(clean(line, 1000), err=True)

@@ -1,0 +1,95 @@
+"""The job that prepares this node for a restore, a move or growth, and cleans up afterwards."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import asdict, replace
+
+from kairos_core import ClusterInfo, EngineState, Job, JobHost, KairosError
+from kairos_fleet.restore.requests import MAX_MESSAGE, PREFIX, TOPIC, Progress, Request, State, Task
+from kairos_fleet.restore.staging import Staging
+
+logger = logging.getLogger(__name__)
+
+
+class RestoreJob(Job):
+    """Carries out the request for this node, one at a time, and publishes its progress."""
+
+    def __init__(self) -> None:
+        self.host: JobHost | None = None
+        self._progress = Progress()
+        self._request: Request | None = None
+
+    async def run(self, host: JobHost) -> None:
+        self.host, self._request, staging = host, None, Staging(host.state_directory)
+        self._progress = Progress.from_json(host.published(TOPIC).get(host.me.peer, {}))
+        await staging.load()
+        async with asyncio.TaskGroup() as tasks:
+            work: asyncio.Task[None] | None = None
+            cleaning: asyncio.Task[None] | None = None
+            async for _ in host.changes():
+                if (cluster := host.cluster) is None:
+                    continue
+                if (request := _request_for(host, cluster)) != self._request:
+                    if work is not None and self._request is not None and self._request.task is Task.STAGE:
+                        work.cancel()  # other tasks change the datastore, and must run to their end
+                    self._request = request
+                    work = tasks.create_task(self._answer(host, staging, request, work))
+                is_ready = cluster.has_data and host.engine_state is EngineState.READY and not cluster.is_paused
+                generation = cluster.generation if cluster.has_data else 0
+                self._publish(host, generation=generation, has_data=cluster.has_data, is_ready=is_ready)
+                if (staged := staging.staged.get(cluster.origin)) and not cluster.has_data:
+                    host.offer_snapshot(cluster.origin, *staged)
+                if staged and is_ready and (cleaning is None or cleaning.done()):
+                    cleaning = tasks.create_task(_clean_up(host, staging, cluster.origin))
+                needed = cluster.origin if host.me.peer in cluster.masters else ""
+                await staging.keep_only({needed, request.id if request else ""})
+
+    async def _answer(
+        self, host: JobHost, staging: Staging, request: Request | None, previous: asyncio.Task[None] | None
+    ) -> None:
+        """Carry out a request after the previous one has ended."""
+        if previous is not None:
+            await asyncio.wait([previous])
+        if request is None or request != self._request:
+            return
+        if self._progress.request == request.id and self._progress.state != State.WORKING:
+            return  # answered before the agent restarted
+        from kairos_fleet.restore.tasks import carry_out  # noqa: PLC0415 - most nodes never get a request
+
+        self._publish(host, request=request.id, state=State.WORKING.value, message="")
+        try:
+            state, message = State.DONE, await carry_out(request, host, staging)
+        except (KairosError, OSError) as error:
+            logger.error("%s failed: %s", _TITLES[request.task], error)
+            state, message = State.FAILED, str(error)[:MAX_MESSAGE]
+        self._publish(host, request=request.id, state=state.value, message=message)
+
+    def _publish(self, host: JobHost, **changes: object) -> None:
+        progress = replace(self._progress, **changes)  # type: ignore[arg-type]
+        if progress != self._progress or (progress != Progress() and host.me.peer not in host.published(TOPIC)):
+            self._progress = progress
+            host.publish(TOPIC, asdict(progress))
+
+
+_TITLES = {
+    Task.STAGE: "preparing the restore",
+    Task.FINAL_BACKUP: "the final backup",
+    Task.PREPARE_GROWTH: "preparing for more masters",
+}
+
+
+def _request_for(host: JobHost, cluster: ClusterInfo) -> Request | None:
+    values = host.values(PREFIX) if host.operator is None else host.signed_values(PREFIX)
+    request = Request.from_json(values.get(cluster.id))
+    is_mine = request is not None and (request.node, request.generation) == (str(host.me.peer), cluster.generation)
+    return request if is_mine else None
+
+
+async def _clean_up(host: JobHost, staging: Staging, origin: str) -> None:
+    """Delete the former masters' Nodes, and then the restored snapshot, which marks that this is still to do."""
+    from kairos_fleet.restore.old_nodes import delete_old_masters  # noqa: PLC0415
+
+    await delete_old_masters(host)
+    await staging.discard(origin)

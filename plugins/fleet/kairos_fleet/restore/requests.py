@@ -1,0 +1,100 @@
+"""The requests of the commands to one node, and the progress that nodes publish. No I/O.
+
+A request is a value that the operator key has signed, or a plain value in a network without that key. There is one per
+cluster, and it is valid in one generation only.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
+from enum import StrEnum
+from typing import Any
+
+PREFIX = "fleet/prepare/"
+"""The key of a request is this prefix and the cluster's ID."""
+
+TOPIC = "fleet-restore"
+
+MAX_MESSAGE = 1000
+
+
+class Task(StrEnum):
+    """What a node is asked to do."""
+
+    STAGE = "stage"  # fetch, decrypt and check a backup
+    FINAL_BACKUP = "final-backup"  # back up a paused master
+    PREPARE_GROWTH = "prepare-growth"
+
+
+class State(StrEnum):
+    """How far a node is with a request."""
+
+    WORKING = "working"
+    DONE = "done"
+    FAILED = "failed"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """A task for the node with the peer id `node`. The `id` of a STAGE request becomes the origin of the restore.
+
+    STAGE also has the backup's file (`digest`, `size`), the peers that hold it, and its key, encrypted for the node.
+    """
+
+    id: str
+    task: Task
+    node: str
+    generation: int
+    digest: str = ""
+    size: int = 0
+    sources: tuple[str, ...] = ()
+    sealed_key: str = field(default="", repr=False)
+
+    def to_json(self) -> dict[str, Any]:
+        return asdict(self) | {"task": self.task.value, "sources": list(self.sources)}
+
+    @classmethod
+    def from_json(cls, value: object) -> Request | None:
+        """Parse an untrusted request. Return None if it is invalid, or has a task of a newer version."""
+        match value:
+            case {
+                "id": str(id),
+                "task": str(task),
+                "node": str(node),
+                "generation": int(generation),
+                "digest": str(digest),
+                "size": int(size),
+                "sources": list(sources),
+                "sealed_key": str(key),
+            } if id.isascii() and id.isalnum() and len(id) <= 64 and task in list(Task):
+                head = {"id": id, "node": node, "digest": digest, "sealed_key": key}
+                peers = tuple(map(str, sources[:16]))
+                return cls(task=Task(task), generation=generation, size=size, sources=peers, **head)
+        return None
+
+    @property
+    def context(self) -> bytes:
+        """Binds the encrypted key to this request."""
+        return f"kairos restore {self.id}".encode()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Progress:
+    """What a node publishes: the state of its control plane in `generation`, and its answer to the last `request`.
+
+    `message` is the reason of a failure, or the result of a task that is done.
+    """
+
+    generation: int = 0
+    has_data: bool = False
+    is_ready: bool = False
+    request: str = ""
+    state: str = ""
+    message: str = ""
+
+    @classmethod
+    def from_json(cls, value: Mapping[str, Any]) -> Progress:
+        """Parse a node's untrusted entry. A field of the wrong type gets its default."""
+        defaults = asdict(cls())
+        return cls(**{name: value[name] for name, each in defaults.items() if type(value.get(name)) is type(each)})

@@ -1,0 +1,178 @@
+"""The steps that the commands share: ask a node to prepare, begin the next generation, and wait for the masters."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from base64 import b64encode
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from kairos_core import ApiClient, ControlError, KairosError, PeerId, Signer, seal_for
+from kairos_fleet.backup.client import BackupClient
+from kairos_fleet.backup.record import Listed
+from kairos_fleet.blobs.store import Blob
+from kairos_fleet.restore.choices import Cluster, Machine
+from kairos_fleet.restore.requests import PREFIX, Progress, Request, State, Task
+
+POLL = 0.25
+
+SILENCE = 60.0
+"""Seconds that a node may be offline, or may ignore a request, before a command gives up."""
+
+START = 600.0
+"""Seconds that a command waits for new masters. They continue without the command."""
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """A backup's file, its key, and the peers that hold it."""
+
+    blob: Blob
+    key: str = field(repr=False)
+    holders: Sequence[PeerId]
+
+
+class Session:
+    """One run of a command. `cluster` is the latest state that it has read. All methods raise KairosError."""
+
+    def __init__(self, client: ApiClient, purpose: str, say: Callable[[str], None]) -> None:
+        self.client, self.backups, self.say = client, BackupClient(client), say
+        self.signer = Signer.find(client, purpose)
+        self.cluster = self._read()
+        self._generation = self.cluster.generation  # that this command has seen at its start, or has begun
+
+    @property
+    def spares(self) -> set[str]:
+        """The peer ids of the nodes that `kairos role spare` has named."""
+        orders = self.signer.book.of("lead") if self.signer else {}
+        return {peer for peer, order in orders.items() if order.body.get("may")}
+
+    def check(self, **change: Any) -> None:
+        """Raise ControlError if the agent would refuse this change, for example because a node is too old."""
+        self.client.post({"after": self._generation, "dry_run": True, **change}, "cluster", "continue")
+
+    def order(self, **change: Any) -> None:
+        """Begin the next generation with this change, and wait until the agent follows it."""
+        draft = self.client.post({"after": self._generation, **change}, "cluster", "continue")
+        if self.signer:
+            self.signer.confirm(draft)
+        self._generation = draft["generation"]
+        for _ in self._polls(SILENCE, "the agent does not follow the order. See: kairos status"):
+            if self.cluster.generation >= self._generation:
+                return
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Stop all API servers. If the block fails before it has begun another generation, start them again."""
+        if not self.cluster.is_paused:
+            self.order(pause=True)
+        generation = self._generation
+        try:
+            yield
+        except BaseException:  # including Ctrl-C
+            if self._generation == generation:
+                with suppress(KairosError):  # the status of the masters then says how to end the pause
+                    self.order()
+                    self.say("The API server starts again, with its data unchanged.")
+            raise
+
+    def stage(self, target: Machine, source: Source) -> str:
+        """Make a node fetch, decrypt and check a backup. Return the origin with which it can then restore it."""
+        request = self._request(Task.STAGE, target)
+        sealed = seal_for(PeerId.parse(target.peer), source.key.encode(), request.context, secrets.token_bytes(32))
+        holders, key = tuple(map(str, source.holders)), b64encode(sealed).decode()
+        request = replace(request, digest=source.blob.digest, size=source.blob.size, sources=holders, sealed_key=key)
+        self._send(request, f"{target.name} cannot restore this backup")
+        return request.id
+
+    def final_backup(self, master: Machine) -> Source:
+        """Back up a paused master."""
+        backup_id = self._send(self._request(Task.FINAL_BACKUP, master), f"{master.name} cannot back up its data")
+        for _ in self._polls(SILENCE, f"the backup of {master.name} is not listed. See: kairos backup list"):
+            if any(each.record.id == backup_id for each in self.backups.listing()):
+                break
+        return self.source(self.backups.find(backup_id))
+
+    def source(self, listed: Listed) -> Source:
+        """Return where a listed backup is, with its key."""
+        record = listed.record
+        return Source(record.blob, self.backups.key(record), tuple(dict.fromkeys((*listed.copies, record.master))))
+
+    def prepare_growth(self, master: Machine) -> None:
+        """Make a master back up its datastore, and convert it if other masters could not join it."""
+        self._send(self._request(Task.PREPARE_GROWTH, master), f"{master.name} cannot accept more masters")
+
+    def wait_for_masters(self) -> None:
+        """Wait until all masters are ready, and report their progress."""
+        said: set[str] = set()
+        advice = "They keep trying; watch them with: kairos status --watch"
+        for _ in self._polls(START, f"the masters are not ready after {START / 60:.0f} minutes. {advice}"):
+            waiting = [each for each in self.cluster.masters if each not in self.cluster.ready_masters]
+            if self.cluster.masters and not waiting:
+                return
+            news = {f"{m.name}: {m.message if m.engine == 'failed' else m.engine}" for m in waiting if m.engine}
+            for line in sorted(each for each in news - said if not each.endswith(": ready")):
+                said.add(line)
+                self.say(f"  {line}")
+
+    def _request(self, task: Task, node: Machine) -> Request:
+        return Request(id=secrets.token_hex(8), task=task, node=node.peer, generation=self._generation)
+
+    def _send(self, request: Request, failure: str) -> str:
+        """Send a request, and return the node's result. A request that fails or is interrupted is withdrawn."""
+        self._set(request.to_json())
+        try:
+            return self._answer(request, failure)
+        except BaseException:
+            self.withdraw()
+            raise
+
+    def withdraw(self) -> None:
+        """Withdraw the last request. Its node deletes a backup that it has prepared and was not ordered to restore."""
+        with suppress(KairosError):
+            self._set(None)
+
+    def _answer(self, request: Request, failure: str) -> str:
+        heard = time.monotonic()
+        while True:
+            self.cluster = self._read()
+            if self.cluster.generation != request.generation:
+                raise ControlError("another command has changed the cluster meanwhile. See: kairos status")
+            node = self.cluster.find(request.node)
+            state = node.progress.state if node.progress.request == request.id else ""
+            if state == State.DONE:
+                return node.progress.message
+            if state == State.FAILED:
+                raise ControlError(f"{failure}: {node.progress.message}")
+            if state and node.alive:
+                heard = time.monotonic()
+            elif time.monotonic() - heard > SILENCE:
+                why = "it does not answer. Check that it has the plugin fleet" if node.alive else "it is offline"
+                raise ControlError(f"{failure}: {why}")
+            time.sleep(POLL)
+
+    def _set(self, value: Any) -> None:
+        key = PREFIX + self.cluster.id
+        if self.signer:
+            self.signer.set_value(key, value)
+        elif value is None:
+            self.client.delete("ledger", "values", key)
+        else:
+            self.client.put(value, "ledger", "values", key)
+
+    def _polls(self, seconds: float, failure: str) -> Iterator[None]:
+        """Read the cluster's state before each iteration. Raises ControlError with `failure` after `seconds`."""
+        deadline = time.monotonic() + seconds
+        while time.monotonic() < deadline:
+            self.cluster = self._read()
+            yield
+            time.sleep(POLL)
+        raise ControlError(failure)
+
+    def _read(self) -> Cluster:
+        answer = self.client.get("fleet", "masters")
+        machines = [Machine(**row | {"progress": Progress.from_json(row["progress"])}) for row in answer["machines"]]
+        return Cluster(**answer | {"machines": machines})

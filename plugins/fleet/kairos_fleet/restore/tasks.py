@@ -1,0 +1,66 @@
+"""Carries out the requests that prepare a node for a restore, a move or growth."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+
+from kairos_core import ControlError, EngineError, EngineState, JobHost, PeerId, ProtocolError, unseal
+from kairos_fleet.backup.packing import unpack
+from kairos_fleet.blobs.store import Blob
+from kairos_fleet.job import fleet_of
+from kairos_fleet.restore.requests import Request, Task
+from kairos_fleet.restore.staging import Staging
+
+
+async def carry_out(request: Request, host: JobHost, staging: Staging) -> str:
+    """Carry out a request, and return the ID of the backup that it made, if any. Raises KairosError, OSError."""
+    if request.task is Task.FINAL_BACKUP:
+        return await _final_backup(host)
+    if request.task is Task.PREPARE_GROWTH:
+        return await _prepare_growth(host)
+    try:
+        if request.id not in staging.staged:
+            await _stage(request, host, staging)
+    except BaseException:
+        await staging.discard(request.id)
+        raise
+    return ""
+
+
+async def _stage(request: Request, host: JobHost, staging: Staging) -> None:
+    datastore = host.engine.datastore() if host.engine else None
+    if datastore is None:
+        raise EngineError("its Kubernetes engine cannot restore backups")
+    try:
+        key = unseal(host.identity, b64decode(request.sealed_key), request.context).decode()
+        blob, sources = Blob(request.digest, request.size), [PeerId.parse(each) for each in request.sources]
+    except (ProtocolError, ValueError):
+        raise ControlError("the request is damaged, or is meant for another machine") from None
+    file = await (await fleet_of(host)).backups.fetch(blob, sources)
+    snapshot = await unpack(file, key, staging.directory(request.id))
+    await datastore.check(snapshot)
+    await staging.commit(request.id, snapshot)
+
+
+async def _final_backup(host: JobHost) -> str:
+    """Back up this master once the pause has stopped its API server, which no restart of the agent undoes."""
+    async for _ in host.changes():
+        cluster = host.cluster
+        if cluster is None or not (cluster.is_paused and cluster.has_data):
+            raise ControlError("this machine is not a paused master")
+        if host.engine_state is EngineState.FAILED:
+            raise EngineError("its API server could not be stopped. See: kairos doctor")
+        if host.engine_state is EngineState.STOPPED:
+            break
+    record, _key = await (await fleet_of(host)).backups.create(final=True)
+    return record.id
+
+
+async def _prepare_growth(host: JobHost) -> str:
+    datastore = host.engine.datastore() if host.engine else None
+    if datastore is None:
+        raise EngineError("its Kubernetes engine cannot add masters to a running cluster")
+    await datastore.check_growth()
+    record, _key = await (await fleet_of(host)).backups.create()
+    await host.prepare_growth()
+    return record.id

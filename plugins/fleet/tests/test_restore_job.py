@@ -1,0 +1,122 @@
+"""The node's part of a restore: which requests it accepts, and what a failed preparation leaves behind."""
+
+import asyncio
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from kairos_fleet.restore.choices import Cluster, Machine, choose_additional, choose_target
+from kairos_fleet.restore.job import RestoreJob
+from kairos_fleet.restore.old_nodes import is_node_of
+from kairos_fleet.restore.requests import PREFIX, TOPIC, Progress, Request, Task
+from kairos_fleet.restore.staging import Staging
+
+from kairos_core import ClusterInfo, ControlError, Member, PeerId, Snapshot
+from kairos_testing.jobs import FakeJobHost, check_job, running
+
+SNAPSHOT = Snapshot(engine="k3s", version="v1.33.0", kind="sqlite", cluster_uid="uid", node_name="a")
+MASTER = PeerId(b"\1" * 32)
+
+
+class Host(FakeJobHost):
+    """A worker without an engine, in the first generation. `signed` has the values of the operator key."""
+
+    cluster = ClusterInfo(id="c", generation=1, masters=frozenset((MASTER,)))
+    operator: PeerId | None = PeerId(b"\2" * 32)
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
+        self.signed: dict[str, object] = {}
+        self.offered: asyncio.Future[str] = asyncio.Future()
+
+    def signed_values(self, prefix):
+        return self.signed
+
+    def offer_snapshot(self, origin, directory, snapshot):
+        if not self.offered.done():
+            self.offered.set_result(origin)
+
+    async def answer(self) -> Progress:
+        async with asyncio.timeout(30):
+            async for _ in self.changes():
+                progress = Progress.from_json(self.published(TOPIC).get(self.me.peer, {}))
+                if progress.state in ("done", "failed"):
+                    break
+        return progress
+
+
+def request(name: str, generation: int = 1) -> dict[str, object]:
+    return Request(id=name, task=Task.STAGE, node=str(FakeJobHost.me.peer), generation=generation).to_json()
+
+
+async def test_the_job_passes_the_conformance_check() -> None:
+    await check_job(RestoreJob)
+
+
+async def test_only_a_signed_request_for_the_current_generation_is_answered(tmp_path: Path) -> None:
+    host = Host(tmp_path)
+    host.stored[f"{PREFIX}c"], host.signed["c"] = request("unsigned"), request("replayed", generation=0)
+    async with running(RestoreJob(), host):
+        await asyncio.sleep(0.1)
+        assert not host.published(TOPIC)
+        host.signed["c"] = request("signed")
+        host.wake()
+        answer = await host.answer()
+    assert (answer.request, answer.state) == ("signed", "failed")
+    assert "cannot restore backups" in answer.message
+
+
+async def test_a_reboot_keeps_only_the_complete_snapshot_that_a_generation_names(tmp_path: Path) -> None:
+    staging = Staging(tmp_path)
+    for origin in ("ordered", "withdrawn", "incomplete"):
+        staging.directory(origin).mkdir()
+    for origin in ("ordered", "withdrawn"):
+        await staging.commit(origin, SNAPSHOT)
+    host = Host(tmp_path)
+    host.cluster = replace(host.cluster, generation=2, origin="ordered", masters=frozenset((host.me.peer,)))
+    async with running(RestoreJob(), host):
+        assert await host.offered == "ordered"
+    assert [path.parent.name for path in tmp_path.glob("fleet/restore/*/snapshot.json")] == ["ordered"]
+    assert not (tmp_path / "fleet/restore/incomplete").exists()
+
+
+@given(st.sampled_from(sorted(request("x"))), st.none() | st.integers() | st.text() | st.lists(st.integers()))
+def test_a_malformed_request_or_progress_never_raises_or_names_another_directory(key: str, value: object) -> None:
+    parsed = Request.from_json(request("x") | {key: value})
+    assert parsed is None or parsed.id.isalnum()
+    assert isinstance(Progress.from_json({"state": value, "generation": value}).state, str)
+
+
+def cluster(*machines: Machine) -> Cluster:
+    master = Machine(peer="m", name="master", role="master", site="home", alive=False)
+    return Cluster(id="c", generation=1, master_peers=["m"], machines=[master, *machines])
+
+
+FAR, NEAR, OFF = (
+    Machine(peer=name, name=name, role="worker", site=site, alive=name != "off")
+    for name, site in (("far", "away"), ("near", "home"), ("off", "home"))
+)
+
+
+def test_the_new_master_is_a_spare_or_else_an_online_worker_at_the_same_site() -> None:
+    assert choose_target(cluster(FAR, OFF, NEAR), spares=["off"]) == NEAR
+    assert choose_target(cluster(FAR, OFF, NEAR), spares=["far"]) == FAR
+    with pytest.raises(ControlError, match="no node is online"):
+        choose_target(cluster(OFF), spares=[])
+
+
+@pytest.mark.parametrize(
+    ("count", "named", "reason"),
+    [(5, [], "need 4 online workers"), (3, ["master"], "is a master already"), (3, ["x"], "no node is called 'x'")],
+)
+def test_growth_is_refused_without_enough_suitable_workers(count: int, named: list[str], reason: str) -> None:
+    with pytest.raises(ControlError, match=reason):
+        choose_additional(cluster(FAR, OFF, NEAR), count, named, spares=[])
+
+
+def test_a_master_with_an_overridden_node_name_is_recognised_by_its_address() -> None:
+    node = {"metadata": {"name": "renamed"}, "status": {"addresses": [{"address": "10.1.0.2"}]}}
+    assert is_node_of(node, [Member(MASTER, "edge-2", address="10.1.0.2")])
+    assert not is_node_of(node, [Member(MASTER, "edge-3", address="10.1.0.3"), Member(MASTER, "edge-4")])
