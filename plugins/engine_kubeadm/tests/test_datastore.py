@@ -1,0 +1,59 @@
+"""The parts of the datastore that need no Kubernetes. The conformance checks run the rest with a real one."""
+
+import asyncio
+import signal
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from kairos_engine_kubeadm import paths
+from kairos_engine_kubeadm.control_plane import stop_control_plane
+from kairos_engine_kubeadm.engine import KubeadmEngine
+
+from kairos_core import Disk, EngineError, Role, Snapshot
+from kairos_core.service.child_process import ChildProcess
+from kairos_testing.plans import NETWORKS, plan_of
+
+SNAPSHOT = Snapshot(engine="kubeadm", version="v1.34.3", kind="etcd", cluster_uid="uid-1", node_name="edge-1")
+
+
+async def start_as(name, argument, proc):
+    """Start a process with this program name, and list it in a /proc that has only this test's processes."""
+    code = ("-SI", "-c", "print(flush=True); input()")
+    pipe = asyncio.subprocess.PIPE
+    process = await asyncio.create_subprocess_exec(
+        name, *code, argument, executable=Path(sys.executable).resolve(), stdin=pipe, stdout=pipe
+    )
+    await process.stdout.readline()
+    (proc / str(process.pid)).symlink_to(f"/proc/{process.pid}")
+    return process
+
+
+async def test_stopping_the_control_plane_ends_only_the_static_pods_of_kubeadm(tmp_path):
+    proc, ours = tmp_path / "proc", "--ca-file=/etc/kubernetes/pki/ca.crt"
+    proc.mkdir()
+    (proc / "self").symlink_to("/proc/self")
+    commands = (("kube-apiserver", ours), ("etcd", ours), ("etcd", "--data-dir=/srv/shop"), ("kube-vip", ours))
+    processes = [await start_as(name, argument, proc) for name, argument in commands]
+    try:
+        await stop_control_plane(Disk(paths.HOME, tmp_path), ChildProcess(paths.HOME, tmp_path))
+    finally:
+        await asyncio.gather(*(process.communicate(b"\n") for process in processes))
+    assert [process.returncode for process in processes] == [-signal.SIGKILL, -signal.SIGTERM, 0, 0]
+
+
+@pytest.mark.parametrize(
+    ("snapshot", "message"),
+    [(SNAPSHOT, "kubeadm is not installed"), (replace(SNAPSHOT, engine="k3s"), "a k3s cluster")],
+)
+async def test_a_refused_restore_changes_nothing(tmp_path, snapshot, message):
+    datastore = KubeadmEngine(root=tmp_path).datastore()
+    with pytest.raises(EngineError, match=message):
+        await datastore.restore(tmp_path / "backup", snapshot, plan_of(Role.MASTER, NETWORKS["vpn"]))
+    assert list(tmp_path.iterdir()) == []
+
+
+async def test_a_machine_that_is_not_a_master_takes_no_snapshot(tmp_path):
+    with pytest.raises(EngineError, match="only a master"):
+        await KubeadmEngine(root=tmp_path).datastore().final_snapshot(tmp_path / "backup")
