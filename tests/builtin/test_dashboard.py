@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 import kairos_core.builtin.dashboard.routes
+from kairos_core.builtin.dashboard.overview import overview
+from kairos_core.health.summary import MachineState
+from kairos_testing.control import FakeControl, fake_machine
 from kairos_testing.served import ServedNode
 
 WEB = Path(kairos_core.builtin.dashboard.routes.__file__).with_name("web")
@@ -46,3 +50,11 @@ def test_a_link_on_another_site_can_open_only_the_dashboard(agent: ServedNode) -
 
 def test_the_dashboard_is_smaller_than_200_kb() -> None:
     assert sum(file.stat().st_size for file in WEB.iterdir()) < 200_000
+
+
+def test_the_dashboard_counts_neither_removed_machines_nor_workers_without_a_master_as_ready() -> None:
+    control, states = FakeControl(), (MachineState.SILENT, MachineState.NO_MASTER, MachineState.REMOVED)
+    machines = tuple(replace(fake_machine(number), state=state) for number, state in enumerate(states, 1))
+    control.node = replace(control.node, machines=machines)
+    counts = overview(control)["counts"]
+    assert [counts[name] for name in ("engines", "ready", "no_master", "silent")] == [2, 0, 1, 1]

@@ -127,3 +127,36 @@ async def test_a_deleted_worker_is_no_alarm_and_no_worker_is_ready_without_a_mas
     await master.machine.power_off()
     await until(workers, says(f"{master.name} does not answer, so the cluster has no master"), TOLD, "no master")
     assert await counted_ready() == [0, 0, 0, 0]
+
+
+async def test_two_etcd_members_raise_a_warning_until_its_advice_is_followed(lab: Lab) -> None:
+    install_engine(lab)
+    agents = await launch([await lab.add(f"node-{number}") for number in range(1, 4)], Network.new(3, 1))
+
+    def etcd_warnings(status: Any) -> list[str]:
+        return [text for text in status["warnings"] if text.startswith("etcd has two members")]
+
+    def is_ready(seen: list[Any], masters: int, warnings: int) -> bool:
+        found = {(each["verdict"]["verdict"], len(etcd_warnings(each))) for each in seen}
+        return found == {("ok", warnings)} and sum(each["me"]["role"] != "worker" for each in seen) == masters
+
+    seen = await until(agents, lambda seen: is_ready(seen, 2, 1), FORMED, "a warning")
+    master = next(agent for agent, each in zip(agents, seen, strict=True) if each["me"]["role"] != "worker")
+    await master.machine.run(*etcd_warnings(seen[0])[0].rpartition(": ")[2].split())
+    await until(agents, lambda seen: is_ready(seen, 3, 0), FORMED, "three masters")
+
+
+@pytest.mark.thorough
+async def test_a_replaced_master_is_no_alarm(lab: Lab) -> None:
+    install_engine(lab)
+    auto = {"ha": {"enable": True, "master_nodes": 2, "replace_after": 10}}
+    agents = await launch([await lab.add(f"node-{number}") for number in range(1, 5)], Network.new(4), auto=auto)
+
+    def summaries(seen: list[Any]) -> set[str]:
+        return {each["verdict"]["message"] for each in seen}
+
+    seen = await until(agents, lambda seen: summaries(seen) == {"all 4 machines are ready"}, FORMED, "a cluster")
+    lost = agents.pop([each["me"]["role"] for each in seen].index("master/clusterinit"))
+    await lost.machine.power_off()
+    await until(agents, lambda seen: summaries(seen) == {"all 3 machines are ready"}, FORMED, "a new master")
+    assert "removed from the cluster" in (await agents[0].machine.run("kairos", "status")).stdout
