@@ -4,22 +4,41 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import signal
 import sys
 import time
+from pathlib import Path
 
 import pytest
 
-from kairos_testing.agents import Network, install_engine, launch, until
+from kairos_testing.agents import Agent, Network, install_engine, launch, until
 from kairos_testing.lab import Lab, Machine
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough]
 
 ASK = """
 import sys, dns.message, dns.query
-reply = dns.query.udp(dns.message.make_query(sys.argv[2], "A"), sys.argv[1], 5)
+host, _, port = sys.argv[1].partition(":")
+query = dns.message.make_query(sys.argv[2], "A")
+reply = dns.query.udp(query, host, 2, int(port or 53))
+assert reply.answer == dns.query.tcp(query, host, 2, int(port or 53)).answer
 print(*(each for records in reply.answer for each in records))
 """
+
+OTHER_SERVER = """
+import socket, dns.message, dns.rrset
+udp, tcp = socket.socket(type=socket.SOCK_DGRAM), socket.create_server(("", 53))
+udp.bind(("", 53))
+while True:
+    query, client = udp.recvfrom(512)
+    reply = dns.message.make_response(dns.message.from_wire(query))
+    reply.answer.append(dns.rrset.from_text(reply.question[0].name, 5, "IN", "A", "192.0.2.53"))
+    udp.sendto(reply.to_wire(), client)
+"""
+"""A DNS server on all addresses, like Pi-hole. It has one answer for all names, and only over UDP."""
+
+ASK_BY_UDP = re.sub("assert .*", "", ASK)
 
 
 async def answers(machine: Machine, address: str, *command: str) -> None:
@@ -66,3 +85,55 @@ async def test_machine_names_and_dns_records_resolve_on_every_node_until_uninsta
         await answers(agent.machine, address, "getent", "hosts", "node-2.kairos")
         assert "removed the names" in (await agent.machine.run("kairos", "uninstall")).stdout
     assert [machine.path("/etc/hosts").read_bytes() for machine in machines] == before
+
+
+async def test_a_dns_server_that_starts_later_gets_port_53_and_names_still_resolve(lab: Lab) -> None:
+    node, client = await lab.add("node"), await lab.add("client")
+    agents = await launch([node, client], Network.new(2), role="none", dns=True)
+    seen = await until(agents, lambda seen: all("attached" in each["milestones"] for each in seen), 90, "the VPN")
+    address = seen[0]["me"]["address"]
+    ask = (sys.executable, "-c", ASK, address, "node.kairos")
+    await asyncio.gather(answers(node, address, *ask), answers(client, address, *ask))
+
+    server = await node.start(sys.executable, "-c", OTHER_SERVER, log="dns")
+    await answers(client, "192.0.2.53", sys.executable, "-c", ASK_BY_UDP, address, "node.kairos")
+    await answers(client, address, sys.executable, "-c", ASK, f"{address}:7353", "node.kairos")
+    await answers(node, address, "getent", "ahosts", "node.kairos")
+    await server.kill(signal.SIGTERM)
+    await answers(client, address, *ask)
+    await node.run("nft", "flush ruleset")
+    await answers(client, address, *ask)
+
+    await agents[0].stop(signal.SIGKILL)
+    assert "removed the nftables table" in (await node.run("kairos", "uninstall")).stdout
+    await agents[1].stop(signal.SIGTERM)
+    for machine in (node, client):
+        assert "kairos_names" not in (await machine.run("nft", "list tables")).stdout
+
+
+@pytest.mark.timeout(300)
+async def test_coredns_forwards_to_masters_of_this_and_of_the_last_release(lab: Lab, released_kairos: Path) -> None:
+    install_engine(lab)
+    agents = [Agent(await lab.add("new")), Agent(await lab.add("old"), str(released_kairos))]
+    network = Network.new(2, 1)
+    for agent in agents:
+        agent.configure(network.cloud_config(dns=True))
+        await agent.start()
+    seen = await until(agents, lambda seen: all(each["me"]["engine"] == "ready" for each in seen), 120, "Kubernetes")
+    new, old = (agent.machine for agent in agents)
+    await new.run("kairos", "name", "add", "*.apps", "10.1.0.7")
+    metadata = {"namespace": "kube-system", "name": "coredns"}
+    config_map = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"Corefile": ".:53 {\n}\n"}}
+    new.path("/run/coredns.json").write_text(json.dumps(config_map))
+    await new.run("k3s", "kubectl", "create", "-f", "/run/coredns.json")
+
+    servers = {f"{seen[0]['me']['address']}:7353", f"{seen[1]['me']['address']}:53"}
+    for machine, other in ((new, old), (old, new)):
+        get = ("k3s", "kubectl", "-n", "kube-system", "get", "configmap", "coredns", "-o", "json")
+        async with asyncio.timeout(60):
+            while not servers <= set(re.findall(r"[\d.]+:\d+", (await machine.run(*get, check=False)).stdout)):  # noqa: ASYNC110
+                await asyncio.sleep(1)
+        for server in servers:
+            await answers(machine, "10.1.0.7", sys.executable, "-c", ASK, server, "shop.apps.kairos")
+        address = seen[other is old]["me"]["address"]
+        await answers(machine, address, "getent", "ahosts", f"{other.name}.kairos")

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -39,6 +40,9 @@ class Names(Job):
 
     def remove(self) -> Sequence[str]:
         from kairos_names.hosts_file import HostsFile
+        from kairos_names.redirect import remove_tables
 
         hosts = HostsFile(self._root)
-        return [f"removed the names from {hosts.path}"] if hosts.clear() else []
+        done = [f"removed the names from {hosts.path}"] if hosts.clear() else []
+        tables = asyncio.run(remove_tables()) if self._root == Path("/") else []
+        return done + [f"removed the nftables table {table}" for table in tables]

@@ -18,6 +18,7 @@ from kairos_core import Address, ClusterObjects, Finding, JobHost, KairosError, 
 from kairos_names.coredns import OWNER, configure, server_block
 from kairos_names.hosts_file import HostsFile
 from kairos_names.patterns import PATTERNS, Patterns
+from kairos_names.redirect import PortRedirect, remove_tables
 from kairos_names.resolved import routing_domain
 from kairos_names.server import DnsServer
 from kairos_names.settings import NamesSettings
@@ -26,7 +27,7 @@ from kairos_names.zone import DOMAIN, RECORDS, Zone, make_zone
 logger = logging.getLogger(__name__)
 
 TOPIC = "names"
-"""The ledger topic in which a master publishes the port of its DNS server: `{"port": 53}`."""
+"""The ledger topic in which a master publishes the port of its DNS server: `{"port": 7353}`."""
 
 REPAIR_INTERVAL = 10.0
 """Seconds between checks of each target: cloud-init rewrites the hosts file, and k3s the Corefile. A lower value
@@ -45,13 +46,15 @@ class Publisher:
         self._servers: list[Address] = []
         self._listening = AsyncExitStack()
         self._bound: tuple[Address, int] | None = None  # with the index of the interface
+        self._interface, self._redirect = "", PortRedirect(root)
         self._changed = asyncio.Event()
 
     async def run(self) -> None:
         """Publish the DNS names until cancelled. If Kubernetes keeps running, the names stay in the hosts file."""
         targets = (
             ("hosts file", self._write_hosts, "run one agent or bridge with p2p.dns, as root"),
-            ("DNS server", self._listen, "run as root and free the port, or set p2p.names.port"),
+            ("DNS server", self._listen, "free the port, or set p2p.names.port"),
+            ("DNS port 53", self._redirect_port, "install nftables, or set p2p.names.port: 53"),
             (
                 "names in pods",
                 self._configure_pods,
@@ -59,7 +62,7 @@ class Publisher:
             ),
         )
         try:
-            async with self._listening, asyncio.TaskGroup() as tasks:
+            async with self._listening, self._redirect.running(), asyncio.TaskGroup() as tasks:
                 for target in targets:
                     tasks.create_task(self._maintain(*target))
                 await self._follow()
@@ -72,6 +75,7 @@ class Publisher:
     async def withdraw(self) -> None:
         """Remove the DNS names of an earlier agent run. On a master, wait for Kubernetes first. Raises KairosError."""
         self._hosts.clear()
+        await remove_tables()
         self._host.publish(TOPIC, None)
         async for _ in self._host.changes():
             if cluster := self._cluster():
@@ -96,8 +100,11 @@ class Publisher:
             self._report_faults()
             if (state := (self._zone, self._servers, me, host.kubeconfig is None)) != before:
                 before = state
-                self._changed.set()
-                self._changed = asyncio.Event()
+                self._notify()
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
 
     async def _maintain(self, check: str, update: Callable[[], Awaitable[None]], remedy: str) -> None:
         """Keep one target (hosts file, DNS server or CoreDNS) up to date. Report failures to `kairos doctor`."""
@@ -144,10 +151,14 @@ class Publisher:
                 if wanted is not None:
                     await self._listening.enter_async_context(DnsServer(self._answer).listening(wanted[0]))
                     await self._listening.enter_async_context(routing_domain(self._root, interface, wanted[0]))
-                self._bound = wanted
+                self._bound, self._interface = wanted, interface
+                self._notify()
         finally:
             if me.role is not None:
                 self._host.publish(TOPIC, {"port": port} if self._bound and me.role.is_master else None)
+
+    async def _redirect_port(self) -> None:
+        await self._redirect.update(self._interface, self._bound[0] if self._bound else None)
 
     async def _answer(self, query: bytes, is_datagram: bool) -> bytes | None:
         from kairos_names.answers import Resolver  # noqa: PLC0415 - dnspython is large; most nodes get no queries

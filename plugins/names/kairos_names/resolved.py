@@ -24,7 +24,10 @@ async def routing_domain(root: Path, interface: str, server: Address) -> AsyncIt
         return
     try:
         await _resolvectl("domain", interface, f"~{DOMAIN}")  # first, or the server would receive all queries
-        await _resolvectl("dns", interface, str(server).removesuffix(":53"))
+        try:
+            await _resolvectl("dns", interface, str(server).removesuffix(":53"))
+        except KairosError:  # systemd accepts a port only since version 246; port 53 is redirected
+            await _resolvectl("dns", interface, server.host)
     except KairosError as error:
         logger.warning("wildcards do not resolve on this machine: %s", error)
     try:

@@ -16,7 +16,7 @@ class Switch(Settings):
 class NamesSettings(Settings):
     """The section `p2p.names`."""
 
-    port: int = setting(default=53, ge=0, le=65535, description="Port of the DNS server in the VPN; 0: no server.")
+    port: int = setting(default=7353, ge=0, le=65535, description="Port of the DNS server in the VPN; 0: no server.")
     upstream: IPv4Address | None = setting(
         default=None, description="Upstream DNS server for all other names; if unset, they are refused."
     )

@@ -88,3 +88,9 @@ async def test_cancelling_the_job_reverts_the_dns_settings_of_the_interface(mach
     with pytest.raises(asyncio.CancelledError):
         await task
     assert machine.calls == [DOMAIN, DNS, REVERT]
+
+
+async def test_port_53_is_used_if_resolvectl_rejects_another_port(machine: Machine) -> None:
+    machine.install("dns")
+    async with routing_domain(machine.root, "kairos0", Address(SERVER.host, 7353)):
+        assert machine.calls == [DOMAIN, f"{DNS}:7353", DNS]
