@@ -10,7 +10,7 @@ import shutil
 import time
 from contextlib import suppress
 
-from kairos_core import ClusterInfo, Datastore, EngineState, KairosError, seal_for
+from kairos_core import ClusterInfo, Datastore, EngineState, ExternalDatastoreError, KairosError, seal_for
 from kairos_fleet.backup import packing
 from kairos_fleet.backup.copying import Copier
 from kairos_fleet.backup.holdings import Holdings
@@ -78,6 +78,10 @@ class MasterDuties:
             if self._is_due():
                 try:
                     await self.create()
+                except ExternalDatastoreError as error:
+                    logger.info("no backups: %s", error)
+                    self._is_scheduled = False
+                    self._announce()
                 except KairosError as error:
                     logger.warning("the backup failed: %s", error)
                     self._failures, self._error = self._failures + 1, str(error)

@@ -1,0 +1,340 @@
+"""Masters take backups and have them copied; faults and hostile workers do not harm the existing ones."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+
+import pytest
+from kairos_fleet.backup import master, packing
+from kairos_fleet.backup.policy import DAY
+from kairos_fleet.backup.record import request_to_sign
+from kairos_fleet.errors import FleetError
+from kairos_fleet.job import FleetJob
+from kairos_fleet.messages import ask
+from kairos_fleet.settings import BackupSettings, FleetSettings
+
+from kairos_core import EngineError, EngineState, ExternalDatastoreError, Identity, __version__
+from kairos_testing.engines import FakeDatastore
+from kairos_testing.jobs import check_job
+
+
+async def copied(network, node, record, count: int = 2) -> None:
+    await network.until(
+        lambda: (health := node.backups.health()).newest.id == record.id and len(health.copies) >= count
+    )
+
+
+async def listed(node) -> list[tuple[str, tuple[str, ...]]]:
+    return [(each.record.id, each.names) for each in await node.backups.listing()]
+
+
+async def test_the_job_keeps_the_contract_of_jobs() -> None:
+    await check_job(lambda: FleetJob(FleetSettings(), BackupSettings()))
+
+
+async def test_one_of_several_masters_takes_the_first_backup_and_workers_hold_it(network, monkeypatch) -> None:
+    nodes = [await network.add(name) for name in ("a", "b", "c", "one", "two")]
+    network.elect(*nodes[:3])
+    await network.until(lambda: len(nodes[0].published("fleet-backups")) == 3)
+    monkeypatch.setattr(master, "FIRST_DELAY", 0)
+    await network.until(lambda: nodes[0].backups.health().copies == ["one", "two"])
+    assert sorted(len(node.held()) for node in nodes[:3]) == [0, 0, 1]
+    assert not any(node.backups.holdings.work_directory.exists() for node in nodes)
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_due"),
+    [
+        ({"age": 3000}, False),
+        ({"age": 3601}, True),
+        ({"age": -DAY}, True),
+        ({"generation": 0}, True),
+        ({"recipient": Identity(b"x" * 32).peer_id}, True),
+    ],
+)
+async def test_a_backup_is_due_after_the_interval_a_restore_or_a_new_key(network, monkeypatch, changes, is_due) -> None:
+    (boss,) = await network.with_master()
+    await boss.take(**changes)
+    monkeypatch.setattr(master, "FIRST_DELAY", 0)
+    assert boss.backups._master_duties()._is_due() == is_due
+
+
+async def test_wrong_clocks_and_former_masters_cause_no_flood_of_backups(network, monkeypatch) -> None:
+    boss, other, former = await network.with_master("other", "former")
+    network.elect(boss, other, former_masters=frozenset({former.peer}))
+    await former.take(serial=(1 << 53) - 1)
+    duties = boss.backups._master_duties()
+    record, _ = await boss.backups.create()
+    monkeypatch.setattr(master, "FIRST_DELAY", 0)
+    monkeypatch.setattr(master, "TURN", 0)
+    assert not duties._is_due()
+    await other.take(age=DAY, serial=record.serial + 1)
+    assert not duties._is_due()
+
+
+async def test_an_engine_without_a_datastore_causes_no_announcement_and_no_warning(network) -> None:
+    boss = await network.add("boss")
+    boss.engine.datastore = lambda: None
+    network.elect(boss)
+    with pytest.raises(FleetError, match="cannot back up its datastore"):
+        await boss.backups.request(0)
+    assert (boss.published("fleet-backups"), boss.jobs["fleet"].examine(), boss.jobs["fleet"].metrics()) == ({}, (), ())
+
+
+@pytest.mark.parametrize(
+    ("error", "warnings"),
+    [(EngineError("etcd is down"), ["wrong: backups fail on boss: etcd is down"]), (ExternalDatastoreError(), [])],
+)
+async def test_workers_warn_about_failing_backups_unless_the_database_is_external(
+    network, monkeypatch, error, warnings
+) -> None:
+    async def fail(*_: object) -> None:
+        raise error
+
+    boss, worker = await network.with_master("one")
+    await network.until(lambda: worker.backups.health().is_expected)
+    monkeypatch.setattr(FakeDatastore, "snapshot", fail)
+    monkeypatch.setattr(master, "FIRST_DELAY", 0)
+    monkeypatch.setattr(master, "RETRY", 0)
+    await network.until(lambda: worker.warnings() or not worker.backups.health().is_expected)
+    assert (worker.warnings(), boss.held()) == (warnings, [])
+
+
+async def test_a_final_backup_works_on_a_master_that_is_not_ready(network) -> None:
+    boss, worker = await network.with_master("one")
+    boss.engine_state = EngineState.STOPPED
+    with pytest.raises(FleetError, match="not ready"):
+        await boss.backups.create()
+    with pytest.raises(FleetError, match="not a master"):
+        await worker.backups.create(final=True)
+    record, key = await boss.backups.create(final=True)
+    path = await worker.backups.fetch(record.blob)
+    assert await packing.unpack(path, key, network.directory / "restored") == record.snapshot
+    assert not await (await boss.engine.service()).is_running()
+
+
+async def test_machines_without_the_plugin_or_that_refuse_are_never_asked_to_hold(network) -> None:
+    boss, old, _ = await network.with_master("old", "willing")
+    del network.topics["fleet-inventory"][old.peer]
+    await network.add("refusing", hold=False)
+    await copied(network, boss, await boss.take(), 1)
+    assert not await boss.backups._master_duties()._copier.step()
+    assert {name for pair in network.traffic for name in pair} == {"boss", "willing"}
+
+
+async def test_a_lost_holder_is_replaced_and_a_late_machine_gets_older_backups(network) -> None:
+    boss, one = await network.with_master("one")
+    records = [await boss.take(), await boss.take()]
+    two = await network.add("two")
+    await network.until(lambda: len(one.held()) == len(two.held()) == 2)
+    await one.stop()
+    three = await network.add("three")
+    await network.until(lambda: boss.backups.health().copies == ["three", "two"])
+    assert three.held() == [records[1].id]
+
+
+async def test_one_backup_a_day_goes_to_another_site(network) -> None:
+    boss, *_ = await network.with_master("one", "two")
+    far = await network.add("far", site="shop")
+    first = await boss.take(time=DAY)
+    await copied(network, boss, first, 3)
+    await copied(network, boss, await boss.take(time=DAY + 3600))
+    next_day = await boss.take(time=2 * DAY)
+    await copied(network, boss, next_day, 3)
+    assert far.held() == [next_day.id, first.id]
+
+
+async def test_a_holder_that_drops_its_copy_is_named_and_replaced(network) -> None:
+    boss, liar, _ = await network.with_master("liar", "one")
+    first = await boss.take()
+    await copied(network, boss, first)
+    liar.store.path(first.blob).write_bytes(bytes(first.blob.size))
+    problems = dict(await boss.backups.check_copies((await boss.backups.listing())[0]))
+    assert problems == {"boss": "", "liar": "its copy does not match the hash", "one": ""}
+    two = await network.add("two")
+    second = await boss.take()
+    await network.until(lambda: two.held() == [second.id, first.id])
+    assert boss.backups.health().copies == ["one", "two"]
+
+
+async def test_a_holder_that_only_claims_to_hold_is_not_counted(network) -> None:
+    async def claim(stream, request):
+        liar.publish("fleet-backups", {"newest": request["record"]})
+        return {}
+
+    boss, liar = await network.with_master("liar")
+    liar.fleet.handlers["hold"] = claim
+    liar.backups.holdings.announce = lambda: None
+    await boss.take()
+    await network.until(lambda: boss.backups.health().copy_error)
+    assert boss.backups.health().copy_error == "liar cannot hold it: it does not have the file"
+    assert not boss.backups.health().copies
+
+
+async def test_the_catalogue_outlives_its_master_and_the_masters_ledger_entries(network) -> None:
+    boss, one, two = await network.with_master("one", "two")
+    records = [await boss.take(), await boss.take()]
+    await network.until(lambda: len(one.held()) == len(two.held()) == 2)
+    await boss.stop()
+    del network.nodes[boss.peer]
+    network.elect(two, generation=2)
+    for node in (one, two):
+        await node.stop()
+    network.topics.clear()
+    for node in (one, two):
+        await node.start()
+    await network.until(lambda: two.published("fleet-backups").get(two.peer, {}).get("earlier"))
+    laptop = await network.add("laptop", hold=False)
+    assert await listed(laptop) == [(each.id, ("one", "two")) for each in reversed(records)]
+
+
+async def test_a_replaced_master_that_returns_has_neither_the_newest_backup_nor_holders(network) -> None:
+    boss, one, two = await network.with_master("one", "two")
+    await copied(network, boss, await boss.take())
+    network.elect(two, generation=2)
+    restored = await two.take()
+    await copied(network, one, restored)
+    for stale in (boss.record(generation=1), boss.record(generation=2)):
+        boss.backups.holdings.announce = lambda: None
+        boss.publish("fleet-backups", {"newest": stale.to_json()})
+        assert one.backups.health().newest.id == (await listed(one))[0][0] == restored.id
+        with pytest.raises(FleetError, match="only a master"):
+            await ask(boss, one.peer, {"request": "hold", "record": stale.to_json()})
+
+
+async def test_the_master_of_a_rival_cluster_is_forgotten(network) -> None:
+    rival, boss = await network.with_master("true")
+    planted = rival.record()
+    boss.backups.announcements.update()
+    assert boss.backups.announcements.valid(planted.to_json())
+    network.elect(boss, id="confirmed")
+    boss.backups.announcements.update()
+    assert boss.backups.announcements.valid(planted.to_json()) is None
+
+
+async def test_a_worker_can_neither_plant_a_backup_nor_make_one_expire(network) -> None:
+    boss, one, _ = await network.with_master("one", "two")
+    good = await boss.take(age=100 * DAY)
+    await copied(network, boss, good)
+    evil = await network.add("evil", hold=False)
+    evil.backups.holdings.announce = lambda: None
+    for day in range(40):
+        own, forged = evil.record(age=day * DAY, holders=(one.peer,)), evil.record(master=boss.peer)
+        await evil.backups.catalogue.add(own)
+        evil.publish("fleet-backups", {"newest": (own, forged)[day % 2].to_json(), "earlier": {str(evil.peer): 1}})
+        with pytest.raises(FleetError, match="only a master"):
+            await ask(evil, one.peer, {"request": "hold", "record": own.to_json()})
+    evil.publish("fleet-backups", {"newest": one.backups.health().newest.to_json(), "error": "false alarm"})
+    evil.put(boss.store.path(good.blob).read_bytes())
+    await evil.backups.catalogue.add(one.backups.health().newest)
+    assert await listed(one) == [(good.id, ("boss", "one", "two"))]
+    assert (one.held(), one.backups.health().copies, one.backups.health().error) == ([good.id], ["one", "two"], "")
+
+
+async def test_a_record_of_another_network_is_refused(network) -> None:
+    boss, one = await network.with_master("one")
+    with pytest.raises(FleetError, match="not valid"):
+        await ask(boss, one.peer, {"request": "hold", "record": boss.record(scope="other").to_json()})
+
+
+async def test_a_worker_needs_a_fresh_signature_of_the_operator_key_to_request_a_backup(network) -> None:
+    boss, worker = await network.with_master("one")
+    text = request_to_sign(boss.backups.holdings.scope, 0)
+    for signature in ("", "xyz", worker.identity.sign(text).hex()):
+        with pytest.raises(FleetError, match="needs the operator key"):
+            await worker.backups.request(0, signature)
+    record = await worker.backups.request(0, network.operator.sign(text).hex())
+    with pytest.raises(FleetError, match="another backup was taken"):
+        await worker.backups.request(0, network.operator.sign(text).hex())
+    assert boss.held() == worker.held() == [record.id]
+
+
+async def test_holders_delete_expired_backups(network) -> None:
+    boss, one = await network.with_master("one")
+    for _ in range(26):
+        await copied(network, boss, await boss.take(time=DAY), 1)
+    await network.until(lambda: one.held() == boss.held())
+    assert len(one.held()) == len(list(one.store.directory.iterdir())) == 24
+
+
+async def test_older_backups_make_room_but_only_if_the_new_one_then_fits(network) -> None:
+    (boss,) = await network.with_master()
+    small = await network.add("small", quota_mb=1)
+    for _ in range(4):
+        await copied(network, boss, await boss.take(300_000, time=DAY), 1)
+    assert small.held() == (before := boss.held()[:3])
+    await boss.take(800_000, time=DAY)
+    await network.until(lambda: "Raise p2p.fleet.quota_mb" in boss.backups.health().copy_error)
+    assert small.held() == before
+
+
+async def test_a_full_disk_on_the_master_leaves_the_existing_backups(network, monkeypatch) -> None:
+    (boss,) = await network.with_master()
+    before = [(await boss.take()).id for _ in range(2)][::-1]
+    usage = shutil.disk_usage("/")._replace(total=100_000_000, free=1_000_000)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    with pytest.raises(FleetError, match=r"almost full. Free more than 9.0 MB"):
+        await boss.backups.create()
+    assert boss.held() == before
+    assert not boss.backups.holdings.work_directory.exists()
+
+
+async def test_a_power_cut_at_any_write_leaves_only_complete_backups(network, monkeypatch) -> None:
+    boss, one = await network.with_master("one")
+    first = await boss.take()
+    await copied(network, boss, first, 1)
+    images, fsync = [], os.fsync
+
+    def take_image(descriptor: int) -> None:
+        for node in (boss, one):
+            images.append((node, network.directory / f"image-{len(images)}-{os.urandom(4).hex()}"))
+            try:
+                shutil.copytree(node.state_directory, images[-1][1])
+            except shutil.Error:  # another thread has renamed a file
+                images.pop()
+        fsync(descriptor)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fsync", take_image)
+        await copied(network, boss, (await boss.backups.create())[0], 1)
+    for node in (boss, one):
+        await node.stop()
+    counts = set()
+    for node, image in images:
+        node.state_directory = image
+        await node.start()
+        held = node.backups.catalogue.held()
+        assert held[-1].id == first.id
+        assert all([await node.store.is_intact(each.blob) for each in held])
+        assert not node.backups.holdings.work_directory.exists()
+        counts.add((node.me.name, len(held)))
+        await node.stop()
+    assert counts == {("boss", 1), ("boss", 2), ("one", 1), ("one", 2)}
+
+
+async def test_a_damaged_record_on_the_disk_affects_only_its_own_backup(network) -> None:
+    (boss,) = await network.with_master()
+    first, second = await boss.take(), await boss.take()
+    await boss.stop()
+    (boss.fleet.directory / f"records/{second.blob.digest}.json").write_text('{"text": "')
+    (boss.fleet.directory / "masters.json").write_text("[")
+    await boss.start()
+    assert boss.held() == [first.id]
+
+
+async def test_the_inventory_follows_an_upgrade_and_tolerates_invalid_entries(network) -> None:
+    boss, one, evil = await network.with_master("one", "evil")
+    evil.publish("fleet-inventory", {"cluster": "kairos", "name": "a; rm", "agent": 7, "kubernetes": []})
+    for node, version in ((boss, "v1.33.4"), (one, "v1.34.0")):
+        node.engine.installed = lambda version=version: asyncio.sleep(0, version)
+        for node.engine_state in (EngineState.STARTING, EngineState.READY):
+            node.wake()
+            await asyncio.sleep(0)
+    await network.until(boss.warnings)
+    assert boss.warnings() == ["wrong: unsupported version skew: Kubernetes on one is newer than on a master (1.33)"]
+    assert boss.jobs["fleet"].facts()["versions"] == (
+        f"Kairos {__version__} (boss, one), unknown ({evil.peer.short}); Kubernetes v1.33.4 (boss), v1.34.0 (one)"
+    )
+    assert boss.published("fleet-inventory")[one.peer]["cpus"] == os.cpu_count()
