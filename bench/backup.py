@@ -149,7 +149,7 @@ async def run(lab: Lab, result: DemoResult, sizes: tuple[int, ...]) -> None:
     """Fill the datastore to each size in turn, and print the table."""
     machines = {machine.name: machine for machine in lab.machines}
     master, worker, _ = (machines[node.name] for node in sorted(result.nodes, key=lambda node: node.role == "worker"))
-    laptop, script, rows, filled = machines[LAPTOP], (sys.executable, SCRIPT), [], 0
+    laptop, script, filled = machines[LAPTOP], (sys.executable, SCRIPT), 0
     await laptop.start("kubectl", "proxy", env={"KUBECONFIG": KUBECONFIG})
     await eventually(lambda: laptop.run("bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/8001"), TIMEOUT)
     await laptop.start(*script, "probe", log="probe")
@@ -160,8 +160,8 @@ async def run(lab: Lab, result: DemoResult, sizes: tuple[int, ...]) -> None:
     for size in sorted(sizes):
         first, filled = filled, size * 1_000_000 // OBJECT_SIZE
         await laptop.run(*script, "fill", str(first), str(filled), timeout=TIMEOUT)
-        rows.append([f"{size} MB", *await measure(master, worker, laptop)])
-    click.echo(format_columns(HEADINGS, rows))
+        row = [f"{size} MB", *await measure(master, worker, laptop)]
+        click.echo(f"{format_columns(HEADINGS, [row])}\n")  # filling is slow, so each result is shown immediately
     click.echo("TIME includes both copies. Resident memory: the master's AGENT, its growth, and its encrypting CHILD.")
 
 
