@@ -10,6 +10,7 @@ import signal
 import socket
 import struct
 import subprocess
+import sys
 import time
 from contextlib import suppress
 from ipaddress import ip_address
@@ -65,8 +66,9 @@ class Bridge:
 
     @property
     def command(self) -> str:
-        """The command with which a user starts the bridge."""
-        return shlex.join(["kairos", "bridge", "--config", str(self._config.path)])
+        """The command with which a user starts the bridge. A clone's virtual environment is not on the user's PATH."""
+        program = str(Path(sys.prefix, "bin/kairos")) if sys.prefix != sys.base_prefix else "kairos"
+        return shlex.join([program, "bridge", "--config", str(self._config.path)])
 
     @property
     def systemctl(self) -> list[str]:

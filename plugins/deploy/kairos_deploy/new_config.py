@@ -132,7 +132,7 @@ def _network_lines(p2p: dict[str, Any], choices: Choices, peers: Sequence[str]) 
     yield f"    subnet: {p2p['vpn']['subnet']}"
     yield "    # Close Kubernetes' ports to everything but the VPN. Needs nftables."
     yield "    firewall: true"
-    yield "  # Masters in addition to the first. With 2, the cluster survives the loss of one. Set it before the start."
+    yield "  # Masters in addition to the first. With 2, the cluster survives the loss of one."
     masters = choices.masters or 1
     lines = ("auto:", "  ha:", f"    master_nodes: {masters - 1 or 2}")
     yield from (f"  {'' if masters > 1 else '# '}{line}" for line in lines)

@@ -17,6 +17,7 @@ from kairos_testing.agents import Network
 from kairos_testing.kubernetes import fetch_kubernetes
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Machine
+from kairos_testing.lab.sshd import start_sshd
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1500)]
 
@@ -276,3 +277,24 @@ async def test_kairos_from_an_archive_deploys_itself_and_its_cloud_init_data_add
         second.path(file["path"]).write_text(file["content"])
     await second.run("sh", "-c", "\n".join(data["runcmd"]), timeout=TIMEOUT)
     assert "second  ready (worker)" in (await site.sh("kairos deploy second")).stdout
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("host", ["node", "laptop"])
+async def test_root_deploys_another_machine_or_its_own_and_gets_a_system_service(site, host):
+    await site.add("node")
+    site.publish_fake_k3s()
+    site.file(".ssh/authorized_keys").write_text(site.file(".ssh/id_ed25519.pub").read_text())
+    site.laptop.path("/etc/sudoers").write_text("admin ALL=(ALL) NOPASSWD: ALL\n")
+    with site.file(".ssh/known_hosts").open("a") as known_hosts, site.file(".ssh/config").open("a") as config:
+        known_hosts.write(await start_sshd(site.laptop))
+        config.write(f"Host laptop\n  HostName {site.laptop.ipv4}\n  User admin\n")
+    # ssh ignores $HOME, and root's own home directory is the host's.
+    options = f"-F ~/.ssh/config -i ~/.ssh/id_ed25519 -o UserKnownHostsFile={site.home}/.ssh/known_hosts"
+    site.file("bin/ssh").write_text(f'#!/bin/sh\nexec /usr/bin/ssh {options} "$@"\n')
+    site.file("bin/ssh").chmod(0o755)
+    command = ("sh", "-c", f"PATH=$HOME/bin:$PATH kairos deploy {host} --bridge service")
+    for _ in range(2):
+        result = await site.laptop.run(*command, env=site.env, timeout=TIMEOUT)
+        assert "To stop it: systemctl disable --now kairos-bridge" in result.stdout
+        assert ("export KAIROS_API=" in result.stdout) == (host == "laptop")

@@ -1,0 +1,50 @@
+"""How a deployment ends when the agents report that Kubernetes does not start."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from kairos_deploy import readiness
+from kairos_deploy.bridge import Bridge
+from kairos_deploy.config_file import ConfigFile
+from kairos_deploy.machine import AgentStatus, Machine
+from kairos_deploy.processes import DeployError
+from kairos_deploy.ssh import Connection
+
+from kairos_testing.agents import Network
+
+
+class Reporting(Machine):
+    """A machine whose agent always reports the same status."""
+
+    def __init__(self, name: str, **status: str) -> None:
+        super().__init__(Connection(name, Path(name)), 6)
+        self.status = AgentStatus(peer=name, **status)
+
+    async def refresh_status(self) -> None:
+        pass
+
+
+@pytest.fixture(autouse=True)
+def no_patience(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("POLL", "FAILED_FOR", "MEETING_TIME"):
+        monkeypatch.setattr(readiness, name, 0.001)
+
+
+async def test_a_failed_master_ends_the_wait_with_its_escaped_message(capsys: pytest.CaptureFixture[str]) -> None:
+    master = Reporting("master", role="master", phase="failed", message="no \x1b[2Jdisk", cluster_id="one")
+    worker = Reporting("worker", role="worker", phase="waiting", cluster_id="one")
+    bridge = Bridge(ConfigFile.parse(Path("kairos.yaml"), Network.new(3).cloud_config()))
+    with pytest.raises(DeployError) as caught:
+        await readiness.wait_until_ready([master, worker], bridge, timeout=3600)
+    assert str(caught.value).splitlines()[1:] == [
+        r"  master: failed: no \x1b[2Jdisk. For details: ssh master sudo kairos doctor"
+    ]
+    assert capsys.readouterr().out.splitlines() == [r"master  failed: no \x1b[2Jdisk", "worker  waiting"]
+
+
+async def test_too_few_machines_for_a_new_cluster_are_reported() -> None:
+    with pytest.raises(DeployError, match="a new one needs 2 machines"):
+        await readiness.wait_for_other_machines([Reporting("alone", phase="discovering")], 2)
+    await readiness.wait_for_other_machines([Reporting("added", cluster_id="one")], 2)
