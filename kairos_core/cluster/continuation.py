@@ -18,10 +18,13 @@ import re
 from dataclasses import dataclass, replace
 
 from kairos_core.cluster import roles
+from kairos_core.cluster.actions import Publication
 from kairos_core.cluster.durable_state import DurableState
 from kairos_core.cluster.paxos import Continuation, Decision
+from kairos_core.cluster.secret_distribution import JOIN_TOKEN, KUBECONFIG, SERVER_TOKEN, WORKER_TOKEN
 from kairos_core.cluster.view import View
 from kairos_core.errors import ControlError
+from kairos_core.ledger import buckets
 from kairos_core.model import PeerId, Role
 
 FEATURE = "continuation"
@@ -63,6 +66,12 @@ def is_outdated(decision: Decision, durable: DurableState) -> bool:
 def must_restore(decision: Decision, durable: DurableState) -> bool:
     """Return True if the first master of a continued cluster lacks the data, and so would start an empty cluster."""
     return decision.continues is not None and not has_current_data(decision, durable)
+
+
+def withdrawn_secrets(view: View, decision: Decision) -> list[Publication]:
+    """Return the deletions of an outdated master's secrets, which nodes would read again once it is a master."""
+    names = (SERVER_TOKEN, WORKER_TOKEN, JOIN_TOKEN, KUBECONFIG)
+    return [Publication(buckets.SECRETS, f"{decision.cluster_id}/{name}/{view.me}", None) for name in names]
 
 
 def draft(view: View, decision: Decision, change: Change, serial: int) -> Decision:

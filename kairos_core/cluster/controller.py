@@ -70,8 +70,9 @@ def reconcile(view: View, spec: Spec, local: LocalState, moment: Moment) -> Acti
         return _leave(base, view, spec, moment)
     if decision is None:
         return replace(base, phase=election.phase, message=election.message)
-    is_outdated = continuation.is_outdated(decision, local.durable) and view.me != decision.init
-    if is_outdated or master_replacement.is_replaced(view, decision, local.durable):
+    if is_outdated := continuation.is_outdated(decision, local.durable):
+        base = replace(base, publish=(*base.publish, *continuation.withdrawn_secrets(view, decision)))
+    if (is_outdated and view.me != decision.init) or master_replacement.is_replaced(view, decision, local.durable):
         base = _step_down(base, view, decision)
     if base.phase == "waiting":
         return base
