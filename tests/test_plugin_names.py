@@ -27,7 +27,9 @@ HOMES = ("builtin/", "config/", "registry/builtin_names.py")
 SAME_WORD = {
     "cli/bridge.py": {"dht", "vpn"},  # EdgeVPN's flags, written as a Kairos file
     "cli/ignored_flags.py": {"mdns"},  # EdgeVPN's flags
+    "cli/local_agent.py": {"vpn"},  # a section of the configuration
     "cli/version.py": {"sqlite"},  # the library
+    "datastore/files.py": {"sqlite"},  # the format of a Kubernetes datastore
     "host/lan_interfaces.py": {"wireguard"},  # a kind of link
     "overlay/entries.py": {"vpn"},  # a topic of the ledger
     "trust/approvals.py": {"vpn"},  # a topic of the ledger

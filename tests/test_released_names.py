@@ -76,6 +76,10 @@ def test_every_released_module_class_and_function_can_be_imported(distribution):
 def accepts_the_same_calls(old, new):
     if old is None or new is None:
         return old is None
+    old, new = (
+        [(at if kind == POSITIONAL[0] else name, kind, optional) for at, (name, kind, optional) in enumerate(each)]
+        for each in (old, new)
+    )
     before, after = ([name for name, kind, _ in each if kind in POSITIONAL] for each in (old, new))
     required, needed = (
         {name for name, kind, optional in each if not optional and "VAR" not in kind} for each in (old, new)

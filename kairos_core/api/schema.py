@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from typing import Any, Literal, TypeVar, cast, dataclass_transform
 
 from kairos_core.control.interface import MachineStatus, NodeStatus
@@ -13,7 +13,7 @@ from kairos_core.model import Finding, Role
 Shape = TypeVar("Shape")
 
 
-@dataclass_transform(frozen_default=True)
+@dataclass_transform(frozen_default=True, field_specifiers=(field,))
 def shape(**rules: str) -> Callable[[type[Shape]], type[Shape]]:
     """Turn a class into a frozen dataclass that describes JSON. `rules` is its pydantic config, for openapi.json."""
 
@@ -81,8 +81,8 @@ class StatusShape:
     quorum: int
     expected: int
     nat: str
-    network_hash: str
-    facts: dict[str, str]
+    network_hash: str = field(default="", kw_only=True)
+    facts: dict[str, str] = field(default_factory=dict, kw_only=True)
 
 
 @shape(title="Entry")
@@ -173,7 +173,7 @@ def finding_document(finding: Finding) -> dict[str, Any]:
 
 
 def _fields_of(value: object, described: Any) -> dict[str, Any]:
-    return {field.name: getattr(value, field.name) for field in fields(described)}
+    return {each.name: getattr(value, each.name) for each in fields(described)}
 
 
 keep_old_names(__name__)

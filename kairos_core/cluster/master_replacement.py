@@ -123,5 +123,5 @@ def _name_of(view: View, peer: PeerId) -> str:
     """Return a node's Kubernetes name, or "" if the name is unknown or another node has the same name."""
     node = view.nodes.get(peer)
     name = (node.node or node.name) if node else ""
-    owners = [other for other, each in view.nodes.items() if name in (each.node, each.node or each.name)]
+    owners = [other for other, each in view.nodes.items() if name.lower() == (each.node or each.name).lower()]
     return name if owners == [peer] else ""

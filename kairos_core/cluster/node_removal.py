@@ -159,7 +159,7 @@ def _revoked(view: View) -> list[tuple[PeerId, str]]:
 
 def _is_its_name(view: View, peer: PeerId, name: str) -> bool:
     """Return True if no other node has the name in a leave request. This prevents the removal of the wrong node."""
-    return [other for other, node in view.nodes.items() if node.node == name] == [peer]
+    return [other for other, node in view.nodes.items() if node.node.lower() == name.lower()] == [peer]
 
 
 def _is_done(view: View, cluster_id: str, peer: PeerId, asked: Departure) -> bool:

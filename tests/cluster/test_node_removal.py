@@ -83,6 +83,10 @@ def test_a_node_cannot_get_another_node_removed_by_claiming_its_name() -> None:
     assert actions_for(state, running(B)).expel == ()
     same_name = {**state.nodes, E: replace(state.nodes[E], node="d")}
     assert actions_for(replace(state, nodes=same_name), running(B)).expel == (), "two of one name"
+    upper_case = replace(
+        view(B, departures={(ID, E): Departure("D")}), nodes={**state.nodes, E: replace(state.nodes[E], node="D")}
+    )
+    assert actions_for(upper_case, running(B)).expel == (), "Kubernetes reads names in lower case"
     assert actions_for(view(B, departures={(ID, E): Departure("x")}), running(B)).expel == ()
     assert actions_for(view(B, departures={(ID, E): Departure("")}), running(B)).expel == ()
 
