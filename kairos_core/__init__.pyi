@@ -90,6 +90,8 @@ from kairos_core.interfaces.job import JobHost as JobHost
 from kairos_core.interfaces.job import Member as Member
 from kairos_core.interfaces.job import Metric as Metric
 from kairos_core.interfaces.peer_service import PeerService as PeerService
+from kairos_core.interfaces.upgrade import ReleaseFile as ReleaseFile
+from kairos_core.interfaces.upgrade import Upgrader as Upgrader
 from kairos_core.kernel.nft import delete_table as delete_table
 from kairos_core.kernel.nft import run_nft as run_nft
 from kairos_core.kernel.reconciler import KernelReconciler as KernelReconciler
@@ -97,6 +99,7 @@ from kairos_core.kernel.state import DesiredLink as DesiredLink
 from kairos_core.kernel.state import DesiredState as DesiredState
 from kairos_core.kernel.sysctls import boot_id as boot_id
 from kairos_core.kernel.sysctls import has_ipv6 as has_ipv6
+from kairos_core.kubernetes.binary_upgrader import BinaryUpgrader as BinaryUpgrader
 from kairos_core.kubernetes.credentials import with_server as with_server
 from kairos_core.kubernetes.drain import ClusterNode as ClusterNode
 from kairos_core.kubernetes.drain import Kubectl as Kubectl
@@ -143,6 +146,7 @@ from kairos_core.prefixes import Prefixes as Prefixes
 from kairos_core.prefixes import is_within as is_within
 from kairos_core.prefixes import read_prefixes as read_prefixes
 from kairos_core.rate_limit import RateLimiter as RateLimiter
+from kairos_core.registry.registry import load_engine as load_engine
 from kairos_core.service.apply import WantedService as WantedService
 from kairos_core.service.apply import converge_service as converge_service
 from kairos_core.service.arguments import Argument as Argument

@@ -19,6 +19,7 @@ from kairos_core.errors import EngineError, NetworkError
 from kairos_core.interfaces.datastore import Datastore
 from kairos_core.interfaces.discovery_host import DiscoveryResources, ExternalAddressSource, RelayedAddressSource
 from kairos_core.interfaces.transport import MAX_DATAGRAM, MAX_MESSAGE, Stream, Transport, TransportHost
+from kairos_core.interfaces.upgrade import Upgrader
 from kairos_core.model import Address, Attachment, EngineStatus, Finding, NodePlan, PeerId, PodNetworks, Preview
 
 if TYPE_CHECKING:
@@ -375,6 +376,10 @@ class Engine(ABC):
 
     def datastore(self) -> Datastore | None:
         """Return the object that takes and restores snapshots, or None if the engine cannot. Works on any node."""
+        return None
+
+    def upgrader(self) -> Upgrader | None:
+        """Return the object that changes the engine's version, or None if the engine cannot."""
         return None
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -99,6 +100,13 @@ class JobHost(ABC):
     def engine_state(self) -> EngineState:
         """The state of Kubernetes on this node. `changes` yields when it changes."""
         return EngineState.ABSENT
+
+    def engine_maintenance(self, message: str) -> AbstractAsyncContextManager[None]:
+        """Return a context in which the node applies no Kubernetes configuration, and reports `starting`.
+
+        Entering waits until the engine has a configuration. Leaving applies it again, and waits for that.
+        """
+        raise PluginError("this host cannot put its Kubernetes engine into maintenance")
 
     @property
     def identity(self) -> Identity:

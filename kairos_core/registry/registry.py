@@ -5,12 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from importlib.metadata import EntryPoint, entry_points
+from typing import TYPE_CHECKING
 
 from kairos_core.errors import PluginError
 from kairos_core.registry.loader import GROUP, Loader, Record, origin, plain
 from kairos_core.registry.providers import Kind, Model, Provider, joined_model
 
-__all__ = ["GROUP", "Kind", "PluginRegistry", "Provider", "Record", "load_plugins"]
+if TYPE_CHECKING:
+    from kairos_core.interfaces import Engine
+
+__all__ = ["GROUP", "Kind", "PluginRegistry", "Provider", "Record", "load_engine", "load_plugins"]
 
 
 class PluginRegistry:
@@ -114,6 +118,12 @@ def load_plugins(disabled: Sequence[str] = (), found: Iterable[EntryPoint] | Non
         if plain(name) not in known
     ]
     return PluginRegistry(loader.records, loader.offers, warnings)
+
+
+def load_engine(name: str) -> Engine:
+    """Return an installed engine with default settings, for a command that needs its `upgrader`. Raises PluginError."""
+    engine: Engine = load_plugins().get(Kind.ENGINE, name).create()
+    return engine
 
 
 def _both(offers: Sequence[Provider]) -> str:

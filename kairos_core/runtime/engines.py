@@ -6,8 +6,8 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import replace
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -37,6 +37,15 @@ APPLY_AGAIN = 10.0
 """Seconds until a plan that could not be applied is tried again."""
 
 
+@dataclass(frozen=True, slots=True)
+class _Maintenance:
+    """The three moments of a maintenance: it may begin, it has ended, and the plan has been applied again."""
+
+    begun: asyncio.Event = field(default_factory=asyncio.Event)
+    ended: asyncio.Event = field(default_factory=asyncio.Event)
+    applied: asyncio.Event = field(default_factory=asyncio.Event)
+
+
 class EngineRunner:
     """Makes a Kubernetes engine plugin apply the desired Kubernetes configuration (the engine plan)."""
 
@@ -62,6 +71,7 @@ class EngineRunner:
         self._servers: tuple[Address, ...] = ()
         self._is_dismissing = self._is_stopping = self._was_installed = False
         self._new_plan = asyncio.Event()
+        self._maintenances: list[_Maintenance] = []
 
     @property
     def outlives_agent(self) -> bool:
@@ -104,6 +114,22 @@ class EngineRunner:
         self._plan, self._restore, self.restored = plan, restore, None
         self._is_dismissing = self.is_dismissed = self._is_stopping = self.is_stopped = False
         self._new_plan.set()
+
+    @contextlib.asynccontextmanager
+    async def maintenance(self, message: str) -> AsyncIterator[None]:
+        """Apply no plan while the context is open, and apply the plan again afterwards. See `JobHost`."""
+        while self._plan is None or self.status.state is EngineState.ABSENT:  # noqa: ASYNC110 - rare, and short
+            await asyncio.sleep(LOOK_STARTING)
+        maintenance = _Maintenance()
+        self._maintenances.append(maintenance)
+        self._new_plan.set()
+        try:
+            await maintenance.begun.wait()
+            self._set(replace(self.status, state=EngineState.STARTING, message=message))
+            yield
+        finally:
+            maintenance.ended.set()
+        await maintenance.applied.wait()
 
     def use_servers(self, servers: tuple[Address, ...]) -> None:
         """Tell the engine about the API servers of live masters, if they changed. An empty list is not passed on."""
@@ -182,8 +208,15 @@ class EngineRunner:
         return datastore
 
     async def _apply(self, plan: NodePlan) -> bool:
+        maintenances, self._maintenances = self._maintenances, []
+        for each in maintenances:
+            each.begun.set()
+            await each.ended.wait()
         logger.info("starting Kubernetes as %s", plan.role)
-        return await self._attempt(self._applied(plan))
+        is_applied = await self._attempt(self._applied(plan))
+        for each in maintenances:
+            each.applied.set()
+        return is_applied
 
     async def _remove(self) -> bool:
         logger.info("removing Kubernetes")

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
@@ -106,6 +107,10 @@ class NodeJobHost(JobHost):
     @property
     def engine_state(self) -> EngineState:
         return self._reconciler.engine.status.state if self._reconciler.engine else EngineState.ABSENT
+
+    def engine_maintenance(self, message: str) -> AbstractAsyncContextManager[None]:
+        runner = self._reconciler.engine
+        return runner.maintenance(message) if runner else super().engine_maintenance(message)
 
     @property
     def identity(self) -> Identity:

@@ -75,10 +75,10 @@ class Cluster:
 
 @asynccontextmanager
 async def cluster_of(
-    forks: ForkServer, nodes: int, masters: int = 1, systemd: bool = False, **blocks
+    forks: ForkServer, nodes: int, masters: int = 1, systemd: bool = False, distribution=None, **blocks
 ) -> AsyncIterator[Cluster]:
     """Form a cluster from the output of `kairos create-config`, and deploy the workload; `blocks` change that file."""
-    distribution = await asyncio.to_thread(fetch_kubernetes)
+    distribution = distribution or await asyncio.to_thread(fetch_kubernetes)
     async with Lab(nodes, forks=forks, containers=True, systemd=systemd) as lab:
         machines, laptop = list(lab.machines), await lab.add("laptop")
         distribution.install_kubectl(laptop)

@@ -55,6 +55,7 @@ from kairos_engine_k0s.preflight import examine_launches
 from kairos_engine_k0s.preview import preview_of, showable
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
 from kairos_engine_k0s.tokens import format_tokens
+from kairos_engine_k0s.upgrade import K0sUpgrader
 from kairos_engine_k0s.users import create_users, examine_users
 
 _log = logging.getLogger(__name__)
@@ -107,6 +108,7 @@ class K0sEngine(Engine):
             await asyncio.to_thread(self._disk.write, moved)
         facts = json.dumps({"node_name": launch.node_name, "has_etcd": launch.spec.has_etcd})
         later = (*launch.manifests, File(CONTROLLER, facts)) if launch.is_controller else launch.manifests
+        await asyncio.to_thread(self.upgrader().provide_images, f"{launch.data_directory}/images")
         wanted = WantedService(
             name=launch.service,
             read_at_start=self._read_at_start(launch),
@@ -222,6 +224,9 @@ class K0sEngine(Engine):
 
         return K0sDatastore(self._disk, self._supervisor, self._changing, prepare)
 
+    def upgrader(self) -> K0sUpgrader:
+        return K0sUpgrader(self._disk, HOME)
+
     def _find_or_install(self) -> str:
         program = find_program(self._root)
         if program is not None:
@@ -260,6 +265,7 @@ class K0sEngine(Engine):
 
     def _remove_files(self, state: DiskState) -> None:
         """Remove the remaining files that Kairos created: binary, tokens, log and saved state."""
+        self.upgrader().remove()
         if state.program:
             Path(state.program).unlink(missing_ok=True)
         self._disk.remove(TOKENS)

@@ -104,7 +104,8 @@ class K3sDatastore(Datastore):
 
     async def check(self, snapshot: Snapshot) -> None:
         program, install = find_program(self._disk.root), self._parts.settings.install
-        check_restorable(snapshot, "k3s", install.version or (await program_version(program) if program else None))
+        wanted = self._parts.installer.upgrader.ordered or install.version
+        check_restorable(snapshot, "k3s", wanted or (await program_version(program) if program else None))
         if program is None and install.source is None and not install.is_download:
             raise EngineError(MISSING)
 

@@ -27,6 +27,7 @@ from kairos_core import (
     SecretStr,
     SupervisedService,
     Supervisor,
+    Upgrader,
     WantedService,
     argument_value,
     ask_kubelet,
@@ -251,6 +252,9 @@ class K3sEngine(Engine):
             )
         )
 
+    def upgrader(self) -> Upgrader:
+        return self._installer.upgrader
+
     def _resolve_token(self, plan: NodePlan) -> tuple[Launch, TokenState]:
         """Put the current join token into the k3s start configuration. Return it with the token state to save."""
         before = TokenState.decode(self._disk.read(MEMORY))
@@ -358,6 +362,7 @@ class K3sEngine(Engine):
 
     def _remove_files(self, state: DiskState) -> None:
         """Remove the remaining files that Kairos created: binary, images, kubeconfig, log and saved state."""
+        self._installer.upgrader.remove()
         remove_partial_downloads(self._disk.path(PROGRAM).parent)
         unlink_kubectl(self._disk)
         for name in (state.program, state.images, state.kubeconfig, HAS_DATA, MEMORY, ISOLATED_LOG):

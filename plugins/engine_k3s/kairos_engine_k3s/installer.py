@@ -15,6 +15,7 @@ from kairos_core import Disk, EngineError
 from kairos_engine_k3s.airgap import copy_images, copy_verified, images_in, program_in
 from kairos_engine_k3s.binary import MISSING, PROGRAM, InvalidReleaseError, find_program, program_version, put_program
 from kairos_engine_k3s.blocking import in_thread
+from kairos_engine_k3s.launch import HOME
 from kairos_engine_k3s.partial_download import remove_partial_downloads
 from kairos_engine_k3s.progress import Progress
 from kairos_engine_k3s.release import (
@@ -28,6 +29,7 @@ from kairos_engine_k3s.release import (
     parse_version,
 )
 from kairos_engine_k3s.settings import Install
+from kairos_engine_k3s.upgrade import K3sUpgrader
 
 AGAIN = 600.0
 """Seconds until a rejected file is tried again. The engine is applied every 10 s, and each attempt would cost 70 MB."""
@@ -39,11 +41,12 @@ class Installer:
     """Installs k3s, and its images for air-gapped machines.
 
     Without `install.version` an installed k3s is kept, whatever its version: channels change, and restarting the agent
-    must not upgrade a node.
+    must not upgrade a node. After `kairos upgrade kubernetes`, the settings no longer choose the version.
     """
 
     def __init__(self, install: Install, disk: Disk) -> None:
         self._install, self._disk = install, disk
+        self.upgrader = K3sUpgrader(disk, HOME)
         self._machine = platform.machine()
         self._assets = assets_of(self._machine)
         self.progress: Progress | None = None  # set during a download
@@ -53,6 +56,10 @@ class Installer:
         """Install or replace k3s if needed, and return its path. Raises EngineError."""
         install = self._install
         found = await asyncio.to_thread(find_program, self._disk.root)
+        if ordered := self.upgrader.ordered:
+            if found is None:
+                await self.upgrader.switch(ordered)
+            return found or str(self._disk.path(PROGRAM))
         if found is not None and (not install.version or await self._is_wanted(found)):
             return found
         if found is None and install.source is None and not install.is_download:
@@ -70,6 +77,7 @@ class Installer:
     async def provide_images(self, data_directory: str) -> None:
         """Copy the container images from the air-gap directory to k3s' import directory. Raises EngineError."""
         disk, assets = self._disk, self._assets
+        await asyncio.to_thread(self.upgrader.provide_images, f"{data_directory}/agent/images")
         archive = await asyncio.to_thread(images_in, self._install.source, assets)
         if archive is not None:
             with self._with_backoff(await asyncio.to_thread(_signature, archive)):

@@ -41,6 +41,7 @@ from kairos_engine_kubeadm.programs import PROGRAMS, find, kubectl_command, requ
 from kairos_engine_kubeadm.reconciler import Reconciler
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets
+from kairos_engine_kubeadm.upgrade import KubeadmUpgrader
 
 _DELETE_KUBE_PROXY = "; ".join(f"{verb} table {ip} kube-proxy" for ip in ("ip", "ip6") for verb in ("add", "delete"))
 
@@ -114,6 +115,7 @@ class KubeadmEngine(Engine):
         forget_addons(self._disk)
         for name in state.files:
             self._disk.remove(name)
+        self.upgrader().remove()
         self._disk.forget()
 
     async def drainer(self) -> Kubectl:
@@ -150,6 +152,9 @@ class KubeadmEngine(Engine):
         from kairos_engine_kubeadm.datastore import KubeadmDatastore  # noqa: PLC0415 - keeps the agent's start fast
 
         return KubeadmDatastore(self._disk, self._settings, self._supervisor, self._stop_work)
+
+    def upgrader(self) -> KubeadmUpgrader:
+        return KubeadmUpgrader(self._disk, self._settings, lambda: self._work.plan.node_name if self._work else "")
 
     def _secrets(self, plan: NodePlan) -> JoinSecrets:
         """Return the secrets to create or join the cluster. Raises EngineError if the engine plan is invalid."""

@@ -16,6 +16,7 @@ KUBELET_FLAGS = "/var/lib/kubelet/kubeadm-flags.env"
 KUBELET_CERTIFICATE = "/var/lib/kubelet/pki/kubelet-client-current.pem"
 
 KUBEADM_CONFIG = f"{HOME.state}/kubeadm.yaml"
+UPGRADE_CONFIG = f"{HOME.state}/upgrade.yaml"
 KUBEADM_LOG = f"{HOME.state}/kubeadm.log"
 
 JOINED_SERVER = "/run/kairos/kubeadm-joined-server"

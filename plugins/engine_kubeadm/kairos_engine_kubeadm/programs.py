@@ -55,12 +55,13 @@ def kubectl_command(disk: Disk) -> tuple[str, ...]:
     return "env", "NO_PROXY=*", require("kubectl", disk.root), f"--kubeconfig={disk.path(paths.ADMIN_KUBECONFIG)}"
 
 
-async def run_kubeadm(disk: Disk, *arguments: str) -> None:
+async def run_kubeadm(disk: Disk, *arguments: str, program: str = "") -> None:
     """Run kubeadm, and kill it if the caller is cancelled. If it fails, save its output and raise EngineError.
 
-    kubeadm inherits a lock, so that an agent waits for one that a killed agent has left running.
+    kubeadm inherits a lock, so that an agent waits for one that a killed agent has left running. `program` is the
+    path of another kubeadm than the installed one.
     """
-    command = require("kubeadm", disk.root), *arguments
+    command = program or require("kubeadm", disk.root), *arguments
     # kubeadm talks only to the cluster, and would copy proxy settings into the control plane's pods.
     environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
     try:

@@ -36,6 +36,7 @@ def register_routes(register: Register[Sequence[object]]) -> None:
 @hookimpl
 def register_commands(register: Register[click.Command]) -> None:
     register("backup", lambda: import_module("kairos_fleet.backup.commands").group)
+    register("upgrade", lambda: import_module("kairos_fleet.upgrade_command").group)
     register("rollout", lambda: import_module("kairos_fleet.rollout.commands").group)
     register("restart", lambda: import_module("kairos_fleet.restart.command").restart)
     register("restore", lambda: import_module("kairos_fleet.restore.commands").restore)

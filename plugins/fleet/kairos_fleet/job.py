@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from kairos_core import EngineState, Finding, Job, JobHost, Metric, PeerService, Stream
+from kairos_core import EngineState, Finding, Job, JobHost, Metric, NodePlan, PeerService, Stream
 from kairos_fleet.errors import FleetError
 from kairos_fleet.settings import NAME, BackupSettings, FleetSettings
 
@@ -45,6 +45,18 @@ class FleetJob(Job):
 
             self._fleet = Fleet(self._host, self._settings, self._backup)
         return self._fleet
+
+    async def before_kubernetes(self, plan: NodePlan) -> None:
+        """Give a new machine the version of Kubernetes that the operator has ordered."""
+        host = self._host
+        if (
+            host
+            and "kubernetes" in self._settings.accepts
+            and host.signed_values(f"rollout/{host.me.cluster}/kubernetes")
+        ):
+            from kairos_fleet.kubernetes.action import before_kubernetes  # noqa: PLC0415 - keeps the agent's start fast
+
+            await before_kubernetes(self.open())
 
     def examine(self) -> Sequence[Finding]:
         if (fleet := self._fleet) is None:

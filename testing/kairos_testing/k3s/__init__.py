@@ -8,22 +8,23 @@ and `k3s.yaml`, admits only nodes with the right token, keeps its state across r
 
 from __future__ import annotations
 
+import os
 import shlex
 import sys
 from pathlib import Path
 
 from kairos_testing.k3s.guest import settings
 
-VERSION = "stand-in v1.0 (kairos_testing)"
+VERSION = os.environ.get("KAIROS_FAKE_VERSION", "stand-in v1.0 (kairos_testing)")
 """The version in `k3s --version`, in the node list and in the log."""
 
 
-def install_fake_k3s(directory: Path, root: Path = Path("/"), *, flannel: bool = False) -> Path:
+def install_fake_k3s(directory: Path, root: Path = Path("/"), *, flannel: bool = False, version: str = "") -> Path:
     """Write a fake `k3s` executable into a directory, creating it if necessary, and return its path.
 
     `root` is a prefix for the paths /etc/rancher and /var/lib/rancher, so that several fakes can run on one machine.
     The real k3s has no such option. With `flannel`, the fake creates the pod network and one pod, which needs root in a
-    network namespace; see flannel.py.
+    network namespace; see flannel.py. `version` replaces the version string.
     """
     directory.mkdir(parents=True, exist_ok=True)
     program = directory / "k3s"
@@ -31,6 +32,7 @@ def install_fake_k3s(directory: Path, root: Path = Path("/"), *, flannel: bool =
         "#!/bin/sh\n"
         "# A fake k3s, written by kairos_testing: it runs no containers.\n"
         f"{settings(root)}"
+        f"{f'export KAIROS_FAKE_VERSION={shlex.quote(version)}' if version else ''}\n"
         f"{'export KAIROS_STAND_IN_FLANNEL=1' if flannel else ''}\n"
         'export KAIROS_STAND_IN_NAME="${0##*/}"\n'
         f'exec {shlex.quote(sys.executable)} -m kairos_testing.k3s "$@"\n'

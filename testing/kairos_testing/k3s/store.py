@@ -117,7 +117,8 @@ class Store:
     def cordon(self, name: str) -> None:
         """Cordon a node until it is deleted."""
         with self._transaction() as state:
-            state["cordons"][name] = state["nodes"].get(name, {}).get("life", 0)
+            if not state.get("patches", {}).get(name, (0, False))[1]:  # like kubectl, leave a cordoned node alone
+                state["cordons"][name] = state["nodes"].get(name, {}).get("life", 0)
 
     def patch(self, name: str, *, is_cordoned: bool, labels: Mapping[str, str | None]) -> None:
         """Cordon or uncordon a node, and set its additional labels. Of two servers' patches, the later one wins."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import time
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -49,14 +50,15 @@ _CAPABILITIES = (
 )
 
 
-def configure_containerd(machine: Machine, programs: Path) -> None:
+def configure_containerd(machine: Machine, programs: Path, mounts: Mapping[str, Path] | None = None) -> None:
     """Write containerd's configuration, which mounts the directory `programs` at /usr/local/bin in every container.
 
-    This keeps 400 MB of programs out of the images: no machine unpacks them, and all share one copy in memory.
+    This keeps 400 MB of programs out of the images: no machine unpacks them, and all share one copy in memory. If there
+    are `mounts` (directories by destination), containers get those instead.
     """
     machine.path("/etc/containerd").mkdir(exist_ok=True)
     machine.path("/etc/containerd/config.toml").write_text(_CONFIG)
-    machine.path(_SPEC).write_text(json.dumps(_base_spec(programs)))
+    machine.path(_SPEC).write_text(json.dumps(_base_spec(mounts or {"/usr/local/bin": programs})))
 
 
 async def enable_containerd(machine: Machine) -> None:
@@ -78,15 +80,15 @@ async def _start(machine: Machine) -> None:
         await asyncio.sleep(0.05)
 
 
-def _base_spec(programs: Path) -> dict[str, Any]:
-    """Return the usual defaults of a Linux container plus one mount. Source: OCI runtime-spec, config-linux.md."""
+def _base_spec(programs: Mapping[str, Path]) -> dict[str, Any]:
+    """Return the usual defaults of a Linux container plus our mounts. Source: OCI runtime-spec, config-linux.md."""
     mounts = (
         ("/proc", "proc", "proc", "nosuid,noexec,nodev"),
         ("/dev", "tmpfs", "tmpfs", "nosuid,mode=755,size=65536k"),
         ("/dev/pts", "devpts", "devpts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5"),
         ("/dev/mqueue", "mqueue", "mqueue", "nosuid,noexec,nodev"),
         ("/sys", "sysfs", "sysfs", "nosuid,noexec,nodev,ro"),
-        ("/usr/local/bin", "bind", str(programs), "rbind,ro"),
+        *((destination, "bind", str(source), "rbind,ro") for destination, source in programs.items()),
     )
     capabilities = [f"CAP_{name}" for name in _CAPABILITIES.split()]
     return {

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -23,10 +23,15 @@ PACKAGES = (
 )
 """The cache entry is named after VERSION: rename it when anything else here changes."""
 
+OLDER = "1.33.4"
+"""The version from which tests upgrade."""
+
 PATCHES = "/etc/kubeadm-patches"
 
 _UNUSED = ("kube-aggregator", "kubectl-convert")
 _COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy")
+_UPGRADE_CHECKS = ("CoreDNSUnsupportedPlugins", "CoreDNSMigration", "CreateJob")
+"""The checks of `kubeadm upgrade` that this old CoreDNS, or a busy host, can fail."""
 
 # This CoreDNS exits at the `disable` lines in the cache block of kubeadm's Corefile. It gets a copy without them, so it
 # sees a changed ConfigMap only after a restart. Its root file system is read-only; /dev/shm is not.
@@ -49,6 +54,7 @@ class Distribution:
     containerd: Path
     images: bytes = field(repr=False)
     version: str = f"v{VERSION}"
+    older: Path | None = field(default=None, kw_only=True)  # the programs of OLDER, if machines start with those
 
     async def install(self, machine: Machine) -> None:
         """Install kubeadm, the kubelet, kubectl, the CNI plugins and the images, and start containerd.
@@ -57,18 +63,24 @@ class Distribution:
         """
         if not machine.has_cgroups:
             raise LabError(f"{machine.name} cannot run containers. Create the lab with containers=True")
-        programs = [self.prefix / "bin" / name for name in ("kubeadm", "kubelet", "runc")]
+        programs = [(self.older or self.prefix / "bin") / name for name in ("kubeadm", "kubelet")]
+        programs.append(self.prefix / "bin/runc")
         for program in (*programs, *(self.containerd / name for name in CONTAINERD)):
             _link(machine, f"/usr/local/bin/{program.name}", program)
         self.install_kubectl(machine)
         _link(machine, "/opt/cni/bin", self.prefix / "lib/cni")
         machine.path(PATCHES).mkdir(exist_ok=True)
         machine.path(f"{PATCHES}/etcd+strategic.json").write_text(json.dumps(_ETCD_PATCH))
-        configure_containerd(machine, self.prefix / "bin")
+        if self.older:  # an API server that is replaced would wait for its watches for 30 s
+            patch = {"spec": {"terminationGracePeriodSeconds": 2}}
+            machine.path(f"{PATCHES}/kube-apiserver+strategic.json").write_text(json.dumps(patch))
+        mounts = {f"/programs/{OLDER}": self.older, f"/programs/{VERSION}": self.prefix / "bin"} if self.older else None
+        configure_containerd(machine, self.prefix / "bin", mounts)
         await enable_containerd(machine)
         archive = "/run/tmp/images.tar"
-        machine.path(archive).write_bytes(self.images)
-        await machine.run("/usr/local/bin/ctr", "--namespace=k8s.io", "images", "import", archive, timeout=120)
+        for images in (self.images, *([_images(OLDER)] if self.older else [])):
+            machine.path(archive).write_bytes(images)
+            await machine.run("/usr/local/bin/ctr", "--namespace=k8s.io", "images", "import", archive, timeout=120)
         machine.path(archive).unlink()
 
     @property
@@ -86,10 +98,11 @@ class Distribution:
         """Return the `kubeadm` section of kairos.yaml for machines that have this distribution."""
         # A power cut in the lab loses no page cache, and fsync on the host's busy disk stalls etcd.
         no_fsync = {"name": "unsafe-no-fsync", "value": "true"}
+        # NumCPU and Mem are minimums for production.
         return {
             "pull_policy": "Never",
             "patches": PATCHES,
-            "ignore_preflight_errors": ["NumCPU", "Mem"],  # minimums for production
+            "ignore_preflight_errors": ["NumCPU", "Mem", *(_UPGRADE_CHECKS if self.older else ())],
             "cluster": {
                 "imageRepository": REPOSITORY,
                 "encryptionAlgorithm": "ECDSA-P256",  # RSA keys take seconds to generate
@@ -99,6 +112,9 @@ class Distribution:
             "kubelet": {
                 "cgroupDriver": "cgroupfs",
                 "failSwapOn": False,
+                **(
+                    {"syncFrequency": "5s"} if self.older else {}
+                ),  # kubeadm waits for the kubelet to report static pods
                 # The disk is the host's and may be almost full. Nothing could pull a deleted image again.
                 "imageGCHighThresholdPercent": 100,
                 "evictionHard": {"nodefs.available": "100Mi", "imagefs.available": "100Mi"},
@@ -126,10 +142,30 @@ def fetch_kubernetes(progress: Progress | None = None) -> Distribution:
     return Distribution(prefix, fetch_containerd(), _images())
 
 
-def _images() -> bytes:
-    """Build the container images. They omit the large programs, which `configure_containerd` mounts instead."""
+def fetch_older_kubernetes() -> Distribution:
+    """Like `fetch_kubernetes`, but machines start with OLDER, and have the images of both versions. Raises LabError."""
+
+    def fill(directory: Path) -> None:
+        specs = [f"kubernetes-{part}=={OLDER}" for part in ("server", "node", "client")]
+        install_packages(specs, directory / "conda", lambda done, total: None)
+        for name in _UNUSED:
+            (directory / "conda/bin" / name).unlink(missing_ok=True)
+
+    older = cached(f"kubernetes-programs-{OLDER}", fill) / "conda/bin"
+    return replace(fetch_kubernetes(), images=_images(VERSION), version=f"v{OLDER}", older=older)
+
+
+def _images(version: str = "") -> bytes:
+    """Build the container images. They omit the large programs, which `configure_containerd` mounts instead.
+
+    With a version, the images link to the programs of that version.
+    """
     files = busybox_files(fetch_busybox()) | with_libraries("/bin/nft", Path(shutil.which("nft") or "nft"))
     files |= {"/start-coredns": _COREDNS, "/etc/protocols": b"tcp 6 TCP\nudp 17 UDP\nsctp 132 SCTP\n"}
+    if version:
+        files["/usr/local/bin"] = f"/programs/{version}"
+    if version == OLDER:
+        return image_archive(files, {f"{REPOSITORY}/{name}:v{OLDER}": () for name in _COMPONENTS})
     entry_points = {
         **BASE_IMAGES,
         **{f"{REPOSITORY}/{name}:v{VERSION}": () for name in _COMPONENTS},

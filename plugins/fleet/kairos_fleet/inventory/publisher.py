@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, __version__
+from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, __version__, version_numbers
 from kairos_fleet.inventory.versions import Machine, examine_skew, summarize
 from kairos_fleet.text import clean, safe_name
 
@@ -82,14 +82,19 @@ class Inventory:
     async def _publish(self, *, is_ready: bool) -> None:
         host, me = self._host, self._host.me
         version = host.published(TOPIC).get(me.peer, {}).get("kubernetes", "")
-        if is_ready and host.engine is not None:
-            with suppress(KairosError):
-                version = await host.engine.installed() or ""
+        upgrader, problem = host.engine.upgrader() if host.engine else None, ""
+        with suppress(KairosError):
+            if is_ready and host.engine is not None:
+                installed = await upgrader.installed() if upgrader else None
+                version = installed if installed and version_numbers(installed) else await host.engine.installed() or ""
+            problem = upgrader.minor_upgrade_problem(version) if upgrader else ""
         entry = {
             "name": me.name,
             "cluster": me.cluster,
             "agent": __version__,
             "kubernetes": version,
+            "engine": upgrader.engine if upgrader else "",
+            "minor_upgrade_problem": problem,
             "holds_backups": self._holds_backups,
             "accepts": list(self._accepts),
             "os": _system_name(),
@@ -105,7 +110,9 @@ class Inventory:
 def _read(peer: PeerId, entry: Mapping[str, Any]) -> Machine:
     agent, kubernetes = clean(entry.get("agent"), 40) or "unknown", clean(entry.get("kubernetes"), 40)
     accepts = tuple(map(clean, found[:32])) if isinstance(found := entry.get("accepts"), list) else ()
-    return Machine(safe_name(entry.get("name"), peer), agent, kubernetes, entry.get("holds_backups") is True, accepts)
+    texts = {key: clean(entry.get(key), 200) for key in ("arch", "engine", "minor_upgrade_problem")}
+    name = safe_name(entry.get("name"), peer)
+    return Machine(name, agent, kubernetes, entry.get("holds_backups") is True, accepts, **texts)
 
 
 def _system_name() -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from kairos_core import Finding, PeerId, Severity
 
@@ -30,6 +30,9 @@ class Machine:
     kubernetes: str
     holds_backups: bool = True
     accepts: tuple[str, ...] = ()
+    arch: str = field(default="", kw_only=True)
+    engine: str = field(default="", kw_only=True)
+    minor_upgrade_problem: str = field(default="", kw_only=True)
 
 
 def summarize(machines: Collection[Machine]) -> str:

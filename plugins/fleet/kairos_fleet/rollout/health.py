@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 
 from kairos_core import EngineState, JobHost
@@ -15,10 +16,14 @@ STABLE, POLL = 3.0, 0.5
 """Seconds for which Kubernetes must stay ready, and between two checks."""
 
 
-async def wait_until_ready(host: JobHost, timeout: float = READY_TIMEOUT) -> None:
-    """Wait until Kubernetes is ready on this machine, and stays ready. Raises FleetError with the engine's message."""
+async def wait_until_ready(host: JobHost, timeout: float = READY_TIMEOUT, *, longest_failure: float = math.inf) -> None:
+    """Wait until Kubernetes is ready on this machine, and stays ready. Raises FleetError with the engine's message.
+
+    Gives up early if the engine reports a failure for `longest_failure` seconds without a break.
+    """
     assert host.engine is not None
     deadline, since = time.monotonic() + timeout, None
+    failing_since = time.monotonic()
     while True:
         status, now = await host.engine.status(), time.monotonic()
         if status.state is EngineState.READY:
@@ -27,6 +32,10 @@ async def wait_until_ready(host: JobHost, timeout: float = READY_TIMEOUT) -> Non
                 return
         else:
             since = None
+        if status.state is not EngineState.FAILED:
+            failing_since = now
+        elif now - failing_since >= longest_failure:
+            raise FleetError(f"Kubernetes has failed: {status.message}")
         if now >= deadline + (STABLE + 10 if since else 0):
             raise FleetError(f"Kubernetes is not ready after {timeout:.0f} s: {status.message or status.state}")
         await asyncio.sleep(POLL)

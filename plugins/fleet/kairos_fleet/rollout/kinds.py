@@ -10,6 +10,7 @@ from kairos_fleet.rollout.action import Action
 from kairos_fleet.rollout.order import Order
 
 ACTIONS = {
+    "kubernetes": "kairos_fleet.kubernetes.action:KubernetesUpgrade",
     "restart": "kairos_fleet.restart.action:Restart",
 }
 """The `Action` of each kind, as MODULE:CLASS. The class is called with the `Fleet`."""

@@ -23,6 +23,10 @@ class Machine:
     is_ready: bool = True
     site: str = ""
     accepts: tuple[str, ...] = ()
+    arch: str = ""
+    engine: str = ""  # empty unless it can change its version
+    kubernetes: str = ""
+    minor_upgrade_problem: str = ""
 
 
 def plan_batches(machines: Sequence[Machine], *, canary: bool, size: int | None = None) -> list[list[Machine]]:

@@ -10,6 +10,8 @@ from starlette.responses import Response
 from kairos_core import Call, Route, json_response
 from kairos_fleet.job import fleet_of
 
+_VERSIONS = ("arch", "engine", "kubernetes", "minor_upgrade_problem")
+
 
 async def _describe(call: Call) -> Response:
     fleet = await fleet_of(call.control)
@@ -25,6 +27,7 @@ async def _describe(call: Call) -> Response:
             "is_ready": reports.get(peer, {}).get("engine") == "ready",
             "site": sites.get(peer, ""),
             "accepts": inventories[peer].accepts if peer in inventories else (),
+            **{key: getattr(inventories.get(peer), key, "") for key in _VERSIONS},
         }
         for peer, name in sorted(view.names.items(), key=lambda item: item[::-1])
     ]

@@ -1,0 +1,37 @@
+"""Changes the version of k0s. Source: docs/upgrade.md and .github/workflows/release.yml of k0sproject/k0s."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from kairos_core import BinaryUpgrader, EngineError, ReleaseFile
+from kairos_engine_k0s.binary import find_program, program_version
+
+_RELEASE = re.compile(r"v?(\d+\.\d+\.\d+)(\+k0s\.\d+)?")
+
+
+class K0sUpgrader(BinaryUpgrader):
+    """Replaces the k0s binary. k0s migrates its data when it starts."""
+
+    engine, url, programs = "k0s", "https://github.com/k0sproject/k0s/releases/download", ("k0s",)
+
+    def release_name(self, version: str) -> str:
+        if not (found := _RELEASE.fullmatch(version)):
+            raise EngineError(f"{version!a} is not a valid k0s version (example: v1.34.3+k0s.0)")
+        return f"v{found[1]}{found[2] or '+k0s.0'}"
+
+    def release_files(self, version: str, architecture: str) -> Sequence[ReleaseFile]:
+        sums, suffix = f"{version}/sha256sums.txt", f"{version}-{architecture}"
+        return (
+            ReleaseFile(name="k0s", path=f"{version}/k0s-{suffix}", checksums=sums),
+            ReleaseFile(
+                name="images.tar", path=f"{version}/k0s-airgap-bundle-{suffix}", checksums=sums, is_images=True
+            ),
+        )
+
+    def find(self, name: str) -> str | None:
+        return find_program(self.disk.root)
+
+    async def version_of(self, name: str, path: str) -> str:
+        return await program_version(path)

@@ -1,0 +1,33 @@
+"""Changing the version of k0s."""
+
+from kairos_core import EngineState, Role
+from kairos_testing.k0s import install_fake_k0s
+from kairos_testing.machines import reached
+
+NEW = "v1.34.3+k0s.0"
+
+
+async def test_a_switch_restarts_k0s_with_its_images_and_removal_restores_the_original(machine, tmp_path):
+    node = machine("a")
+    engine, plan = node.engine(), node.plan(Role.MASTER)
+    upgrader, original = engine.upgrader(), await engine.installed()
+    await engine.apply(plan)
+    await reached(engine, EngineState.READY)
+    before, images = node.pid(), tmp_path / "bundle"
+    images.write_text("layers")
+    assert upgrader.release_name("1.34.3") == NEW
+    assert [file.path for file in upgrader.release_files(NEW, "arm64")] == [
+        f"{NEW}/k0s-{NEW}-arm64",
+        f"{NEW}/k0s-airgap-bundle-{NEW}-arm64",
+    ]
+
+    await upgrader.stage(NEW, {"k0s": install_fake_k0s(tmp_path / "new", node.root, version=NEW), "images.tar": images})
+    await upgrader.switch(NEW)
+    await engine.apply(plan)
+    await reached(engine, EngineState.READY)
+    assert (await engine.installed(), node.pid() != before) == (NEW, True)
+    assert [path.read_text() for path in (node.root / "var/lib/k0s/images").iterdir()] == ["layers"]
+
+    await engine.remove()
+    assert await engine.installed() == original
+    assert [path.name for path in (node.root / "usr/local/bin").iterdir()] == ["k0s"]

@@ -1,0 +1,51 @@
+"""Changes the version of k3s. Source: docs.k3s.io/upgrades/manual."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from kairos_core import BinaryUpgrader, EngineError, ReleaseFile
+from kairos_engine_k3s.binary import find_program, program_version
+from kairos_engine_k3s.release import RELEASES, assets_of, parse_version
+
+BEFORE_ETCD_3_6 = "v1.33.7+k3s3"
+"""The first release of k3s 1.33 with etcd 3.5.26. From an older etcd, removed members can come back in etcd 3.6, which
+k3s 1.34 has. Source: k3s#13485 and k3s#13493."""
+
+_RELEASE = re.compile(r"v?(\d+\.\d+\.\d+)(\+k3s\d+)?")
+
+
+class K3sUpgrader(BinaryUpgrader):
+    """Replaces the k3s binary. k3s migrates its data when it starts."""
+
+    engine, url, programs = "k3s", RELEASES, ("k3s",)
+
+    def release_name(self, version: str) -> str:
+        if not (found := _RELEASE.fullmatch(version)):
+            raise EngineError(f"{version!a} is not a valid k3s version (example: v1.34.3+k3s1)")
+        return f"v{found[1]}{found[2] or '+k3s1'}"
+
+    def release_files(self, version: str, architecture: str) -> Sequence[ReleaseFile]:
+        assets = assets_of("armv7l" if architecture == "arm" else architecture)
+        sums = f"{version}/{assets.sums}"
+        return (
+            ReleaseFile(name="k3s", path=f"{version}/{assets.program}", checksums=sums),
+            ReleaseFile(name="images.tar.zst", path=f"{version}/{assets.images[0]}", checksums=sums, is_images=True),
+        )
+
+    def minor_upgrade_problem(self, installed: str) -> str:
+        is_old = installed.startswith("v1.33.") and _numbers(installed) < _numbers(BEFORE_ETCD_3_6)
+        if is_old and self.disk.path(f"{self.disk.state().data_directory}/server/db/etcd/member").exists():
+            return f"k3s 1.34 needs etcd 3.5.26 first. Upgrade to {BEFORE_ETCD_3_6} or a later 1.33 release"
+        return ""
+
+    def find(self, name: str) -> str | None:
+        return find_program(self.disk.root)
+
+    async def version_of(self, name: str, path: str) -> str:
+        return parse_version(await program_version(path))
+
+
+def _numbers(version: str) -> list[int]:
+    return [int(each) for each in re.findall(r"\d+", version)]

@@ -1,0 +1,81 @@
+"""Changing the version of k3s."""
+
+import errno
+import os
+import shutil
+
+import pytest
+from kairos_engine_k3s import K3sEngine
+
+from kairos_core import EngineError
+
+OLD, NEW = "v1.33.4+k3s1", "v1.34.3+k3s1"
+
+
+def program(path, version):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"#!/bin/sh\necho k3s version '{version} (1a2b3c4d)'\n")
+    path.chmod(0o755)
+    return path
+
+
+@pytest.fixture
+def upgrader(tmp_path):
+    program(tmp_path / "usr/local/bin/k3s", OLD)
+    return K3sEngine(root=tmp_path).upgrader()
+
+
+@pytest.mark.parametrize(
+    ("content", "message"),
+    [(b"\x7fELF for another CPU", "does not run on this machine"), (None, r"has the version v1.35.0\+k3s1, not")],
+)
+async def test_a_binary_that_does_not_run_or_has_another_version_is_refused(upgrader, tmp_path, content, message):
+    file = program(tmp_path / "new", "v1.35.0+k3s1")
+    file.write_bytes(content or file.read_bytes())
+    with pytest.raises(EngineError, match=message):
+        await upgrader.stage(NEW, {"k3s": file})
+    assert (await upgrader.installed(), upgrader.ordered) == (OLD, "")
+
+
+async def test_a_full_disk_is_reported_while_staging(upgrader, tmp_path, monkeypatch):
+    def fail(source, target):
+        target.write_text("half")
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(shutil, "copyfile", fail)
+    with pytest.raises(EngineError, match="the disk is full"):
+        await upgrader.stage(NEW, {"k3s": program(tmp_path / "new", NEW)})
+    assert [path.name for path in (tmp_path / "usr/local/bin").rglob("*") if path.is_file()] == ["k3s"]
+
+
+async def test_an_interrupted_switch_can_be_repeated_and_undone(upgrader, tmp_path, monkeypatch):
+    await upgrader.stage(NEW, {"k3s": program(tmp_path / "new", NEW)})
+    with monkeypatch.context() as patch:
+        patch.setattr(upgrader.disk, "remember", lambda **_: os.stat(tmp_path / "power cut"))
+        with pytest.raises(EngineError):
+            await upgrader.switch(NEW)
+    assert await upgrader.installed() == OLD
+    for _ in range(2):
+        await upgrader.switch(NEW)
+        assert await upgrader.installed() == NEW
+    await upgrader.stage(OLD, {})
+    await upgrader.switch(OLD)
+    assert await upgrader.installed() == OLD
+
+
+async def test_a_packaged_k3s_stays_untouched_and_is_used_again_after_removal(tmp_path):
+    packaged, engine = program(tmp_path / "usr/bin/k3s", OLD), K3sEngine(root=tmp_path)
+    await engine.upgrader().stage(NEW, {"k3s": program(tmp_path / "new", NEW)})
+    await engine.upgrader().switch(NEW)
+    assert (await engine.upgrader().installed(), OLD in packaged.read_text()) == (NEW, True)
+    await engine.remove()
+    assert await engine.upgrader().installed() == OLD
+    assert not list((tmp_path / "usr/local/bin").iterdir())
+
+
+def test_a_master_with_etcd_needs_etcd_3_5_26_before_k3s_1_34(upgrader, tmp_path):
+    upgrader.disk.remember(data_directory="/data")
+    assert upgrader.minor_upgrade_problem("v1.33.7+k3s1") == ""
+    (tmp_path / "data/server/db/etcd/member").mkdir(parents=True)
+    assert "v1.33.7+k3s3" in upgrader.minor_upgrade_problem("v1.33.7+k3s1")
+    assert not any(map(upgrader.minor_upgrade_problem, ("v1.32.1+k3s1", "v1.33.7+k3s3", "v1.33.10+k3s1", NEW)))

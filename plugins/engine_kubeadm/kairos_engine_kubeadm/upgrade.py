@@ -1,0 +1,129 @@
+"""Changes the version of Kubernetes with `kubeadm upgrade`, and then replaces kubeadm, the kubelet and kubectl.
+
+Source: kubernetes.io, tasks/administer-cluster/kubeadm/kubeadm-upgrade.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import shutil
+import time
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from kairos_core import (
+    BinaryUpgrader,
+    Disk,
+    EngineError,
+    File,
+    ReleaseFile,
+    format_manifest,
+    run_program,
+    version_numbers,
+)
+from kairos_engine_kubeadm import paths
+from kairos_engine_kubeadm.bootstrap import Bootstrap
+from kairos_engine_kubeadm.programs import find, require, run_kubeadm
+from kairos_engine_kubeadm.settings import KubeadmSettings
+
+API_TIMEOUT, POLL = 120.0, 1.0
+"""Seconds to wait for an expected answer of the API server, and between two requests."""
+
+_RELEASE = re.compile(r"v?(\d+\.\d+\.\d+)")
+_VERSION = re.compile(r"v\d+\.\d+\.\d+\S*")
+_VERSION_ARGUMENTS = {
+    "kubeadm": ("version", "--output=short"),
+    "kubelet": ("--version",),
+    "kubectl": ("version", "--client"),
+}
+_API_SERVER_IMAGE = re.compile(r"^\s*image: \S*kube-apiserver:(v\d+\.\d+\.\d+)", re.MULTILINE)
+_CLUSTER_VERSION = re.compile(r"^kubernetesVersion: (\S+)", re.MULTILINE)
+
+
+class KubeadmUpgrader(BinaryUpgrader):
+    """Upgrades this node. `node_name` returns its name in Kubernetes."""
+
+    engine, url, programs = "kubeadm", "https://dl.k8s.io/release", tuple(_VERSION_ARGUMENTS)
+
+    def __init__(self, disk: Disk, settings: KubeadmSettings, node_name: Callable[[], str]) -> None:
+        super().__init__(disk, paths.HOME)
+        self._settings, self._node_name = settings, node_name
+
+    def release_name(self, version: str) -> str:
+        if not (found := _RELEASE.fullmatch(version)):
+            raise EngineError(f"{version!a} is not a valid Kubernetes version (example: v1.34.3)")
+        return f"v{found[1]}"
+
+    def release_files(self, version: str, architecture: str) -> Sequence[ReleaseFile]:
+        places = {name: f"{version}/bin/linux/{architecture}/{name}" for name in self.programs}
+        return [ReleaseFile(name=name, path=path, checksums=f"{path}.sha256") for name, path in places.items()]
+
+    def find(self, name: str) -> str | None:
+        return find(name, self.disk.root)
+
+    async def version_of(self, name: str, path: str) -> str:
+        found = _VERSION.search((await run_program(path, *_VERSION_ARGUMENTS[name]))[1])
+        return found[0] if found else "unknown"
+
+    async def installed(self) -> str | None:
+        versions = [await self.version_of(name, path) for name in ("kubeadm", "kubelet") if (path := self.find(name))]
+        # A package manager may have replaced the binaries without `kubeadm upgrade`.
+        versions += _API_SERVER_IMAGE.findall(self.disk.read(f"{paths.STATIC_PODS}/kube-apiserver.yaml") or "")
+        return min(versions, key=lambda version: version_numbers(version) or (), default=None)
+
+    async def migrate(self, version: str) -> None:
+        """Run `kubeadm upgrade apply` on the first master of an upgrade, and `kubeadm upgrade node` everywhere else."""
+        query = (
+            "--namespace=kube-system",
+            "configmap/kubeadm-config",
+            "--output=jsonpath={.data.ClusterConfiguration}",
+        )
+        current = (await self._wait_for(_CLUSTER_VERSION, "cannot read the cluster's configuration", *query))[1]
+        record = Bootstrap(self.disk, self._settings).record()
+        is_master = record is not None and record.is_master
+        if not is_master and (version_numbers(version) or ())[:2] < (version_numbers(current) or ())[:2]:
+            return  # a worker is going back, and its old kubeadm does not support this cluster
+        verb = "apply" if is_master and current != version else "node"
+        self.disk.write(File(paths.UPGRADE_CONFIG, _upgrade_config(self._settings, verb, version)))
+        arguments = ("upgrade", verb, f"--config={paths.UPGRADE_CONFIG}", *(("--yes",) if verb == "apply" else ()))
+        try:
+            await run_kubeadm(self.disk, *arguments, program=str(self.staged(version, "kubeadm")))
+        finally:
+            self.disk.remove(paths.UPGRADE_CONFIG)
+
+    async def confirm(self, version: str) -> None:
+        """Wait until the new kubelet has reported. Until then, the Node keeps the old kubelet's Ready condition."""
+        query = (f"node/{self._node_name()}", "--output=jsonpath={.status.nodeInfo.kubeletVersion}")
+        await self._wait_for(re.compile(rf"^{re.escape(version)}$"), f"the kubelet {version} has not started", *query)
+
+    def remove(self) -> None:
+        if self.ordered:  # kubeadm leaves a copy of etcd's data there
+            shutil.rmtree(self.disk.path("/etc/kubernetes/tmp"), ignore_errors=True)
+        super().remove()
+
+    async def _wait_for(self, expected: re.Pattern[str], problem: str, *query: str) -> re.Match[str]:
+        """Repeat `kubectl get` with the kubelet's credentials until its output matches."""
+        options = (f"--kubeconfig={self.disk.path(paths.KUBELET_KUBECONFIG)}", "--request-timeout=10s")
+        command = ("env", "NO_PROXY=*", require("kubectl", self.disk.root), *options, "get", *query)
+        deadline = time.monotonic() + API_TIMEOUT
+        while True:
+            try:
+                reason = "See: kairos engine logs"
+                if found := expected.search((await run_program(*command))[1]):
+                    return found
+            except EngineError as error:
+                reason = str(error).strip().rpartition("\n")[2][-200:]
+            if time.monotonic() > deadline:
+                raise EngineError(f"{problem} after {API_TIMEOUT:.0f} s. {reason}")
+            await asyncio.sleep(POLL)
+
+
+def _upgrade_config(settings: KubeadmSettings, verb: str, version: str) -> str:
+    options: dict[str, Any] = {
+        "imagePullPolicy": settings.pull_policy,
+        "ignorePreflightErrors": list(settings.ignore_preflight_errors),
+        **({"patches": {"directory": settings.patches}} if settings.patches else {}),
+        **({"kubernetesVersion": version} if verb == "apply" else {}),
+    }
+    return format_manifest([{"apiVersion": "kubeadm.k8s.io/v1beta4", "kind": "UpgradeConfiguration", verb: options}])

@@ -1,0 +1,125 @@
+"""The command `kairos upgrade kubernetes`."""
+
+from __future__ import annotations
+
+import re
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import click
+
+from kairos_core import ApiClient, PeerId, Upgrader, api_option, load_engine
+from kairos_fleet.backup.client import BackupClient
+from kairos_fleet.errors import FleetError
+from kairos_fleet.kubernetes.release import LocalFile, ReleaseSource
+from kairos_fleet.kubernetes.target import KIND, Target, architecture_of, cluster_problems, minor_of, sort_key
+from kairos_fleet.rollout.client import Options, Proposal, RolloutClient, rollout_options
+from kairos_fleet.rollout.planning import Machine
+from kairos_fleet.text import format_size
+
+Files = Mapping[str, Mapping[str, LocalFile]]
+"""By architecture and name."""
+
+
+@click.command()
+@click.argument("version")
+@click.option("--from", "place", metavar="DIRECTORY|URL", help="Get the files here, not from the engine's releases.")
+@click.option(
+    "--images", is_flag=True, help="Also send the container images of k3s or k0s, for sites without internet."
+)
+@click.option("--backup/--no-backup", default=True, show_default=True, help="Take a backup first.")
+@rollout_options
+@api_option
+def kubernetes(version: str, place: str | None, images: bool, backup: bool, api: str | None, **options: Any) -> None:
+    """Upgrade Kubernetes to VERSION: the masters one at a time, then the workers."""
+    client = RolloutClient(ApiClient(api))
+    machines = client.machines()
+    upgrader = _upgrader_of([each for each in machines if each.is_master])
+    version = upgrader.release_name(version)
+    if problems := cluster_problems(machines, version):
+        raise FleetError(f"nothing was changed, because {version} does not fit this cluster. {'. '.join(problems[:5])}")
+    with tempfile.TemporaryDirectory(prefix="kairos-upgrade-") as downloads:
+        source = ReleaseSource(place or upgrader.url, Path(downloads))
+        files = {
+            architecture: {
+                file.name: source.get(file, architecture)
+                for file in upgrader.release_files(version, architecture)
+                if not file.is_images or images or source.has(file, architecture)
+            }
+            for architecture in _architectures(machines)
+        }
+        blobs = {arch: {name: file.blob for name, file in found.items()} for arch, found in files.items()}
+        target = Target(upgrader.engine, version, blobs)
+        previous = _previous(client, machines, target)
+        proposal = Proposal(
+            kind=KIND,
+            title=f"Upgrade Kubernetes to {version}",
+            machines=machines,
+            target=target.to_json(),
+            previous=previous,
+            details=tuple(_details(machines, version, files)),
+            upload=lambda: _upload(client.api, files),
+            is_lasting=True,
+            masters_first=True,
+            needs_backup=backup,
+        )
+        client.start(proposal, Options(**options))
+
+
+def _upgrader_of(masters: Sequence[Machine]) -> Upgrader:
+    if not masters:
+        raise FleetError("the cluster has no master yet. See: kairos status")
+    for each in masters:
+        if not each.engine:
+            raise FleetError(
+                f"nothing was changed, because the master {each.name} cannot upgrade Kubernetes: its agent is too old "
+                "or is still starting, or its engine cannot change its version. See: kairos status"
+            )
+    engines = sorted({each.engine for each in masters})
+    if len(engines) > 1:
+        raise FleetError(f"the masters run different engines ({', '.join(engines)}). Check their p2p.plugins.engine")
+    upgrader = load_engine(engines[0]).upgrader()
+    if upgrader is None:
+        raise FleetError(f"the engine {engines[0]} on this machine cannot upgrade Kubernetes. Upgrade Kairos here")
+    return upgrader
+
+
+def _architectures(machines: Sequence[Machine]) -> list[str]:
+    """Return the architectures of the machines that follow the order. They report these names, which go into paths."""
+    names = {architecture_of(each.arch) for each in machines if KIND in each.accepts}
+    return sorted(name for name in names if re.fullmatch(r"[a-z0-9_]{1,16}", name))
+
+
+def _previous(client: RolloutClient, machines: Sequence[Machine], target: Target) -> Mapping[str, Any] | None:
+    """Return the target that undoes a patch upgrade. A new minor version cannot be undone."""
+    oldest = min((each.kubernetes for each in machines if each.is_master), key=sort_key)
+    if minor_of(oldest) != minor_of(target.version):
+        return None
+    last = client.orders().get(KIND)
+    if oldest == target.version:  # the command is repeated, for example to add an architecture
+        return last.previous if last and last.target["version"] == oldest else None
+    known = (each for each in (last.target, last.previous) if each and each["version"] == oldest) if last else iter(())
+    return next(known, Target(target.engine, oldest).to_json())
+
+
+def _details(machines: Sequence[Machine], version: str, files: Files) -> Iterator[str]:
+    known = [each for each in machines if minor_of(each.kubernetes) is not None]
+    yield f"Installed now: {', '.join(sorted({each.kubernetes for each in known}, key=sort_key)[:5])}"
+    for architecture, found in files.items():
+        for name, file in found.items():
+            check = "checksum verified" if file.is_verified else "NOT VERIFIED: its directory has no checksum for it"
+            yield f"{architecture}: {name}, {format_size(file.blob.size)}, {check}"
+    for each in known:
+        if sort_key(each.kubernetes) > sort_key(version):
+            yield f"The worker {each.name} goes back from {each.kubernetes}."
+    if any(each.is_master and minor_of(each.kubernetes) != minor_of(version) for each in known):
+        drain = "Each node is drained first. " * (len(machines) > 1)
+        yield f"{drain}Only `kairos restore` can undo a new minor version."
+
+
+def _upload(api: ApiClient, files: Files) -> PeerId:
+    every = [file for found in files.values() for file in found.values()]
+    click.echo(f"Storing {format_size(sum(file.blob.size for file in every))} in the local agent", err=True)
+    return [BackupClient(api).upload(file.path, file.blob) for file in every][-1]

@@ -1,0 +1,94 @@
+"""The target of an order to upgrade Kubernetes, and the rules for versions. No I/O.
+
+Source: https://kubernetes.io/releases/version-skew-policy/
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from kairos_core import version_numbers
+from kairos_fleet.blobs.store import Blob
+from kairos_fleet.inventory.versions import MAX_KUBELET_LAG
+from kairos_fleet.rollout.planning import Machine
+
+KIND = "kubernetes"
+
+_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv6l": "arm", "armv7l": "arm", "armv8l": "arm"}
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """A release of an engine. `files` are by architecture and name; without any, each machine uses its own copy."""
+
+    engine: str
+    version: str
+    files: Mapping[str, Mapping[str, Blob]] = field(default_factory=dict)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the target in JSON types."""
+        files = {
+            arch: {name: [blob.digest, blob.size] for name, blob in blobs.items()} for arch, blobs in self.files.items()
+        }
+        return {"engine": self.engine, "version": self.version, "files": files}
+
+    @classmethod
+    def from_json(cls, value: Mapping[str, Any]) -> Target:
+        """Parse the result of `to_json`, which the operator has signed."""
+        files = {arch: {name: Blob(*blob) for name, blob in blobs.items()} for arch, blobs in value["files"].items()}
+        return cls(value["engine"], value["version"], files)
+
+
+def architecture_of(machine: str) -> str:
+    """Return the name that releases use for the result of `uname -m`."""
+    return _ARCHITECTURES.get(machine, machine)
+
+
+def minor_of(version: str | None) -> int | None:
+    """Return 34 for v1.34.3+k3s1, or None if the version is unknown."""
+    numbers = version_numbers(version or "")
+    return numbers[1] if numbers else None
+
+
+def sort_key(version: str) -> list[int]:
+    """Return a key that sorts the releases of one engine, including their suffixes, from old to new."""
+    return [int(each) for each in re.findall(r"\d{1,9}", version.partition(" ")[0])]
+
+
+def is_within_skew(version: str | None, master: str, *, is_master: bool) -> bool:
+    """Return True if a machine with this version may join a cluster whose oldest master has the version `master`."""
+    own, theirs = minor_of(version), minor_of(master)
+    return own is not None and theirs is not None and 0 <= theirs - own <= (0 if is_master else MAX_KUBELET_LAG)
+
+
+def step_problem(installed: str, version: str, minor_upgrade_problem: str) -> str:
+    """Return why a master must not change from one minor version to another, or ""."""
+    own, wanted = minor_of(installed), minor_of(version)
+    if own is None or wanted is None:
+        return "its version of Kubernetes is unknown. Wait until it is ready: kairos status"
+    if wanted < own:
+        return f"it has {installed}, and a master cannot go back to 1.{wanted}. Restore a backup: kairos restore"
+    if wanted > own + 1:
+        return f"it has {installed}, and a master must not skip a minor version. Upgrade to 1.{own + 1} first"
+    return minor_upgrade_problem if wanted > own else ""
+
+
+def cluster_problems(machines: Sequence[Machine], version: str) -> list[str]:
+    """Return the reasons why a cluster must not be upgraded to a version; each starts with a machine's name."""
+    problems, wanted = [], minor_of(version) or 0
+    for each in machines:
+        own, problem = minor_of(each.kubernetes), ""
+        if each.is_master:
+            problem = step_problem(each.kubernetes, version, each.minor_upgrade_problem)
+            if not problem and sort_key(each.kubernetes) > sort_key(version):
+                problem = f"it has the newer {each.kubernetes}. To undo the last patch upgrade: kairos rollout undo"
+        elif own is not None and wanted - own > MAX_KUBELET_LAG:
+            problem = (
+                f"it has {each.kubernetes}, which would be more than {MAX_KUBELET_LAG} minor versions behind the "
+                "masters. Upgrade it to their current version first, or remove it: kairos revoke"
+            )
+        problems += [f"{each.name}: {problem}"] if problem else []
+    return problems

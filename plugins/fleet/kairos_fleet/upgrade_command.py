@@ -1,0 +1,13 @@
+"""The command group `kairos upgrade`."""
+
+import click
+
+from kairos_fleet.kubernetes.command import kubernetes
+
+
+@click.group("upgrade")
+def group() -> None:
+    """Upgrade all machines of the cluster, in turns."""
+
+
+group.add_command(kubernetes)
