@@ -33,6 +33,7 @@ _EXPORTS = {
     "datastore.files": "SnapshotFiles",
     "datastore.operations": "datastore_errors finish_in_thread",
     "deprecation": "keep_old_names",
+    "doctor.partial_config": "SettingText read_partial_config",
     "drops": "Drop",
     "errors": (
         "ConfigError ControlError EngineError ExternalDatastoreError KairosError NetworkError PluginError "
@@ -43,11 +44,14 @@ _EXPORTS = {
     "host": "netlink",
     "host.commands": "locate_program",
     "host.connections": "close_connections",
-    "host.files": "sync_to_disk",
+    "host.files": "APPLIED_SETTINGS sync_to_disk",
     "firewall.guest_filter": "FilteredGuest GuestFilter",
     "host.lan_interfaces": "is_lan_interface",
     "host.listening_ports": "Port check_ports",
     "host.netlink": "InterfaceAddress interface_addresses",
+    "install.this_agent": "restart_agent",
+    "install.trial": "Trial TrialStep",
+    "install.upgrades": "AgentVersions describe_installation",
     "interfaces": (
         "MAX_DATAGRAM MAX_MESSAGE Discovery DiscoveryHost Engine EngineService LedgerStore Network NetworkHost "
         "PeerLink RendezvousNames StoreBatch Stream Transport TransportHost"

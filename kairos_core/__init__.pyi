@@ -39,6 +39,8 @@ from kairos_core.datastore.files import SnapshotFiles as SnapshotFiles
 from kairos_core.datastore.operations import datastore_errors as datastore_errors
 from kairos_core.datastore.operations import finish_in_thread as finish_in_thread
 from kairos_core.deprecation import keep_old_names as keep_old_names
+from kairos_core.doctor.partial_config import SettingText as SettingText
+from kairos_core.doctor.partial_config import read_partial_config as read_partial_config
 from kairos_core.drops import Drop as Drop
 from kairos_core.errors import ConfigError as ConfigError
 from kairos_core.errors import ControlError as ControlError
@@ -60,12 +62,18 @@ from kairos_core.hookspecs import hookimpl as hookimpl
 from kairos_core.host import netlink as netlink
 from kairos_core.host.commands import locate_program as locate_program
 from kairos_core.host.connections import close_connections as close_connections
+from kairos_core.host.files import APPLIED_SETTINGS as APPLIED_SETTINGS
 from kairos_core.host.files import sync_to_disk as sync_to_disk
 from kairos_core.host.lan_interfaces import is_lan_interface as is_lan_interface
 from kairos_core.host.listening_ports import Port as Port
 from kairos_core.host.listening_ports import check_ports as check_ports
 from kairos_core.host.netlink import InterfaceAddress as InterfaceAddress
 from kairos_core.host.netlink import interface_addresses as interface_addresses
+from kairos_core.install.this_agent import restart_agent as restart_agent
+from kairos_core.install.trial import Trial as Trial
+from kairos_core.install.trial import TrialStep as TrialStep
+from kairos_core.install.upgrades import AgentVersions as AgentVersions
+from kairos_core.install.upgrades import describe_installation as describe_installation
 from kairos_core.interfaces import MAX_DATAGRAM as MAX_DATAGRAM
 from kairos_core.interfaces import MAX_MESSAGE as MAX_MESSAGE
 from kairos_core.interfaces import Discovery as Discovery

@@ -126,6 +126,7 @@ class Node:
         )
         self.twins = CloneDetection(self.driver, FingerprintFile(state), self._introduce)
         self.job_host = self._make_job_host()
+        self.job_host.config_paths = config.paths
         self._services = PeerServices(self.parts.peer_services, self.job_host)
         self.jobs = JobRunner(self.parts.jobs, self.job_host)
         if self.reconciler.engine is not None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from kairos_core.cli.options import PLACES, json_option
+from kairos_core.cli.options import PLACES, json_option, state_option
 from kairos_core.cli.output import format_columns, print_json, printable
 from kairos_core.errors import ConfigError
 
@@ -15,18 +15,19 @@ from kairos_core.errors import ConfigError
 @click.command("config")
 @click.argument("files", nargs=-1, metavar="[FILE|DIRECTORY]...", type=click.Path(path_type=Path))
 @click.option("--all", "with_defaults", is_flag=True, help="Also show settings that are at their defaults.")
+@state_option
 @json_option
-def config(files: tuple[Path, ...], with_defaults: bool, as_json: bool) -> None:
+def config(files: tuple[Path, ...], with_defaults: bool, state: Path, as_json: bool) -> None:
     """Show the effective settings, with the file and line of each.
 
     Reads cloud-config files as the agent does: it merges them and translates old setting names. Without arguments,
-    reads the files of this machine. Secrets are shown as ***.
+    reads the files of this machine, and what `kairos apply` has set. Secrets are shown as ***.
     """
     from kairos_core.doctor.effective_config import effective_settings
-    from kairos_core.host.files import read_documents
+    from kairos_core.host.files import APPLIED_SETTINGS, read_documents, with_applied
     from kairos_core.registry.registry import load_plugins
 
-    documents = read_documents(files)
+    documents = read_documents(files) if files else with_applied(read_documents(), state)
     if not documents:
         raise ConfigError(f"there is no configuration in {PLACES}. Name the files to show.")
     found, warnings = effective_settings(documents, load_plugins().sections())
@@ -46,7 +47,13 @@ def config(files: tuple[Path, ...], with_defaults: bool, as_json: bool) -> None:
         return
     for warning in warnings:
         click.echo(f"Warning: {printable(warning)}", err=True)
-    rows = [(setting.path, _text(setting.value), setting.mark or "default") for setting in settings]
+    applied = {
+        each.mark: "kairos apply" for each in settings if each.mark and each.mark.file == str(state / APPLIED_SETTINGS)
+    }
+    rows = [
+        (each.path, _text(each.value), applied.get(each.mark, each.mark) if each.mark else "default")
+        for each in settings
+    ]
     click.echo(format_columns(("SETTING", "VALUE", "FROM"), rows) if rows else "The files contain no Kairos settings.")
 
 

@@ -49,10 +49,10 @@ def doctor(paths: tuple[Path, ...], bundle: Path | None, api: str | None, as_jso
 
 def _machine(paths: tuple[Path, ...], *, has_agent: bool) -> list[dict[str, Any]]:
     """Check this machine. Without a configuration, as on an administrator's laptop, there are no findings."""
-    from kairos_core.host.files import read_documents
+    from kairos_core.host.files import read_documents, with_applied
 
     try:
-        documents = read_documents(paths)
+        documents = with_applied(read_documents(paths))
     except ConfigError as error:
         return [_document(Finding("configuration", Severity.WRONG, str(error)))]
     return [_document(finding) for finding in _check_machine(documents, has_agent=has_agent)] if documents else []
@@ -106,7 +106,7 @@ def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]]
     from kairos_core.config import parse_config
     from kairos_core.crypto.token import parse_token
     from kairos_core.doctor.support_bundle import write_bundle
-    from kairos_core.host.files import read_documents
+    from kairos_core.host.files import read_documents, with_applied
     from kairos_core.host.redaction import secrets_in
     from kairos_core.registry.registry import Kind, load_plugins
 
@@ -114,7 +114,7 @@ def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]]
     secrets: set[str] = set()
     plugins = load_plugins()
     try:
-        config = parse_config(read_documents(paths), plugins.sections())
+        config = parse_config(with_applied(read_documents(paths)), plugins.sections())
         secrets = secrets_in(config)
         if config.p2p is not None:
             secrets |= secrets_in(parse_token(config.p2p.network_token.get_secret_value()))

@@ -118,12 +118,12 @@ def configured_engine(paths: Sequence[str | Path]) -> Engine | None:
 def configuration(paths: Sequence[str | Path]) -> tuple[Config | None, PluginRegistry]:
     """Return this machine's configuration and plugins. If the configuration is unreadable, warn and use None."""
     from kairos_core.config import parse_config
-    from kairos_core.host.files import read_documents
+    from kairos_core.host.files import read_documents, with_applied
     from kairos_core.registry.registry import load_plugins
 
     plugins = load_plugins()
     try:
-        documents = read_documents([Path(path) for path in paths])
+        documents = with_applied(read_documents([Path(path) for path in paths]))
         config = parse_config(documents, plugins.sections()) if documents else None
     except ConfigError as error:
         click.echo(f"Warning: using the default engine, because {error}", err=True)

@@ -9,6 +9,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
@@ -49,14 +50,17 @@ run_dir_option = click.option(
 def start(paths: tuple[Path, ...], state: Path, run_dir: Path, api: str | None) -> None:
     """Run this machine's node: find peers, take a role, start Kubernetes."""
     from kairos_core.host.memory import permanent_objects
+    from kairos_core.install.trial import watched
 
-    with permanent_objects():
-        from kairos_core.host.files import read_documents
-        from kairos_core.registry.registry import load_plugins
+    with watched(state):
+        with permanent_objects():
+            from kairos_core.host.files import DEFAULT_DIRECTORIES, read_documents, with_applied
+            from kairos_core.registry.registry import load_plugins
 
-        plugins = load_plugins()
-        config = read_config(lambda: read_documents(paths), plugins)
-    run_node(config, plugins, state, "node", Listening(run_dir, api))
+            plugins = load_plugins()
+            config = read_config(lambda: with_applied(read_documents(paths), state), plugins)
+        places = paths or filter(Path.is_dir, DEFAULT_DIRECTORIES)
+        run_node(replace(config, paths=tuple(map(str, places))), plugins, state, "node", Listening(run_dir, api))
 
 
 def read_config(documents: Callable[[], Documents], plugins: PluginRegistry) -> Config:
@@ -101,6 +105,7 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
     from kairos_core.api.app import route_table
     from kairos_core.api.server import Listen, serving
     from kairos_core.control.agent_control import AgentControl
+    from kairos_core.install.this_agent import RESTART_SIGNAL, run_command_again
     from kairos_core.registry.registry import load_plugins
     from kairos_core.service.sd_notify import Notifier
 
@@ -116,10 +121,17 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
     tcp = (listening.tcp.host, listening.tcp.port) if listening.tcp else None
     listen = Listen(listening.run_dir / "api.sock", tcp, listening.run_dir / "api.token")
 
+    signals: set[int] = set()
+
     async def serve(running: Node) -> None:
         stop = asyncio.Event()
-        for number in (signal.SIGINT, signal.SIGTERM):
-            asyncio.get_running_loop().add_signal_handler(number, stop.set)
+
+        def stop_on(number: int) -> None:
+            signals.add(number)
+            stop.set()
+
+        for number in (signal.SIGINT, signal.SIGTERM, RESTART_SIGNAL):
+            asyncio.get_running_loop().add_signal_handler(number, stop_on, number)
         async with serving(AgentControl(running), listen, routes) as served, asyncio.TaskGroup() as tasks:
             failover = tasks.create_task(running.failover.run())  # not part of `Node.run`: `kairos forward` needs none
             if any(route.path == "/" for route in routes):
@@ -127,13 +139,16 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
             logging.getLogger("kairos").info("%s is running as %s", kind, running.driver.me)
             notifier.ready(f"{kind} {running.driver.me}; see: kairos status")
             await stop.wait()
-            notifier.stopping()
+            if signals != {RESTART_SIGNAL}:
+                notifier.stopping()
             failover.cancel()
 
     try:
         asyncio.run(node.run(serve))
     except ExceptionGroup as group:
         raise first_error(group) from group
+    if signals == {RESTART_SIGNAL}:
+        run_command_again()
     if node.is_copy:
         logging.getLogger("kairos").warning(
             "this machine's disk is a copy of another machine's, including its identity; creating a new identity"
@@ -165,6 +180,7 @@ def _wait_for_rejoin(state: Path, notifier: Notifier) -> None:
     if not has_left(state):
         return
     from kairos_core.api.client import left_error
+    from kairos_core.install.this_agent import run_command_again
 
     why = str(left_error(left_mark(state))).removesuffix(".")
     logging.getLogger("kairos").warning("%s", why)
@@ -172,7 +188,7 @@ def _wait_for_rejoin(state: Path, notifier: Notifier) -> None:
     while has_left(state):
         time.sleep(LOOK_FOR_RETURN)
     # Start a new process, because the configuration may have changed, possibly to another network.
-    os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 - restarts the current command
+    run_command_again()
 
 
 def first_error(group: ExceptionGroup[Exception]) -> Exception:

@@ -46,6 +46,7 @@ def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: boo
     Kubernetes keeps running, and the identity and ledger are kept, so a reinstalled agent is the same node. --purge
     deletes them too. Running the command again changes nothing.
     """
+    from kairos_core.install import trial_service
     from kairos_core.install.init_system import installed_init, running_init
     from kairos_core.install.installer import Installation
 
@@ -64,11 +65,12 @@ def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: boo
     state = (state or Path(agent.state if agent else "/var/lib/kairos")).absolute()
     if purge and not yes:
         _confirm(state)
+    done = trial_service.uninstall(is_agent=False) if running else []
     if purge:
-        done = relays.uninstall(purge=True) if relays else []
+        done += relays.uninstall(purge=True) if relays else []
         done += _purge(installation, agent, state, Path(init.log) if init and init.log else None)
     else:
-        done = installation.uninstall(purge=False) if installation else []
+        done += installation.uninstall(purge=False) if installation else []
     done += _remove_jobs(agent, state) if root == HERE else []
     click.echo("\n".join(done) if done else "nothing to remove")
     if done and not purge and root == HERE:

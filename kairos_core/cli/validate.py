@@ -22,14 +22,14 @@ def validate(files: tuple[Path, ...], as_json: bool) -> None:
     line, with its file and line number, and exits with status 1 if there is any.
     """
     from kairos_core.config import parse_config
-    from kairos_core.host.files import read_documents
+    from kairos_core.host.files import read_documents, with_applied
     from kairos_core.registry.registry import load_plugins
 
     names: list[str] = []
     errors: list[str] = []
     warnings: tuple[str, ...] = ()
     try:
-        documents = read_documents(files)
+        documents = read_documents(files) if files else with_applied(read_documents())
         names = [name for name, _ in documents]
         if not documents:
             raise ConfigError(f"there is no configuration in {PLACES}. Name the files to check.")

@@ -239,8 +239,10 @@ class CloudConfig(Settings):
 class Config(CloudConfig):
     """A node's complete configuration: the core's blocks, the plugins' settings, and warnings.
 
-    `settings` maps a section's path ("p2p.vpn") to the validated settings of the plugin that reads it.
+    `settings` maps a section's path ("p2p.vpn") to the validated settings of the plugin that reads it. `paths` are the
+    files and directories that an agent was started with.
     """
 
     settings: Mapping[str, Any] = setting(default_factory=dict, repr=False)
     warnings: tuple[str, ...] = ()
+    paths: tuple[str, ...] = setting(default=(), repr=False)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from kairos_core.config.introspection import Model
 
 _FLAG = re.compile(r"--?[A-Za-z][\w-]*")
-_NO_BLOCKS = ("settings", "warnings")
+_NO_BLOCKS = ("settings", "warnings", "paths")
 
 
 @dataclass(frozen=True, slots=True)

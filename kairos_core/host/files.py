@@ -14,6 +14,9 @@ from kairos_core.errors import ConfigError
 DEFAULT_DIRECTORIES = (Path("/etc/kairos"), Path("/usr/local/cloud-config"), Path("/oem"))
 """The default directories of configuration files, in Kairos' order; its installer writes to `/oem`."""
 
+APPLIED_SETTINGS = "kairos-apply.yaml"
+"""The file in the state directory with the settings that `kairos apply` has set. It is merged last."""
+
 _SUFFIXES = frozenset((".yaml", ".yml"))
 _NAMES = frozenset(("cloud-config",))
 
@@ -25,6 +28,12 @@ def read_documents(paths: Sequence[Path] = (), defaults: Sequence[Path] = DEFAUL
     directories that exist are read. Raises ConfigError if a path is missing, unreadable, not text, or too large.
     """
     return [(str(file), _text(file)) for file in _files(paths, defaults)]
+
+
+def with_applied(documents: Sequence[tuple[str, str]], state: Path = Path("/var/lib/kairos")) -> list[tuple[str, str]]:
+    """Append the settings from `kairos apply`, if there are any, to this machine's own files. Raises ConfigError."""
+    file = state / APPLIED_SETTINGS
+    return [*documents, *(read_documents([file]) if documents and os.path.exists(file) else ())]
 
 
 def write_whole(file: Path, content: bytes) -> None:

@@ -34,7 +34,7 @@ def activate(versions: Versions, source: Path, *, test: bool, restart: bool) -> 
         ours = [service for service in services() if service.runs(versions.program)]
         try:
             if is_new and test:
-                _self_test(tree)
+                run_self_test(tree)
             versions.link()
             if is_new:
                 for service in ours:
@@ -52,7 +52,8 @@ def activate(versions: Versions, source: Path, *, test: bool, restart: bool) -> 
             )
 
 
-def _self_test(tree: Path) -> None:
+def run_self_test(tree: Path) -> None:
+    """Run the self-test of a tree. Raises ServiceError if it fails, and OSError if the tree cannot run here."""
     done = subprocess.run([tree / "bin/kairos", "self", "test"], capture_output=True, text=True, check=False)
     if done.returncode:
         reason = done.stderr.strip().removeprefix("Error: ") or f"exit code {done.returncode}"

@@ -70,6 +70,8 @@ class JobHost(ABC):
     """A job's access to the node: the members, the ledger and, on a master, the Kubernetes API."""
 
     state_directory: Path
+    config_paths: Sequence[str] = ()
+    """The machine's own configuration files and directories, in merge order."""
 
     @property
     @abstractmethod

@@ -35,6 +35,7 @@ def register_routes(register: Register[Sequence[object]]) -> None:
 
 @hookimpl
 def register_commands(register: Register[click.Command]) -> None:
+    register("apply", lambda: import_module("kairos_fleet.apply.command").apply)
     register("backup", lambda: import_module("kairos_fleet.backup.commands").group)
     register("upgrade", lambda: import_module("kairos_fleet.upgrade_command").group)
     register("rollout", lambda: import_module("kairos_fleet.rollout.commands").group)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any
+from typing import Any, cast
 
 from kairos_core import JobHost, Stream
 from kairos_fleet.backup.backups import Backups
@@ -39,6 +39,8 @@ class Fleet:
         self.rollouts = Rollouts(host, self.directory, self.blobs, self.backups, Actions(self, settings.accepts))
         self.handlers: dict[str, Callable[[Stream, Message], Awaitable[Message | None]]] = {
             "blob": self.blobs.serve,
+            "ping": lambda *_: asyncio.sleep(0, {}),
+            "settings-key": lambda *call: cast("Any", self.rollouts.actions.of("settings")).serve_key(*call),
             **self.backups.handlers,
         }
         self._operations: dict[str, asyncio.Task[Any]] = {}

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from base64 import b64decode
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from starlette.responses import FileResponse, Response
 
 from kairos_core import Call, ProtocolError, Refusal, Route, json_response, read_body
+from kairos_fleet.errors import FleetError
 from kairos_fleet.job import fleet_of
 
 if TYPE_CHECKING:
@@ -73,6 +75,24 @@ async def _upload(call: Call) -> Response:
     return json_response({"offset": offset, "peer": str(fleet.host.me.peer)})
 
 
+async def _fetch_blob(call: Call) -> Response:
+    fleet, blob = await fleet_of(call.control), _blob(call, _body(call, size=int)["size"])
+
+    async def fetch() -> str:
+        try:
+            await fleet.blobs.fetch(blob, [each.peer for each in fleet.host.members() if each.alive])
+        except FleetError as error:
+            return str(error)
+        return ""
+
+    return json_response(await fleet.poll(f"blob {blob.digest}", fetch))
+
+
+async def _inventory(call: Call) -> Response:
+    machines = (await fleet_of(call.control)).inventory.machines()
+    return json_response({str(peer): asdict(each) for peer, each in machines.items()})
+
+
 async def _find(call: Call) -> Listed:
     for listed in await (await fleet_of(call.control)).backups.listing():
         if listed.record.id == call.parameters["id"]:
@@ -119,5 +139,7 @@ ROUTES = (
     Route("POST", "/api/v1/backups/{id}/verify", _verify, "Check each copy of a backup", Document, Document),
     Route("GET", "/api/v1/backup-key", _network_key, "The key without an operator key", Document, is_secret=True),
     Route("GET", "/api/v1/blobs/{sha256}", _download, "A file on this node", is_secret=True, media=_BYTES),
+    Route("POST", "/api/v1/blobs/{sha256}/fetch", _fetch_blob, "Fetch a file to this node", Document, Document),
+    Route("GET", "/api/v1/inventory", _inventory, "What each machine runs, by peer ID", Document),
     Route("PUT", "/api/v1/blobs/{sha256}", _upload, "Upload a piece of a file", Document, Document),
 )

@@ -2,6 +2,7 @@
 
 import click
 
+from kairos_fleet.agent.command import agent
 from kairos_fleet.kubernetes.command import kubernetes
 
 
@@ -10,4 +11,5 @@ def group() -> None:
     """Upgrade all machines of the cluster, in turns."""
 
 
+group.add_command(agent)
 group.add_command(kubernetes)

@@ -14,7 +14,16 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, __version__, version_numbers
+from kairos_core import (
+    EngineState,
+    Finding,
+    JobHost,
+    KairosError,
+    PeerId,
+    __version__,
+    describe_installation,
+    version_numbers,
+)
 from kairos_fleet.inventory.versions import Machine, examine_skew, summarize
 from kairos_fleet.text import clean, safe_name
 
@@ -98,6 +107,7 @@ class Inventory:
             "holds_backups": self._holds_backups,
             "accepts": list(self._accepts),
             "os": _system_name(),
+            **dict(zip(("install", "build"), describe_installation(), strict=True)),
             "kernel": platform.release(),
             "arch": platform.machine(),
             "cpus": os.cpu_count(),
@@ -110,7 +120,7 @@ class Inventory:
 def _read(peer: PeerId, entry: Mapping[str, Any]) -> Machine:
     agent, kubernetes = clean(entry.get("agent"), 40) or "unknown", clean(entry.get("kubernetes"), 40)
     accepts = tuple(map(clean, found[:32])) if isinstance(found := entry.get("accepts"), list) else ()
-    texts = {key: clean(entry.get(key), 200) for key in ("arch", "engine", "minor_upgrade_problem")}
+    texts = {key: clean(entry.get(key), 200) for key in ("arch", "install", "build", "engine", "minor_upgrade_problem")}
     name = safe_name(entry.get("name"), peer)
     return Machine(name, agent, kubernetes, entry.get("holds_backups") is True, accepts, **texts)
 

@@ -31,6 +31,8 @@ class Machine:
     holds_backups: bool = True
     accepts: tuple[str, ...] = ()
     arch: str = field(default="", kw_only=True)
+    install: str = field(default="", kw_only=True)
+    build: str = field(default="", kw_only=True)
     engine: str = field(default="", kw_only=True)
     minor_upgrade_problem: str = field(default="", kw_only=True)
 

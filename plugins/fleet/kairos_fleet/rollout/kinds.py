@@ -10,6 +10,8 @@ from kairos_fleet.rollout.action import Action
 from kairos_fleet.rollout.order import Order
 
 ACTIONS = {
+    "agent": "kairos_fleet.agent.action:UpgradeAgent",
+    "settings": "kairos_fleet.apply.action:ApplySettings",
     "kubernetes": "kairos_fleet.kubernetes.action:KubernetesUpgrade",
     "restart": "kairos_fleet.restart.action:Restart",
 }

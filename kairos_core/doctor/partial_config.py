@@ -1,0 +1,58 @@
+"""Validates a cloud-config that is meant to be merged over a machine's own files, and lists what it sets."""
+
+from __future__ import annotations
+
+import json
+import secrets
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from kairos_core.config.parse import rewritten
+from kairos_core.config.yaml.tree import YamlNode, leaves
+from kairos_core.crypto.token import format_token, new_token
+from kairos_core.doctor.effective_config import Setting, effective_settings
+from kairos_core.host.files import read_documents
+from kairos_core.host.redaction import REDACTION
+from kairos_core.registry.registry import load_plugins
+
+
+@dataclass(frozen=True, slots=True)
+class SettingText:
+    """The value of a setting as one line of YAML, and the same for display, with `***` for secrets."""
+
+    yaml: str = field(repr=False)
+    shown: str
+
+
+def read_partial_config(file: Path) -> tuple[dict[tuple[str, ...], SettingText], list[str]]:
+    """Return the scalars and lists that a file sets, by their current names, and warnings. Raises ConfigError."""
+    base = ("the machine's own files", f"p2p: {{network_token: {format_token(new_token(secrets.choice))}}}")
+    documents, sections = [base, *read_documents([file])], load_plugins().sections()
+    settings, warnings = effective_settings(documents, sections)
+    blocks = {each.path.partition(".")[0] for each in settings} | {name.partition(".")[0] for name in sections}
+    found, foreign = {}, set()
+    for path, node in leaves(rewritten(documents, sections).root):
+        if node.mark.order == 0 or node.value in (None, {}):
+            continue
+        if path[0] in blocks:
+            found[path] = SettingText(_as_yaml(node), _shown(".".join(path), settings))
+        else:
+            foreign.add(path[0])
+    ignored = [f"Kairos does not read these blocks, so they are ignored: {', '.join(sorted(foreign))}"] * bool(foreign)
+    return found, [*warnings, *ignored]
+
+
+def _as_yaml(node: YamlNode) -> str:
+    if isinstance(node.value, dict):
+        return "{" + ", ".join(f"{json.dumps(key)}: {_as_yaml(child)}" for key, child in node.value.items()) + "}"
+    if isinstance(node.value, list):
+        return "[" + ", ".join(map(_as_yaml, node.value)) + "]"
+    if node.text and not isinstance(node.value, str):
+        return node.text  # a text setting keeps the spelling of 007
+    return json.dumps(node.value, ensure_ascii=False)
+
+
+def _shown(name: str, settings: list[Setting]) -> str:
+    items = [each.value for each in settings if each.path.startswith(f"{name}[")]
+    value: object = items or next((each.value for each in settings if each.path == name), REDACTION)
+    return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)

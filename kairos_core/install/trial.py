@@ -1,0 +1,182 @@
+"""A change of the agent's program or settings that is undone unless the restarted agent confirms it in time.
+
+The directory `trial` in the state directory has a copy of what the change replaces, and one empty file that is named
+after the step. Each step is one rename, so the agent and the watchdog never both decide, even across a power cut:
+
+    pending ──the agent──> confirmed
+       └──the agent, or the watchdog's timeout──> failed ──the watchdog──> undone
+
+The watchdog is a service of its own (`trial_watchdog`). An agent that is not a service is its own watchdog.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import signal
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from enum import StrEnum
+from pathlib import Path
+from typing import Any
+
+from kairos_core.errors import KairosError
+from kairos_core.host.files import sync_to_disk, write_whole
+from kairos_core.install.this_agent import is_service, restart_agent, run_command_again
+
+TIMEOUT = 120
+"""Seconds that the agent has to confirm a change. They start again after a reboot."""
+
+_SILENT = f"the restarted agent did not work within {TIMEOUT} s"
+
+
+class TrialStep(StrEnum):
+    """The steps of a trial."""
+
+    PENDING = "pending"
+    CONFIRMED = "confirmed"
+    FAILED = "failed"
+    UNDONE = "undone"
+
+
+class Trial:
+    """The trial of the agent with this state directory; there is at most one. Methods block, and raise OSError.
+
+    Call `begin`, make the change, and call `restart_agent`. Then call `confirm` or `fail`, and finally `close`.
+    """
+
+    def __init__(self, state: Path) -> None:
+        self.state = state.absolute()
+        self._directory = self.state / "trial"
+
+    @property
+    def is_open(self) -> bool:
+        """True from `begin` until `close`."""
+        return self._directory.is_dir()
+
+    @property
+    def step(self) -> TrialStep | None:
+        """The current step, or None if there is no trial."""
+        # A rename only moves forward in this order, so a concurrent one is not missed.
+        return next((step for step in TrialStep if (self._directory / step).exists()), None)
+
+    @property
+    def notes(self) -> Mapping[str, Any]:
+        """The notes that were given to `begin`."""
+        return dict(self._record()["notes"])
+
+    @property
+    def reason(self) -> str:
+        """The last problem that the agent has reported."""
+        with suppress(OSError):
+            return (self._directory / "reason").read_text()
+        return _SILENT
+
+    def begin(self, paths: Sequence[Path], notes: Mapping[str, Any]) -> None:
+        """Save these text files or symbolic links, and start the watchdog. Also raises ServiceError."""
+        self.close()
+        self._directory.mkdir(0o700)
+        saved = {str(path): _save(path) for path in paths}
+        write_whole(self._directory / "record", json.dumps({"saved": saved, "notes": notes}).encode())
+        sync_to_disk(self.state)
+        if is_service():
+            self._start_watchdog()
+        write_whole(self._directory / TrialStep.PENDING, b"")
+
+    def report(self, problem: str) -> None:
+        """Record why the change is not confirmed yet. A full disk is ignored."""
+        if self.step is TrialStep.PENDING and problem != self.reason:
+            with suppress(OSError):
+                write_whole(self._directory / "reason", problem.encode())
+
+    def confirm(self) -> bool:
+        """Keep the change. Return False if the trial has already failed."""
+        return self._advance(TrialStep.PENDING, TrialStep.CONFIRMED)
+
+    def fail(self, problem: str = "") -> None:
+        """Have the change undone and the agent restarted, unless the trial is already decided."""
+        self.reject(problem)
+        if self.step is TrialStep.FAILED:
+            # `kairos uninstall` may have removed the watchdog during the trial.
+            (self._start_watchdog if is_service() else restart_agent)()
+
+    def reject(self, problem: str = "") -> bool:
+        """Mark a pending trial as failed, and return True if it was pending."""
+        if problem:
+            self.report(problem)
+        return self._advance(TrialStep.PENDING, TrialStep.FAILED)
+
+    def restore(self) -> None:
+        """Put the saved files and links back. Safe to repeat."""
+        for name, saved in self._record()["saved"].items():
+            _restore(Path(name), saved)
+
+    def mark_undone(self) -> None:
+        """Record that the agent with the failed change no longer runs."""
+        self._advance(TrialStep.FAILED, TrialStep.UNDONE)
+
+    def close(self) -> None:
+        """Remove the watchdog and the saved files. Also raises ServiceError."""
+        if self.is_open:
+            from kairos_core.install import trial_service  # noqa: PLC0415
+
+            trial_service.uninstall()
+            for step in TrialStep:  # first, so that no step remains without its record
+                (self._directory / step).unlink(missing_ok=True)
+            shutil.rmtree(self._directory)
+
+    def _start_watchdog(self) -> None:
+        from kairos_core.install import trial_service  # noqa: PLC0415 - keeps the agent's start fast
+
+        trial_service.install(self.state)
+
+    def _record(self) -> Any:
+        return json.loads((self._directory / "record").read_bytes())
+
+    def _advance(self, old: TrialStep, new: TrialStep) -> bool:
+        try:
+            (self._directory / old).rename(self._directory / new)
+        except FileNotFoundError:
+            return False
+        sync_to_disk(self._directory)
+        return True
+
+
+@contextmanager
+def watched(state: Path) -> Iterator[None]:
+    """Wrap the run of an agent: an error fails a pending trial. Without a service, also do the watchdog's work."""
+    trial = Trial(state)
+    is_own_watchdog = trial.is_open and not is_service()
+    if is_own_watchdog and trial.step is TrialStep.FAILED:
+        trial.restore()
+        trial.mark_undone()
+    was_pending = trial.is_open and trial.step is TrialStep.PENDING
+    if is_own_watchdog and was_pending:
+        signal.signal(signal.SIGALRM, lambda *_: run_command_again() if trial.reject() else None)
+        signal.alarm(TIMEOUT)
+    try:
+        yield
+    except Exception as error:
+        problem = str(error) if isinstance(error, KairosError) else f"{type(error).__name__}; see its log"
+        if was_pending and trial.reject(f"the restarted agent exited: {problem}") and is_own_watchdog:
+            run_command_again()
+        raise
+
+
+def _save(path: Path) -> dict[str, str]:
+    if path.is_symlink():
+        return {"link": str(path.readlink())}
+    return {"text": path.read_bytes().decode()} if path.exists() else {}
+
+
+def _restore(path: Path, saved: Mapping[str, str]) -> None:
+    if "text" in saved:
+        write_whole(path, saved["text"].encode())
+    elif "link" in saved:
+        draft = path.with_name(f".{path.name}.old")
+        draft.unlink(missing_ok=True)
+        draft.symlink_to(saved["link"])
+        draft.replace(path)
+    else:
+        path.unlink(missing_ok=True)
+    sync_to_disk(path.parent)

@@ -1,0 +1,1 @@
+"""`kairos upgrade agent`: replaces the agent on all machines, in turns."""

@@ -1,0 +1,93 @@
+"""Switches this machine to another version of the agent during its turn.
+
+An order's target is `{"archives": {ARCH: …}}`, or `{"leave": [BUILD, …]}`, with which machines that run one of these
+builds return to their previous version.
+"""
+
+from __future__ import annotations
+
+import platform
+from collections.abc import Collection, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from kairos_core import AgentVersions, describe_installation
+from kairos_fleet.agent.archive import Archive, archive_for, release_of
+from kairos_fleet.blobs.store import spare_space
+from kairos_fleet.errors import FleetError
+from kairos_fleet.rollout.order import Order
+from kairos_fleet.rollout.rules import Need
+from kairos_fleet.text import format_size
+from kairos_fleet.trial_action import TrialAction, on_disk
+
+if TYPE_CHECKING:
+    from kairos_fleet.fleet import Fleet
+
+ADVICE = {
+    "pip": "was installed with pip or uv. Upgrade it with that tool, and restart it",
+    "package": "was installed from a .deb or .rpm. Upgrade it with the package manager",
+    "unmanaged": "is not the service of `kairos install`. Replace its container image, or run install.sh there",
+}
+"""What to do about an agent that this rollout does not upgrade, by the result of `describe_installation`."""
+
+
+class UpgradeAgent(TrialAction):
+    """Unpacks an archive beside the running version, and switches the link `current` to it."""
+
+    def __init__(self, fleet: Fleet) -> None:
+        super().__init__(fleet)
+        self._method, self._build = describe_installation()
+
+    async def prepare(self, order: Order) -> Need:
+        if self._method in ADVICE:
+            raise FleetError(f"its agent {ADVICE[self._method]}")
+        versions = AgentVersions()
+        if "leave" in order.target:
+            if self._build in order.target["leave"] and versions.target("previous") is None:
+                raise FleetError(f"{versions.home} has no previous version")
+            return Need.TURN if self._build in order.target["leave"] else Need.NOTHING
+        archive = archive_for(order.target, platform.machine())
+        if archive is None:
+            raise FleetError(f"the order has no archive for its architecture, {platform.machine()}")
+        if archive.build == self._build or release_of(archive.build) < release_of(self._build):
+            return Need.NOTHING
+        await self._unpack(order, archive)
+        return Need.TURN
+
+    def files(self, order: Order) -> Collection[str]:
+        return [each["sha256"] for each in order.target.get("archives", {}).values()]
+
+    def changed_paths(self) -> Sequence[Path]:
+        return [AgentVersions().home / link for link in ("current", "previous")]
+
+    def is_switched(self, order: Order) -> bool:
+        archive = archive_for(order.target, platform.machine())
+        return self._build == archive.build if archive else self._build not in order.target["leave"]
+
+    def switch(self, order: Order) -> None:
+        versions, archive = AgentVersions(), archive_for(order.target, platform.machine())
+        with versions.locked():
+            current = versions.target("current")
+            if archive is None and current and current.name not in order.target["leave"]:
+                return
+            tree = versions.home / archive.build if archive else versions.target("previous")
+            if tree is None or not tree.is_dir():
+                raise FleetError(f"the prepared version is no longer in {versions.home}")
+            versions.switch(tree)
+
+    def clean_up(self) -> None:
+        versions = AgentVersions()
+        with versions.locked():
+            versions.prune()
+
+    async def _unpack(self, order: Order, archive: Archive) -> None:
+        versions, file = AgentVersions(), self._fleet.blobs.store.path(archive.blob)
+        if not (versions.home / archive.build).exists():
+            await self._require_room(versions.home, archive.unpacked)
+            file = await self._fleet.rollouts.fetch(order, archive.blob)
+            await self._require_room(versions.home, archive.unpacked)
+        await on_disk(versions.unpack, file, archive.build)
+
+    async def _require_room(self, directory: Path, size: int) -> None:
+        if (missing := size - await on_disk(spare_space, directory)) > 0:
+            raise FleetError(f"the disk of {directory} is almost full. Free {format_size(missing)}")

@@ -1,0 +1,86 @@
+"""Verifies and describes an archive of Kairos on the operator's machine."""
+
+from __future__ import annotations
+
+import re
+import tarfile
+import zlib
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from kairos_fleet.blobs.store import Blob
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.files import file_digest
+
+KIND = "agent"
+
+_MACHINES = {62: "x86_64", 183: "aarch64"}
+"""The names that uname(2) gives to the values of `e_machine` in an ELF header. Source: elf(5)."""
+
+_BUILD = re.compile(r"\d[\w.+-]{0,79}", re.ASCII)
+_BLOCK = 4096
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Archive:
+    """An archive as an order describes it. `build` is its version and hash, and `unpacked` its bytes on a disk."""
+
+    blob: Blob
+    arch: str
+    build: str
+    unpacked: int
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the archive in JSON types, without its architecture."""
+        return {"sha256": self.blob.digest, "size": self.blob.size, "build": self.build, "unpacked": self.unpacked}
+
+
+def archive_for(target: Mapping[str, Any], arch: str) -> Archive | None:
+    """Return the archive that an order's target has for an architecture."""
+    found = target.get("archives", {}).get(arch)
+    if found is None:
+        return None
+    return Archive(
+        blob=Blob(found["sha256"], found["size"]), arch=arch, build=found["build"], unpacked=found["unpacked"]
+    )
+
+
+def release_of(version: str) -> tuple[int, ...]:
+    """Return the first three numbers of a version or a build, for comparisons; nothing if it has none."""
+    found = re.match(r"(\d{1,9})\.(\d{1,9})\.(\d{1,9})", version)
+    return tuple(map(int, found.groups())) if found else ()
+
+
+def read_archive(path: Path, checksums: Collection[str]) -> Archive:
+    """Verify an archive by one of the checksums, or else by the file SHA256SUMS beside it. Raises FleetError."""
+    with disk_errors(f"read {path}"):
+        digest, size = file_digest(path), path.stat().st_size
+        expected = [each.lower() for each in checksums] or _listed_checksums(path)
+    if not expected:
+        raise FleetError(f"cannot verify {path}: no SHA256SUMS beside it lists it. Copy that file, or use --sha256")
+    if digest not in expected:
+        raise FleetError(f"{path} is damaged: its SHA-256 is {digest}, expected {' or '.join(expected)}. Get it again")
+    heads, unpacked = dict.fromkeys(("kairos/BUILD", "kairos/libexec/kairos"), b""), 0
+    try:
+        with tarfile.open(path, "r|gz") as archive:
+            for entry in archive:
+                unpacked += -(-max(entry.size, 1) // _BLOCK) * _BLOCK
+                if entry.name in heads and entry.isfile() and (content := archive.extractfile(entry)):
+                    heads[entry.name] = content.read(100)
+    except (OSError, EOFError, tarfile.TarError, zlib.error):
+        heads = dict.fromkeys(heads, b"")
+    build = heads["kairos/BUILD"].decode(errors="replace").strip()
+    arch = _MACHINES.get(int.from_bytes(heads["kairos/libexec/kairos"][18:20], "little"))
+    if arch is None or not _BUILD.fullmatch(build):
+        raise FleetError(f"{path} is not an archive of Kairos. Expected a file kairos-VERSION-linux-ARCH.tar.gz")
+    return Archive(blob=Blob(digest, size), arch=arch, build=build, unpacked=unpacked)
+
+
+def _listed_checksums(path: Path) -> list[str]:
+    with suppress(FileNotFoundError):
+        lines = (line.partition(" ") for line in path.with_name("SHA256SUMS").read_text(errors="replace").splitlines())
+        return [digest.lower() for digest, _, name in lines if name.strip().removeprefix("*") == path.name]
+    return []

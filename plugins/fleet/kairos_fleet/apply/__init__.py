@@ -1,0 +1,1 @@
+"""`kairos apply`: changes the settings of many machines, in turns."""

@@ -1,0 +1,150 @@
+"""Gives this machine the settings of an order during its turn."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import sys
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from kairos_core import APPLIED_SETTINGS, KairosError, PeerId, Stream, sync_to_disk
+from kairos_fleet.apply.layers import Layer, Selector, format_file, is_protected, merge
+from kairos_fleet.apply.sealing import KIND, SealedLayer, blob_of, read_layers
+from kairos_fleet.blobs.store import Blob
+from kairos_fleet.errors import FleetError
+from kairos_fleet.files import write_file
+from kairos_fleet.messages import Message, ask, number
+from kairos_fleet.rollout.order import Order
+from kairos_fleet.rollout.rules import Need
+from kairos_fleet.trial_action import TrialAction, on_disk
+
+if TYPE_CHECKING:
+    from kairos_fleet.fleet import Fleet
+
+logger = logging.getLogger(__name__)
+
+TRIES, PAUSE = 10, 3.0
+"""How often a machine asks its peers for a file or a key, and the seconds in between. It may have just started."""
+
+
+class ApplySettings(TrialAction):
+    """Replaces the file with the applied settings. `prepare` leaves the validated new file beside the blobs."""
+
+    def __init__(self, fleet: Fleet) -> None:
+        super().__init__(fleet)
+        self._file = self._host.state_directory / APPLIED_SETTINGS
+        self._prepared = fleet.directory / "settings" / APPLIED_SETTINGS
+        self._received_keys = fleet.directory / "settings" / "keys.json"
+
+    async def prepare(self, order: Order) -> Need:
+        layers = []
+        if blob := blob_of(order.target):
+            sealed = read_layers(await on_disk((await self._fetch(order, blob)).read_bytes))
+            mine = [at for at, each in enumerate(sealed) if self._is_selected(each.selector, self._host.me.peer)]
+            layers = [await self._open(blob, at, sealed[at]) for at in mine]
+        await on_disk(write_file, self._prepared, format_file(merge(layers)).encode())
+        if await on_disk(self.is_switched, order):
+            return Need.NOTHING
+        await self._validate()
+        return Need.TURN
+
+    def files(self, order: Order) -> Collection[str]:
+        return [blob.digest for blob in map(blob_of, (order.target, order.previous)) if blob]
+
+    def changed_paths(self) -> Sequence[Path]:
+        return (self._file,)
+
+    def is_switched(self, order: Order) -> bool:
+        return self._prepared.read_bytes() == (self._file.read_bytes() if self._file.exists() else b"")
+
+    def switch(self, order: Order) -> None:
+        if content := self._prepared.read_bytes():
+            write_file(self._file, content)
+        else:
+            self._file.unlink(missing_ok=True)
+            sync_to_disk(self._file.parent)
+
+    async def serve_key(self, stream: Stream, request: Message) -> Message:
+        """Give the key of a layer of the current order to a member that the layer selects. Raises KairosError."""
+        order, at = self._fleet.rollouts.orders().get(KIND), number(request, "layer")
+        blob = blob_of(order.target) if order else None
+        if blob is None or blob.digest != request.get("digest"):
+            raise FleetError("it has another order")
+        sealed = read_layers(await on_disk(self._fleet.blobs.store.path(blob).read_bytes))
+        if at >= len(sealed) or not self._is_selected(sealed[at].selector, stream.peer):
+            self._host.dropped("fleet_settings_key")
+            raise FleetError("these settings are not for the machine that asks")
+        key = await on_disk(self._known_key, blob, at, sealed[at])
+        if key is None:
+            raise FleetError("it does not have the key")
+        logger.info("giving the key of applied settings to %s", self._fleet.rollouts.view().name(stream.peer))
+        return {"key": key.hex()}
+
+    def _is_selected(self, selector: Selector, peer: PeerId) -> bool:
+        view = self._fleet.rollouts.view()
+        site = next((each.site for each in self._host.members() if each.peer == peer), "")
+        is_member = peer == view.me or (peer in view.names and self._host.is_member(peer))
+        return is_member and bool(view.masters) and selector.matches(peer, is_master=peer in view.masters, site=site)
+
+    async def _fetch(self, order: Order, blob: Blob) -> Path:
+        """Fetch the file from any member: after `kairos rollout undo`, no member is named as its source."""
+        source = [PeerId.parse(order.source)] if order.source else []
+        for _ in range(TRIES - 1):
+            with suppress(FleetError):
+                return await self._fleet.blobs.fetch(blob, [*source, *self._fleet.rollouts.view().alive])
+            await asyncio.sleep(PAUSE)
+        return await self._fleet.blobs.fetch(blob, [*source, *self._fleet.rollouts.view().alive])
+
+    async def _open(self, blob: Blob, at: int, layer: SealedLayer) -> Layer:
+        if key := await on_disk(self._known_key, blob, at, layer):
+            return layer.open(key)
+        for _ in range(TRIES):
+            others = self._fleet.rollouts.view().alive - {self._host.me.peer}
+            for peer in sorted(others, key=lambda peer: str(peer) not in layer.keys):
+                with suppress(KairosError, ValueError):
+                    answer = await ask(
+                        self._host, peer, {"request": "settings-key", "digest": blob.digest, "layer": at}
+                    )
+                    key = bytes.fromhex(str(answer.get("key")))
+                    opened = layer.open(key)
+                    await on_disk(self._keep_key, blob, at, key)
+                    return opened
+            await asyncio.sleep(PAUSE)
+        raise FleetError("its settings are sealed for machines that are offline. To seal them again, run: kairos apply")
+
+    def _known_key(self, blob: Blob, at: int, layer: SealedLayer) -> bytes | None:
+        return layer.key_for(self._host.identity) or bytes.fromhex(self._keys(blob).get(str(at), "")) or None
+
+    def _keys(self, blob: Blob) -> dict[str, str]:
+        with suppress(FileNotFoundError, ValueError):
+            return dict(json.loads(self._received_keys.read_bytes()).get(blob.digest, {}))
+        return {}
+
+    def _keep_key(self, blob: Blob, at: int, key: bytes) -> None:
+        write_file(self._received_keys, json.dumps({blob.digest: {**self._keys(blob), str(at): key.hex()}}).encode())
+
+    async def _validate(self) -> None:
+        """Merge the prepared file over the machine's own files. The validator is large, so it runs in a child."""
+        command = (
+            "-P",
+            "-m",
+            "kairos_core.cli",
+            "config",
+            "--json",
+            "--",
+            *self._host.config_paths,
+            str(self._prepared),
+        )
+        pipe = asyncio.subprocess.PIPE
+        child = await asyncio.create_subprocess_exec(sys.executable, *command, stdout=pipe, stderr=pipe)
+        output, errors = await child.communicate()
+        if child.returncode:
+            reason = errors.decode(errors="replace").strip().removeprefix("Error: ").partition("\n")[0]
+            raise FleetError(f"its settings would be invalid: {reason.replace(str(self._prepared), 'kairos apply')}")
+        for each in json.loads(output):
+            if each["file"] == str(self._prepared) and is_protected(each["setting"]):
+                raise FleetError(f"only its own files can set {each['setting']}")

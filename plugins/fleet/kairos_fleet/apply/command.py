@@ -1,0 +1,168 @@
+"""The command `kairos apply`."""
+
+from __future__ import annotations
+
+import hashlib
+import tempfile
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import click
+
+from kairos_core import ApiClient, PeerId, Signer, api_option, printable, read_partial_config
+from kairos_fleet.apply.layers import Layer, Selector, Values, describe_difference, is_below, is_protected, merge, stack
+from kairos_fleet.apply.sealing import KIND, blob_of, read_layers, seal_layers
+from kairos_fleet.backup.client import BackupClient
+from kairos_fleet.blobs.store import Blob
+from kairos_fleet.errors import FleetError
+from kairos_fleet.rollout.client import Options, Proposal, RolloutClient, rollout_options
+from kairos_fleet.rollout.planning import Machine
+
+SHOWN = 8
+"""Machines that the heading of a difference names."""
+
+
+@click.command()
+@click.argument("file", required=False, type=click.Path(path_type=Path, dir_okay=False))
+@click.option("--node", "nodes", multiple=True, metavar="NODE", help="Only this machine; may be repeated.")
+@click.option("--role", type=click.Choice(["master", "worker"]), help="Only machines with this role.")
+@click.option("--site", "sites", multiple=True, metavar="SITE", help="Only machines at this site; may be repeated.")
+@click.option("--unset", multiple=True, metavar="SETTING", help="Remove an applied setting or block; may be repeated.")
+@click.option("--reset", is_flag=True, help="First remove all applied settings from all machines.")
+@rollout_options
+@api_option
+def apply(file: Path | None, unset: tuple[str, ...], reset: bool, api: str | None, **options: Any) -> None:
+    """Change settings on all machines, or on selected ones, in turns.
+
+    FILE is a cloud-config with the settings to change. They are added to those of earlier runs, and override each
+    machine's own files. A machine that then loses its peers or Kubernetes goes back, and the rollout halts.
+    Without arguments, lists the applied settings, and sends them to the machines that lack them.
+    """
+    values = _read(file) if file else {}
+    client = RolloutClient(ApiClient(api))
+    selector = _selector(client, options.pop("nodes"), options.pop("role"), options.pop("sites"))
+    signer = Signer.require(client.api, "read or change the applied settings")
+    base, last = client.current_target(KIND) or {}, client.orders().get(KIND)
+    old = _layers(signer, base, is_optional=reset)
+    for name in unset:
+        if not any(is_below(key, [name]) for layer in old for key in layer.values):
+            raise FleetError(f"{name!a} has not been set by kairos apply. To list what has, run: kairos apply")
+    if last and last.target != base:
+        click.echo(
+            f"Warning: the rollout '{last.title}' has not completed, so this plan leaves out its changes.", err=True
+        )
+    new = stack([] if reset else old, Layer(selector, values, unset))
+    changes = {each: describe_difference(_values(old, each), _values(new, each)) for each in client.machines()}
+    if not (file or unset or reset):
+        applied = {each: describe_difference({}, _values(new, each)) for each in changes}
+        click.echo("\n".join(_grouped(applied)) or "No settings are applied.")
+    behind = _behind(client, is_complete=last is None or last.target == base)
+    machines = [each for each, lines in changes.items() if lines or (reset and last) or each.name in behind]
+    if not machines:
+        click.echo("No machine would change.")
+        return
+    content = seal_layers(new, lambda chosen: [signer.key.peer_id, *(m.peer for m in changes if _matches(chosen, m))])
+    blob = Blob(hashlib.sha256(content).hexdigest(), len(content))
+
+    def upload() -> PeerId:
+        if (latest := client.orders().get(KIND)) and (last is None or latest.id != last.id):
+            raise FleetError("another operator has just applied settings, so nothing was changed. Try again")
+        with tempfile.NamedTemporaryFile() as copy:
+            Path(copy.name).write_bytes(content)
+            return BackupClient(client.api).upload(Path(copy.name), blob)
+
+    proposal = Proposal(
+        kind=KIND,
+        title=f"Apply {printable(file.name)[:80]}"
+        if file
+        else "Remove settings"
+        if unset or reset
+        else "Apply settings",
+        machines=machines,
+        target={"sha256": blob.digest, "size": blob.size},
+        previous=base,
+        details=_grouped(changes),
+        upload=upload,
+        canary=True,
+        is_lasting=True,
+    )
+    client.start(proposal, Options(**options))
+
+
+def _read(file: Path) -> Values:
+    values, warnings = read_partial_config(file)
+    if own := [key for key in values if is_protected(".".join(key))]:
+        names = ", ".join(".".join(key) for key in own)
+        warnings.append(f"only a machine's own files can set these settings, so they are ignored: {names}")
+    for warning in warnings:
+        click.echo(f"Warning: {printable(warning)}", err=True)
+    if len(own) == len(values):
+        raise FleetError(f"{file} has no setting that kairos apply can change. To remove a setting, use --unset")
+    return {key: value for key, value in values.items() if key not in own}
+
+
+def _selector(client: RolloutClient, nodes: Sequence[str], role: str | None, sites: Sequence[str]) -> Selector:
+    machines = client.machines()
+    known = sorted({each.site for each in machines if each.site})
+    for site in sites:
+        if site not in known:
+            raise FleetError(
+                f"no machine is at the site {site!a}. The sites are: {printable(', '.join(known)) or 'none'}"
+            )
+    peers = {str(client.find(name).peer) for name in nodes}
+    selector = Selector(tuple(sorted(peers)), role or "", tuple(sorted(set(sites))))
+    if not any(_matches(selector, each) for each in machines):
+        raise FleetError("no machine matches this selection. See: kairos status")
+    return selector
+
+
+def _layers(signer: Signer, target: Mapping[str, Any], *, is_optional: bool) -> list[Layer]:
+    """Fetch and decrypt the applied settings. With `is_optional`, return nothing if that is impossible."""
+    blob = blob_of(target)
+    if blob is None:
+        return []
+    try:
+        while not (answer := signer.client.post({"size": blob.size}, "blobs", blob.digest, "fetch"))["done"]:
+            pass  # the agent waits some seconds before it answers
+        content = b"".join(signer.client.download("blobs", blob.digest)) if not answer["result"] else b""
+        if hashlib.sha256(content).hexdigest() != blob.digest:
+            raise FleetError(answer["result"] or "the file does not match its hash")
+        keys = [(each, each.key_for(signer.key)) for each in read_layers(content)]
+        if not all(key for _, key in keys):
+            raise FleetError("they are sealed for a former operator key")
+        return [each.open(key) for each, key in keys if key]
+    except FleetError as error:
+        if is_optional:
+            return []
+        raise FleetError(
+            f"cannot read the settings applied so far: {error}. To replace them all, use --reset"
+        ) from None
+
+
+def _behind(client: RolloutClient, *, is_complete: bool) -> set[str]:
+    """Return the names of the machines that may not have the settings of the last complete rollout."""
+    rows = [row for each in client.summaries() if each.kind == KIND for row in each.machines]
+    failed = {row["name"] for row in rows if row["step"] == "failed"}
+    changed = {row["name"] for row in rows if row["step"] == "done"}
+    return (failed if is_complete else changed) & {each.name for each in client.machines() if KIND in each.accepts}
+
+
+def _matches(selector: Selector, machine: Machine) -> bool:
+    return selector.matches(machine.peer, is_master=machine.is_master, site=machine.site)
+
+
+def _values(layers: Sequence[Layer], machine: Machine) -> Values:
+    return merge(each for each in layers if _matches(each.selector, machine))
+
+
+def _grouped(changes: Mapping[Machine, tuple[str, ...]]) -> list[str]:
+    """Return the lines of a difference, once for all machines that share it."""
+    groups: dict[tuple[str, ...], list[str]] = {}
+    for machine, lines in changes.items():
+        groups.setdefault(lines, []).append(machine.name)
+    text = []
+    for lines, names in groups.items():
+        more = f" and {len(names) - SHOWN} more" if len(names) > SHOWN else ""
+        text += [f"{', '.join(names[:SHOWN])}{more}:", *(f"  {printable(line)}" for line in lines)] if lines else []
+    return text

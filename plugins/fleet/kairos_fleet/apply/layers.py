@@ -1,0 +1,125 @@
+"""The settings that `kairos apply` has set in a cluster: a list of layers, each for a selection of machines. No I/O."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, TypeAlias
+
+from kairos_core import SettingText
+
+Key: TypeAlias = tuple[str, ...]
+Values: TypeAlias = Mapping[Key, SettingText]
+
+PROTECTED = (
+    *("hostname", "p2p.network_token", "p2p.network_id", "p2p.operator", "p2p.fleet.refuse"),
+    *("p2p.role", "p2p.plugins.engine"),
+)
+"""Settings that only a machine's own files can set. A change of the last two can delete data, so it cannot be tried."""
+
+
+def is_protected(name: str) -> bool:
+    """Return True if a setting, such as `p2p.fleet.refuse[0]`, cannot be changed from another machine."""
+    return name.partition("[")[0] in PROTECTED
+
+
+@dataclass(frozen=True, slots=True)
+class Selector:
+    """Selects the machines that meet all of its conditions; an empty condition is always met."""
+
+    peers: tuple[str, ...] = ()
+    role: str = ""
+    sites: tuple[str, ...] = ()
+
+    def matches(self, peer: object, *, is_master: bool, site: str) -> bool:
+        """Return True if a machine is selected."""
+        return (
+            (not self.peers or str(peer) in self.peers)
+            and self.role in ("", "master" if is_master else "worker")
+            and (not self.sites or site in self.sites)
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Layer:
+    """Settings for some machines. `unset` names the settings or blocks of earlier layers that these machines ignore."""
+
+    selector: Selector
+    values: Values = field(default_factory=dict, repr=False)
+    unset: tuple[str, ...] = ()
+
+
+def is_below(key: Key, names: Iterable[str]) -> bool:
+    """Return True if a setting has one of these names, or is in a block with one of these names."""
+    return any(f"{'.'.join(key)}.".startswith(f"{name}.") for name in names)
+
+
+def stack(layers: Sequence[Layer], new: Layer) -> list[Layer]:
+    """Put a layer on top. Values that it hides from all machines are deleted, so an old secret is not passed on."""
+    kept = []
+    for layer in layers:
+        is_covered = new.selector in (layer.selector, Selector())
+        kept.append(Layer(layer.selector, _remaining(layer.values, new), layer.unset) if is_covered else layer)
+    result: list[Layer] = []
+    for layer in (*kept, new):
+        earlier = [key for each in result for key in each.values]
+        unset = tuple(name for name in layer.unset if any(is_below(key, [name]) for key in earlier))
+        result += [Layer(layer.selector, layer.values, unset)] if layer.values or unset else []
+    return result
+
+
+def merge(layers: Iterable[Layer]) -> Values:
+    """Return the settings of a machine that these layers select. Later values, also lists, replace earlier ones."""
+    values: Values = {}
+    for layer in layers:
+        values = {**_remaining(values, layer), **layer.values}
+    return values
+
+
+def _remaining(values: Values, later: Layer) -> Values:
+    def is_replaced(key: Key) -> bool:
+        return any(key[: len(other)] == other[: len(key)] for other in later.values)
+
+    return {key: value for key, value in values.items() if not is_below(key, later.unset) and not is_replaced(key)}
+
+
+def format_file(values: Values) -> str:
+    """Return settings as a cloud-config, or "" if there are none."""
+    lines, blocks = ["# Written by `kairos apply`. To remove a setting: kairos apply --unset SETTING"], set()
+    for key, value in sorted(values.items(), key=lambda item: item[0]):
+        for depth, name in enumerate(key):
+            line = f"{'  ' * depth}{json.dumps(name, ensure_ascii=False)}:"
+            if depth == len(key) - 1:
+                lines.append(f"{line} {value.yaml}")
+            elif key[: depth + 1] not in blocks:
+                blocks.add(key[: depth + 1])
+                lines.append(line)
+    return "\n".join(lines) + "\n" if values else ""
+
+
+def describe_difference(old: Values, new: Values) -> tuple[str, ...]:
+    """Return a line for each setting that changes, without secrets."""
+    lines = []
+    for key in sorted(old.keys() | new.keys()):
+        name, before, after = ".".join(key), old.get(key), new.get(key)
+        if after is None:
+            lines.append(f"- {name}: {old[key].shown} (the machine's own files decide again)")
+        elif before is None:
+            lines.append(f"+ {name}: {after.shown}")
+        elif before.yaml != after.yaml:
+            lines.append(f"~ {name}: {before.shown} -> {after.shown}")
+    return tuple(lines)
+
+
+def encode_content(layer: Layer) -> bytes:
+    """Return everything of a layer except its selector."""
+    values = [[key, value.yaml, value.shown] for key, value in layer.values.items()]
+    return json.dumps({"values": values, "unset": layer.unset}).encode()
+
+
+def decode_content(selector: Selector, data: bytes) -> Layer:
+    """Parse the result of `encode_content`."""
+    content: dict[str, Any] = json.loads(data)
+    values = {tuple(key): SettingText(yaml, shown) for key, yaml, shown in content["values"]}
+    return Layer(selector, values, tuple(content["unset"]))

@@ -1,0 +1,78 @@
+"""The file that an order of settings names: all layers, each readable only by the operator and the selected machines.
+
+Each layer has a new random key in each file. The key is sealed for the operator key and for the machines that are
+selected at that time. A machine that is selected later gets the key from one of those.
+"""
+
+from __future__ import annotations
+
+import json
+import secrets
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import asdict, dataclass, field
+from typing import Any
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from kairos_core import Identity, PeerId, seal_for, unseal
+from kairos_fleet.apply.layers import Layer, Selector, decode_content, encode_content
+from kairos_fleet.blobs.store import Blob
+from kairos_fleet.errors import FleetError
+
+KIND = "settings"
+
+_CONTEXT = b"kairos fleet settings"
+_NONCE = bytes(12)  # each key encrypts one message
+
+
+@dataclass(frozen=True, slots=True)
+class SealedLayer:
+    """An encrypted layer. `keys` has its key for each recipient, by peer ID."""
+
+    selector: Selector
+    keys: Mapping[str, str] = field(repr=False)
+    data: str = field(repr=False)
+
+    def key_for(self, identity: Identity) -> bytes | None:
+        """Return the layer's key if it is sealed for this identity. Raises ProtocolError."""
+        sealed = self.keys.get(str(identity.peer_id))
+        return unseal(identity, b64decode(sealed), _CONTEXT) if sealed else None
+
+    def open(self, key: bytes) -> Layer:
+        """Decrypt the layer. Raises FleetError for a wrong key."""
+        try:
+            return decode_content(self.selector, AESGCM(key).decrypt(_NONCE, b64decode(self.data), _CONTEXT))
+        except (InvalidTag, ValueError):
+            raise FleetError("the key does not open the settings") from None
+
+
+def seal_layers(layers: Sequence[Layer], recipients: Callable[[Selector], Iterable[PeerId]]) -> bytes:
+    """Return the content of the file."""
+    sealed = []
+    for layer in layers:
+        key = secrets.token_bytes(32)
+        keys = {
+            str(peer): b64encode(seal_for(peer, key, _CONTEXT, secrets.token_bytes(32))).decode()
+            for peer in recipients(layer.selector)
+        }
+        data = b64encode(AESGCM(key).encrypt(_NONCE, encode_content(layer), _CONTEXT)).decode()
+        sealed.append(asdict(SealedLayer(layer.selector, keys, data)))
+    return json.dumps({"layers": sealed}).encode()
+
+
+def read_layers(content: bytes) -> list[SealedLayer]:
+    """Parse a file whose hash the operator has signed."""
+    return [
+        SealedLayer(_selector(each["selector"]), each["keys"], each["data"]) for each in json.loads(content)["layers"]
+    ]
+
+
+def _selector(fields: Mapping[str, Any]) -> Selector:
+    return Selector(tuple(fields["peers"]), fields["role"], tuple(fields["sites"]))
+
+
+def blob_of(target: Mapping[str, Any] | None) -> Blob | None:
+    """Return the file that an order's target names. An empty target means that no settings are applied."""
+    return Blob(target["sha256"], target["size"]) if target else None

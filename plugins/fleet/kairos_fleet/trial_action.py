@@ -1,0 +1,160 @@
+"""The turn of a change that restarts the agent: try it, then confirm it or go back."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from abc import abstractmethod
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from kairos_core import EngineState, KairosError, PeerId, Role, Trial, TrialStep, restart_agent
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.messages import ask
+from kairos_fleet.rollout.action import Action
+from kairos_fleet.rollout.order import Order
+
+if TYPE_CHECKING:
+    from kairos_fleet.fleet import Fleet
+
+STABLE, POLL = 10.0, 1.0
+"""Seconds for which the machine must stay healthy, and between two checks."""
+
+FAILED_FOR = 20.0
+"""Seconds for which Kubernetes may keep failing before the machine goes back, ahead of the trial's timeout."""
+
+LONGEST_WAIT = 150.0
+"""Seconds to wait for health. This is more than a trial's timeout, so normally the watchdog ends the wait."""
+
+_T = TypeVar("_T")
+
+
+async def on_disk(work: Callable[..., _T], *arguments: Any) -> _T:
+    """Run a function that changes files in a thread. Raises KairosError."""
+    with disk_errors("write the change to the disk"):
+        return await asyncio.to_thread(work, *arguments)
+
+
+class TrialAction(Action):
+    """Makes a change and restarts the agent. The change stays only if the machine keeps its peers and Kubernetes."""
+
+    def __init__(self, fleet: Fleet) -> None:
+        self._fleet, self._host = fleet, fleet.host
+        self._trial = Trial(self._host.state_directory)
+        self._is_outdated = False  # this process was started before the change
+
+    @abstractmethod
+    def changed_paths(self) -> Sequence[Path]:
+        """Return the files and links that `switch` replaces."""
+
+    @abstractmethod
+    def is_switched(self, order: Order) -> bool:
+        """Return True if the disk has the change. Blocks."""
+
+    @abstractmethod
+    def switch(self, order: Order) -> None:
+        """Make the prepared change on the disk. Blocks, and raises OSError."""
+
+    def clean_up(self) -> None:
+        """Delete what the machine no longer needs after its turn. Blocks, and raises OSError."""
+
+    async def apply(self, order: Order) -> None:
+        trial = self._trial
+        if await self._step(order) is None:
+            await on_disk(trial.begin, self.changed_paths(), {"order": _name(order), **await self._observe()})
+        if trial.step is TrialStep.PENDING:
+            if self._is_outdated or not await on_disk(self.is_switched, order):
+                self._is_outdated = True
+                await on_disk(self.switch, order)
+                restart_agent()
+                await asyncio.sleep(LONGEST_WAIT)
+                raise FleetError("the agent did not restart")
+            await self._wait_until_healthy(await on_disk(lambda: trial.notes))
+            await on_disk(trial.confirm)
+        if trial.step is not TrialStep.CONFIRMED:
+            raise FleetError(trial.reason)
+        await self._close()
+
+    async def revert(self, order: Order) -> None:
+        if await self._step(order) is TrialStep.CONFIRMED:
+            raise FleetError("the change works, so it stays")
+        if await self._step(order) is None:
+            await self._close()
+            return
+        await on_disk(self._trial.fail)
+        deadline = time.monotonic() + LONGEST_WAIT
+        while self._trial.step is not TrialStep.UNDONE:  # the agent with the failed change is stopped in this loop
+            if time.monotonic() > deadline:
+                raise FleetError("the service kairos-trial did not undo the change. See its log")
+            await asyncio.sleep(POLL)
+        try:
+            await self._wait_until_healthy(await on_disk(lambda: self._trial.notes), is_back=True)
+        except FleetError:
+            await self._close()
+            raise
+        await self._close()
+
+    async def _step(self, order: Order) -> TrialStep | None:
+        step = self._trial.step
+        return step if step and (await on_disk(lambda: self._trial.notes))["order"] == _name(order) else None
+
+    async def _close(self) -> None:
+        await on_disk(self._trial.close)
+        with suppress(KairosError):  # unused files do no harm
+            await on_disk(self.clean_up)
+
+    async def _observe(self) -> dict[str, Any]:
+        """Return what works before the change, and so must work after it."""
+        view = self._fleet.rollouts.view()
+        peers = view.alive - {view.me}
+        is_ready = self._host.engine is not None and (await self._host.engine.status()).state is EngineState.READY
+        return {
+            "peers": sorted(map(str, peers)),
+            "witnesses": sorted(map(str, peers & view.masters or peers))[:5],
+            "was_ready": is_ready,
+        }
+
+    async def _wait_until_healthy(self, before: Mapping[str, Any], *, is_back: bool = False) -> None:
+        began = last_problem = last_not_failed = time.monotonic()
+        while True:
+            problem = await self._network_problem(before) or await self._engine_problem(before)
+            now = time.monotonic()
+            if is_back or not before["was_ready"] or self._host.engine_state is not EngineState.FAILED:
+                last_not_failed = now
+            if problem:
+                last_problem = now
+                await on_disk(self._trial.report, problem)
+                if now - began >= LONGEST_WAIT or now - last_not_failed >= FAILED_FOR:
+                    raise FleetError(problem)
+            elif now - last_problem >= (POLL if is_back else STABLE):
+                return
+            await asyncio.sleep(POLL)
+
+    async def _network_problem(self, before: Mapping[str, Any]) -> str:
+        peers = [peer for peer in map(PeerId.parse, before["peers"]) if self._host.is_member(peer)]
+        alive = sum(map(self._host.is_alive, peers))
+        if 2 * alive < len(peers):
+            return f"it lost its peers: it sees {alive} of {len(peers)}"
+        # After a start, peers may count as alive before they have answered.
+        for peer in map(PeerId.parse, before["witnesses"]):
+            with suppress(KairosError, TimeoutError):
+                async with asyncio.timeout(5):
+                    await ask(self._host, peer, {"request": "ping"})
+                return ""
+        return "it lost its peers: they do not answer" if before["witnesses"] else ""
+
+    async def _engine_problem(self, before: Mapping[str, Any]) -> str:
+        if not before["was_ready"] or self._host.me.role is Role.NONE:
+            return ""
+        assert self._host.engine is not None
+        status = await self._host.engine.status()
+        if status.state is not EngineState.READY:
+            return f"Kubernetes is not ready: {status.message or status.state}"
+        # The old Kubernetes process is ready too, until the agent has applied the new settings.
+        return "" if self._host.engine_state is EngineState.READY else "the agent cannot start Kubernetes; see its log"
+
+
+def _name(order: Order) -> str:
+    return f"{order.id}/{order.attempt}"

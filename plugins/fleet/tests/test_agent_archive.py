@@ -1,0 +1,50 @@
+"""The operator's machine verifies an archive of Kairos before a rollout starts."""
+
+from __future__ import annotations
+
+import io
+import tarfile
+from pathlib import Path
+
+import pytest
+from kairos_fleet.agent.archive import read_archive
+from kairos_fleet.errors import FleetError
+from kairos_fleet.files import file_digest
+
+ARM64 = b"\x7fELF".ljust(18, b"\0") + b"\xb7\0"
+
+
+def write_archive(directory: Path, build: bytes = b"0.3.0-abc\n") -> Path:
+    path = directory / "kairos-0.3.0-linux-amd64.tar.gz"
+    with tarfile.open(path, "w:gz") as archive:
+        for name, content in (("kairos/BUILD", build), ("kairos/libexec/kairos", ARM64)):
+            entry = tarfile.TarInfo(name)
+            entry.size = len(content)
+            archive.addfile(entry, io.BytesIO(content))
+    return path
+
+
+def test_the_architecture_comes_from_the_content_and_the_checksum_from_the_release(tmp_path: Path) -> None:
+    path = write_archive(tmp_path)
+    (tmp_path / "SHA256SUMS").write_text(f"{'0' * 64}  other\n{file_digest(path)}  {path.name}\n")
+    archive = read_archive(path, ())
+    assert (archive.arch, archive.build, archive.unpacked) == ("aarch64", "0.3.0-abc", 8192)
+
+
+@pytest.mark.parametrize(("checksums", "problem"), [((), "cannot verify"), (("0" * 64,), "is damaged")])
+def test_an_archive_without_a_matching_checksum_is_refused(tmp_path: Path, checksums: tuple[str], problem: str) -> None:
+    with pytest.raises(FleetError, match=problem):
+        read_archive(write_archive(tmp_path), checksums)
+
+
+def test_a_build_that_names_another_directory_is_refused(tmp_path: Path) -> None:
+    path = write_archive(tmp_path, b"../../usr")
+    with pytest.raises(FleetError, match="not an archive of Kairos"):
+        read_archive(path, [file_digest(path)])
+
+
+def test_a_truncated_archive_is_refused(tmp_path: Path) -> None:
+    path = write_archive(tmp_path)
+    path.write_bytes(path.read_bytes()[:60])
+    with pytest.raises(FleetError, match="not an archive of Kairos"):
+        read_archive(path, [file_digest(path)])

@@ -1,0 +1,80 @@
+"""Layers of applied settings add up, and only their recipients can read them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from kairos_fleet.apply.layers import Layer, Selector, describe_difference, format_file, is_protected, merge, stack
+from kairos_fleet.apply.sealing import read_layers, seal_layers
+from kairos_fleet.errors import FleetError
+
+from kairos_core import ConfigError, Identity, SettingText, load_yaml, read_partial_config
+
+ALL, WORKERS, SHOP = Selector(), Selector(role="worker"), Selector(sites=("shop",))
+
+
+def layer(selector: Selector, *unset: str, **values: str) -> Layer:
+    return Layer(selector, {("p2p", name): SettingText(value, value) for name, value in values.items()}, unset)
+
+
+def settings(layers: list[Layer], *, is_master: bool = False, site: str = "") -> dict[str, str]:
+    values = merge(each for each in layers if each.selector.matches("a", is_master=is_master, site=site))
+    return {key[-1]: value.yaml for key, value in values.items()}
+
+
+def test_later_layers_add_to_earlier_ones_for_the_machines_that_they_select() -> None:
+    layers = stack(stack([layer(ALL, a="1", b="1")], layer(WORKERS, b="2")), layer(SHOP, "p2p.a", c="3"))
+    assert settings(layers, is_master=True) == {"a": "1", "b": "1"}
+    assert settings(layers) == {"a": "1", "b": "2"}
+    assert settings(layers, site="shop") == {"b": "2", "c": "3"}
+    assert settings(stack(layers, layer(ALL, a="4")), site="shop")["a"] == "4"
+
+
+def test_a_value_that_no_machine_gets_any_more_is_deleted() -> None:
+    layers = stack([layer(WORKERS, a="old"), layer(SHOP, ab="1")], layer(WORKERS, a="new"))
+    assert layers == [layer(SHOP, ab="1"), layer(WORKERS, a="new")]
+    assert stack(layers, layer(ALL, "p2p.a")) == [layer(SHOP, ab="1")]
+    assert stack(layers, layer(ALL, "p2p")) == []
+
+
+def test_only_the_recipients_of_a_layer_can_read_it() -> None:
+    worker, master = Identity(bytes(32)), Identity(bytes([1] * 32))
+    layers = [layer(ALL, a="1"), layer(WORKERS, password="swordfish")]
+    content = seal_layers(layers, lambda selector: [worker.peer_id, *[master.peer_id] * (selector == ALL)])
+    common, secret = read_layers(content)
+    assert b"swordfish" not in content
+    assert secret.open(secret.key_for(worker) or b"") == layers[1]
+    assert secret.key_for(master) is None
+    with pytest.raises(FleetError, match="does not open"):
+        secret.open(common.key_for(master) or b"")
+
+
+def test_a_file_keeps_its_values_and_the_difference_hides_its_secrets(tmp_path: Path) -> None:
+    file = tmp_path / "change.yaml"
+    file.write_text(
+        "users: [me]\np2p: {site: 007, dns: yes}\n"
+        "k3s:\n  args: [--token=swordfish, --disable=traefik]\n  env: {PASSWORD: 'sword \"fish\" ü'}\n"
+    )
+    values, warnings = read_partial_config(file)
+    assert "so they are ignored: users" in warnings[-1]
+    assert describe_difference({}, values) == (
+        '+ k3s.args: ["--token=***", "--disable=traefik"]',
+        "+ k3s.env.PASSWORD: ***",
+        "+ p2p.dns: true",
+        "+ p2p.site: 007",
+    )
+    file.write_text(format_file(values))
+    assert read_partial_config(file)[0] == values
+    assert load_yaml(file.read_text())["k3s"]["env"] == {"PASSWORD": 'sword "fish" ü'}
+
+
+def test_the_old_name_of_a_protected_setting_is_protected(tmp_path: Path) -> None:
+    (file := tmp_path / "change.yaml").write_text("kairos: {network_id: other}\n")
+    assert [is_protected(".".join(key)) for key in read_partial_config(file)[0]] == [True]
+
+
+def test_a_misspelt_setting_is_refused_with_its_line(tmp_path: Path) -> None:
+    (file := tmp_path / "change.yaml").write_text("p2p:\n  loglevl: debug\n")
+    with pytest.raises(ConfigError, match=r"line 2.*did you mean loglevel"):
+        read_partial_config(file)

@@ -1,0 +1,83 @@
+"""A trial keeps a confirmed change, and its watchdog undoes any other."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from kairos_core.errors import ServiceError
+from kairos_core.install.definition import AgentService, ServiceFile
+from kairos_core.install.init_system import SystemdInit
+from kairos_core.install.trial import Trial, TrialStep, watched
+from kairos_core.install.trial_service import OpenRcWatchdog
+from kairos_core.install.trial_watchdog import watch
+
+
+class FakeInit(SystemdInit):
+    """Records the trial's step and the settings at each restart of the agent."""
+
+    def __init__(self, trial: Trial, *, fails: bool = False) -> None:
+        self.restarts: list[tuple[TrialStep | None, str]] = []
+        self._trial, self._fails = trial, fails
+
+    def start(self, *, afresh: bool) -> None:
+        assert afresh
+        self.restarts.append((self._trial.step, (self._trial.state / "settings").read_text()))
+        if self._fails:
+            raise ServiceError("the agent does not start")
+
+
+@pytest.fixture
+def trial(tmp_path: Path) -> Trial:
+    """A pending trial that has changed a file and a link, and has created a file."""
+    (tmp_path / "settings").write_text("old")
+    (tmp_path / "current").symlink_to("v1")
+    trial = Trial(tmp_path)
+    trial.begin([tmp_path / name for name in ("settings", "current", "added")], {"order": "a"})
+    (tmp_path / "settings").write_text("new")
+    (tmp_path / "added").write_text("new")
+    (tmp_path / "current").unlink()
+    (tmp_path / "current").symlink_to("v2")
+    return trial
+
+
+def test_the_watchdog_leaves_a_confirmed_change_alone(trial: Trial) -> None:
+    init = FakeInit(trial)
+    assert trial.confirm()
+    watch(trial, init, timeout=0)
+    assert (init.restarts, trial.step, trial.reject()) == ([], TrialStep.CONFIRMED, False)
+    trial.close()
+    assert sorted(path.name for path in trial.state.iterdir()) == ["added", "current", "settings"]
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_the_watchdog_restores_everything_before_it_restarts_a_silent_agent(trial: Trial, fails: bool) -> None:
+    init = FakeInit(trial, fails=fails)
+    watch(trial, init, timeout=0)
+    assert init.restarts == [(TrialStep.FAILED, "old")]
+    assert (trial.state / "current").readlink() == Path("v1")
+    assert not (trial.state / "added").exists()
+    assert (trial.step, trial.confirm()) == (TrialStep.UNDONE, False)
+
+
+def test_an_agent_without_a_service_undoes_a_failed_change_before_it_reads_its_settings(trial: Trial) -> None:
+    trial.reject("it lost its peers")
+    trial.report("a later problem")
+    with watched(trial.state):
+        assert (trial.state / "settings").read_text() == "old"
+    assert (trial.step, trial.reason) == (TrialStep.UNDONE, "it lost its peers")
+
+
+def test_only_the_owner_can_read_the_saved_settings(trial: Trial) -> None:
+    assert {path.stat().st_mode & 0o077 for path in (trial.state / "trial").iterdir()} == {0}
+
+
+def test_the_openrc_watchdog_starts_at_boot_and_does_not_depend_on_the_agent() -> None:
+    script, link = OpenRcWatchdog().parts(AgentService(("/opt/a b/python", "-m", "watchdog", "/state")))
+    assert isinstance(script, ServiceFile)
+    assert link.path == "/etc/runlevels/default/kairos-trial"
+    show = '\nneed() { echo "$@"; }; depend; eval "printf \'[%s]\' $command $command_args"'
+    done = subprocess.run(["sh", "-c", script.content + show], capture_output=True, text=True, check=True)
+    assert done.stdout == "localmount\n[/opt/a b/python][-m][watchdog][/state]"

@@ -1,0 +1,119 @@
+"""`kairos upgrade agent` with real archives, whose agents are services of a real systemd."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import re
+import subprocess
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from kairos_testing.agents import Agent
+from kairos_testing.fleets import LabFleet
+from kairos_testing.lab import Lab
+
+pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1500)]
+
+INSTALL = Path(__file__).parents[2] / "scripts/release/files/install.sh"
+CRASHES = "import os, sys\nif 'start' in sys.argv: os.abort()\n"
+SEES_NO_PEERS = "Node._receive = lambda *_: None\nSessions.accept = Sessions.found = lambda *_: None\n"
+
+
+def checksum(file: Path) -> str:
+    return hashlib.sha256(file.read_bytes()).hexdigest()
+
+
+def variant(archive: Path, directory: Path, build: str, fault: str = "") -> tuple[str, ...]:
+    """Make another build of an archive, with code appended to the agent. Return the arguments that name it."""
+    directory.mkdir()
+    subprocess.run(["tar", "-xzf", archive, "-C", directory], check=True)
+    (directory / "kairos/BUILD").write_text(f"{build}\n")
+    package = directory / "kairos/lib/python3/dist-packages/kairos_core/agent"
+    (package / "agent.py").write_text((package / "agent.py").read_text() + fault)
+    for compiled in package.glob("__pycache__/agent.*"):
+        compiled.unlink()
+    result = directory / "kairos.tar.gz"
+    subprocess.run(["tar", "-I", "gzip -1", "-cf", result, "-C", directory, "kairos"], check=True)
+    subprocess.run(["rm", "-r", directory / "kairos"], check=True)
+    return str(result), "--sha256", checksum(result)
+
+
+async def running_build(agent: Agent) -> str:
+    done = await agent.machine.run("sh", "-c", "readlink /proc/$(systemctl show --value -p MainPID kairos)/exe")
+    return Path(done.stdout).parent.parent.name
+
+
+@pytest.fixture
+async def fleet(archive: Path) -> AsyncIterator[LabFleet]:
+    """A master that pip has installed, and two workers that run the archive."""
+    async with Lab(systemd=True) as lab:
+        fleet = await LabFleet.create(lab)
+        await (await fleet.add("master")).machine.run("kairos", "install", timeout=300)
+
+        async def install(agent: Agent) -> None:
+            await agent.machine.run(
+                "sh", str(INSTALL), "--archive", str(archive), "--sha256", checksum(archive), timeout=400
+            )
+            await agent.machine.run("/opt/kairos/current/bin/kairos", "install", timeout=300)
+
+        await asyncio.gather(*[install(await fleet.add(name)) for name in ("first", "second")])
+        await fleet.wait_until_ready()
+        yield fleet
+
+
+async def test_an_upgrade_changes_the_agents_of_archives_in_turns_and_can_be_undone(
+    fleet: LabFleet, archive: Path, tmp_path: Path
+) -> None:
+    workers = fleet.nodes[1:]
+    old = await running_build(workers[0])
+    newer = await asyncio.to_thread(variant, archive, tmp_path / "newer", "99.0.0-newer")
+
+    output = await fleet.kairos("upgrade", "agent", *newer, "--yes")
+    assert "master is left out: its agent was installed with pip or uv. Upgrade it with that tool" in output
+    assert output.index("first: done") < output.index("second: applying")
+    assert [await running_build(each) for each in workers] == ["99.0.0-newer"] * 2
+    await fleet.wait_until_ready()
+    assert "is older than 99.0.0-newer" in await fleet.kairos(
+        "upgrade", "agent", str(archive), "--sha256", checksum(archive), "--yes", code=1
+    )
+
+    await fleet.kairos("rollout", "undo", "--yes")
+    assert [await running_build(each) for each in workers] == [old] * 2
+
+
+async def test_broken_agents_stop_at_the_first_machine_which_recovers_within_three_minutes(
+    fleet: LabFleet, archive: Path, tmp_path: Path
+) -> None:
+    first, second = fleet.nodes[1:]
+    old = await running_build(first)
+    for name, fault, reason in (("crashes", CRASHES, "did not work within"), ("deaf", SEES_NO_PEERS, "lost its peers")):
+        broken = await asyncio.to_thread(variant, archive, tmp_path / name, f"99.0.0-{name}", fault)
+        output = await fleet.kairos("upgrade", "agent", *broken, "--yes", code=1)
+        assert re.search(f"halted: first: .*{reason}.* The machine has gone back", output), output
+        [ended] = re.findall(r"(\d+) s  first: failed", output)
+        began = re.findall(r"(\d+) s  \w+: (?:prepared|applying)", output)[-1]
+        print(f"{name}: recovered after {int(ended) - int(began)} s")
+        assert int(ended) - int(began) < 180, output
+        assert "second: applying" not in output
+        assert [await running_build(each) for each in (first, second)] == [old] * 2
+        assert sorted(path.name for path in first.machine.path("/opt/kairos").iterdir()) == [old, "current"]
+        await fleet.wait_until_ready()
+
+
+async def test_an_agent_that_crashes_goes_back_after_a_power_cut(
+    fleet: LabFleet, archive: Path, tmp_path: Path
+) -> None:
+    first = fleet.nodes[1]
+    old = await running_build(first)
+    broken = await asyncio.to_thread(variant, archive, tmp_path / "broken", "99.0.0-broken", CRASHES)
+    await fleet.kairos("upgrade", "agent", *broken, "--yes", "--no-wait")
+    async with asyncio.timeout(600):
+        while first.machine.path("/opt/kairos/current").readlink().name == old:  # noqa: ASYNC110
+            await asyncio.sleep(0.2)
+    await first.machine.power_off()
+    await first.machine.power_on()
+    assert "The machine has gone back" in await fleet.kairos("rollout", "status", "--watch", code=1)
+    assert await running_build(first) == old
