@@ -54,5 +54,5 @@ def _as_yaml(node: YamlNode) -> str:
 
 def _shown(name: str, settings: list[Setting]) -> str:
     items = [each.value for each in settings if each.path.startswith(f"{name}[")]
-    value: object = items or next((each.value for each in settings if each.path == name), REDACTION)
+    value = items or {each.path: each.value for each in settings}.get(name, REDACTION)
     return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
