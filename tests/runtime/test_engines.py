@@ -285,3 +285,20 @@ async def test_a_restore_waits_for_its_snapshot_and_is_retried_until_the_files_a
     assert (await target.status()).state is EngineState.ABSENT, "only a plan starts Kubernetes"
     runner.follow(runner.restored.plan)
     assert runner.restored is None
+
+
+async def test_no_plan_is_applied_during_a_maintenance_and_the_plan_is_applied_again_afterwards(run):
+    runner, _, until = run(FakeEngine())
+    applied = []
+
+    async def note(plan: NodePlan) -> None:
+        applied.append(plan)
+
+    runner.preparations = [note]
+    runner.follow(PLAN)
+    await until(EngineState.READY)
+    async with runner.maintenance("upgrading"):
+        await asyncio.sleep(0.02)  # ten polls, if the runner did not wait
+        assert (runner.status.state, runner.status.message, applied) == (EngineState.STARTING, "upgrading", [PLAN])
+    assert applied == [PLAN, PLAN]
+    await until(EngineState.READY)

@@ -102,6 +102,10 @@ async def test_an_upgrade_can_be_undone_outranks_the_settings_and_holds_for_a_ne
         await until_running([*agents, late], MINOR)
         assert set(starts(late)) == {MINOR}
 
+        await kairos(laptop, "role", "set", late.name, "none")
+        await until([late], lambda seen: "takes no role" in seen[0]["me"]["message"], 120, "no Kubernetes")
+        assert "The rollout is complete" in await upgrade(laptop, MINOR)
+
 
 @pytest.mark.thorough
 async def test_a_master_goes_back_from_a_broken_patch_version_and_needs_a_restore_for_a_minor_one(forks, tmp_path):

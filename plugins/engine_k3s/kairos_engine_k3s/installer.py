@@ -57,6 +57,8 @@ class Installer:
         install = self._install
         found = await asyncio.to_thread(find_program, self._disk.root)
         if ordered := self.upgrader.ordered:
+            if install.version not in ("", ordered):
+                _log.warning("k3s.install.version is ignored, because an upgrade has installed %s", ordered)
             if found is None:
                 await self.upgrader.switch(ordered)
             return found or str(self._disk.path(PROGRAM))

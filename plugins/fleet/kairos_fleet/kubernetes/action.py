@@ -40,6 +40,9 @@ LONGEST_FAILURE = 60.0
 SWITCH_TIMEOUT = 1500.0
 """Seconds for installing a version, including `kubeadm upgrade`, which waits up to five minutes for each component."""
 
+FIRST_START_POLL = 3.0
+"""Seconds between two checks whether Kubernetes has started on a machine that joined after the order."""
+
 HANDOVER = 2.0
 """Seconds that a master reports `starting` before its first change, so that clients move to other masters."""
 
@@ -51,21 +54,23 @@ class KubernetesUpgrade(Action):
         self._fleet, self._host = fleet, fleet.host
         self._file = fleet.directory / "kubernetes-before"
         self._architecture = architecture_of(platform.machine())
-        self._staging = asyncio.Lock()
 
     async def prepare(self, order: Order) -> Need:
         target = Target.from_json(order.target)
         upgrader = self._upgrader(target)
         if (minor_of(self._oldest_master()) or 0) > (minor_of(target.version) or 0):
             return Need.NOTHING  # the masters were upgraded in another way since this order
-        await self.before_first_start(order)
+        while self._host.engine and await self._host.engine.service() is None:
+            if order.is_planned(self._host.me.peer):
+                await self._keep_files(order, target)
+                return Need.NOTHING  # it has no role, and gets the version before its first start
+            await asyncio.sleep(FIRST_START_POLL)  # no turn waits for a machine that joined later
         installed = await upgrader.installed()
         problem = installed and step_problem(installed, target.version, upgrader.minor_upgrade_problem(installed))
         if problem and self._is_master():
             raise FleetError(problem)
         if installed == target.version:
-            with suppress(KairosError):  # machines that join later fetch the files from those that are done
-                await self._stage(order, target)
+            await self._keep_files(order, target)
             has_failed = order.attempt > 1 and self._host.engine_state is not EngineState.READY
             return Need.TURN if has_failed else Need.NOTHING
         await self._stage(order, target)
@@ -113,9 +118,7 @@ class KubernetesUpgrade(Action):
             upgrader = self._upgrader(target)
             if (installed := await upgrader.installed()) != target.version:
                 await self._stage(order, target)
-            async with self._staging:
-                if await engine.service() is None:
-                    await upgrader.switch(target.version)
+            await upgrader.switch(target.version)
         except KairosError as error:
             problem = f"cannot install the cluster's version of Kubernetes, {target.version}: {error}"
             if not is_within_skew(installed, target.version, is_master=self._is_master()):
@@ -140,9 +143,14 @@ class KubernetesUpgrade(Action):
             advice = f"Add them: kairos upgrade kubernetes {target.version}"
             raise FleetError(f"the upgrade has no files for {self._architecture}. {advice}")
         blobs = target.files.get(self._architecture, {})
-        async with self._staging:
-            files = {name: await self._fleet.rollouts.fetch(order, blob) for name, blob in blobs.items()}
-            await self._upgrader(target).stage(target.version, files)
+        files = {name: await self._fleet.rollouts.fetch(order, blob) for name, blob in blobs.items()}
+        await self._upgrader(target).stage(target.version, files)
+
+    async def _keep_files(self, order: Order, target: Target) -> None:
+        """Fetch the files if possible. Machines that join later get them from those that are done."""
+        with suppress(KairosError):
+            for blob in target.files.get(self._architecture, {}).values():
+                await self._fleet.rollouts.fetch(order, blob)
 
     def _upgrader(self, target: Target) -> Upgrader:
         upgrader = self._host.engine.upgrader() if self._host.engine else None
