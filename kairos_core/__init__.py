@@ -56,6 +56,7 @@ _EXPORTS = {
         "MAX_DATAGRAM MAX_MESSAGE Discovery DiscoveryHost Engine EngineService LedgerStore Network NetworkHost "
         "PeerLink RendezvousNames StoreBatch Stream Transport TransportHost"
     ),
+    "interfaces.certificates": "Certificate Certificates",
     "interfaces.datastore": "Datastore Snapshot",
     "interfaces.drainer": "Drainer",
     "interfaces.job": "ClusterInfo Job JobHost Member Metric",
@@ -86,6 +87,8 @@ _EXPORTS = {
     "registry.registry": "load_engine",
     "service.apply": "WantedService converge_service",
     "rate_limit": "RateLimiter",
+    "service.certificates": "RenewedAtStart read_certificates",
+    "service.saved_arguments": "encode_arguments with_arguments",
     "service.arguments": "Argument CommandLine argument_value",
     "service.definition": "File Home Service",
     "service.detection": "detect_supervisor",

@@ -89,6 +89,8 @@ from kairos_core.interfaces import StoreBatch as StoreBatch
 from kairos_core.interfaces import Stream as Stream
 from kairos_core.interfaces import Transport as Transport
 from kairos_core.interfaces import TransportHost as TransportHost
+from kairos_core.interfaces.certificates import Certificate as Certificate
+from kairos_core.interfaces.certificates import Certificates as Certificates
 from kairos_core.interfaces.datastore import Datastore as Datastore
 from kairos_core.interfaces.datastore import Snapshot as Snapshot
 from kairos_core.interfaces.drainer import Drainer as Drainer
@@ -160,6 +162,8 @@ from kairos_core.service.apply import converge_service as converge_service
 from kairos_core.service.arguments import Argument as Argument
 from kairos_core.service.arguments import CommandLine as CommandLine
 from kairos_core.service.arguments import argument_value as argument_value
+from kairos_core.service.certificates import RenewedAtStart as RenewedAtStart
+from kairos_core.service.certificates import read_certificates as read_certificates
 from kairos_core.service.definition import File as File
 from kairos_core.service.definition import Home as Home
 from kairos_core.service.definition import Service as Service
@@ -170,6 +174,8 @@ from kairos_core.service.installed_files import DiskState as DiskState
 from kairos_core.service.log_parser import LogParser as LogParser
 from kairos_core.service.log_parser import is_same_message as is_same_message
 from kairos_core.service.proxy import node_networks as node_networks
+from kairos_core.service.saved_arguments import encode_arguments as encode_arguments
+from kairos_core.service.saved_arguments import with_arguments as with_arguments
 from kairos_core.service.settings import ServiceSettings as ServiceSettings
 from kairos_core.service.supervisor import Supervisor as Supervisor
 from kairos_core.service.supervisor import run_program as run_program

@@ -57,6 +57,7 @@ from kairos_core.runtime.peer_services import FORWARD_SERVICE, PeerServices
 from kairos_core.runtime.plugin_hosts import NodeCallbacks, NodeDiscoveryHost, NodeTransportHost, SharedResources
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 from kairos_core.runtime.remote_leave import obey_leave_requests
+from kairos_core.runtime.restarts import SafeRestarts
 from kairos_core.runtime.sessions import Sessions
 from kairos_core.version import __version__
 
@@ -129,13 +130,18 @@ class Node:
         self.job_host.config_paths = config.paths
         self._services = PeerServices(self.parts.peer_services, self.job_host)
         self.jobs = JobRunner(self.parts.jobs, self.job_host)
-        if self.reconciler.engine is not None:
-            self.reconciler.engine.preparations = [job.before_kubernetes for job in self.parts.jobs.values()]
+        self._connect_jobs_to_engine()
         self.failover = Failover(
             lambda: (self.reconciler.view, self.reconciler.actions.decision),
             closes_all=kind == "node",
             find_forward=self._find_forward,
         )
+
+    def _connect_jobs_to_engine(self) -> None:
+        runner, engine, jobs = self.reconciler.engine, self.parts.engine, list(self.parts.jobs.values())
+        if runner is not None and engine is not None:
+            runner.preparations = [job.before_kubernetes for job in jobs]
+            runner.restarts = SafeRestarts(engine, self._state.path, jobs, runner.apply_again)
 
     def _make_driver(self, identity: Identity) -> GossipDriver:
         def find_relayed_address(peer: PeerId) -> Address | None:

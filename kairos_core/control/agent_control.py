@@ -219,7 +219,8 @@ class AgentControl(Control):
         """Return the results of the network health checks. They are fast enough to run for every status request."""
         names = self._networks if self._is_attached else ()
         of_jobs = (each for name, job in self._node.parts.jobs.items() for each in _findings_of(name, job))
-        found = (*examine(facts), *of_machines, *of_jobs)
+        restarts = self._reconciler.engine and self._reconciler.engine.restarts
+        found = (*examine(facts), *of_machines, *(restarts.examine() if restarts else ()), *of_jobs)
         of_others = examine_reach(facts.situation, read_reaches(self._driver, facts.view))
         return (*found, *(finding for name in names for finding in self._findings_of(name)), *of_others)
 

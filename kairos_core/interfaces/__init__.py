@@ -23,7 +23,9 @@ from kairos_core.interfaces.upgrade import Upgrader
 from kairos_core.model import Address, Attachment, EngineStatus, Finding, NodePlan, PeerId, PodNetworks, Preview
 
 if TYPE_CHECKING:
+    from kairos_core.interfaces.certificates import Certificates
     from kairos_core.interfaces.drainer import Drainer
+    from kairos_core.settings import SecretStr
 
 __all__ = [
     "MAX_DATAGRAM",
@@ -372,6 +374,20 @@ class Engine(ABC):
 
         An engine without a service has no logs, and cannot be stopped or started manually.
         """
+        return None
+
+    def arguments(self) -> SecretStr | None:
+        """Return the settings that decide how Kubernetes starts, as text for `use_arguments`. See `encode_arguments`.
+
+        The node saves them once Kubernetes is ready, and returns to them if new ones fail. None turns that off.
+        """
+        return None
+
+    def use_arguments(self, arguments: SecretStr) -> None:  # noqa: B027 - optional
+        """From the next `apply` on, use an earlier result of `arguments`, which may come from a previous agent."""
+
+    def certificates(self) -> Certificates | None:
+        """Return the object that reads and renews this machine's certificates, or None if the engine cannot."""
         return None
 
     def datastore(self) -> Datastore | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -111,6 +111,11 @@ class JobHost(ABC):
         raise PluginError("this host cannot put its Kubernetes engine into maintenance")
 
     @property
+    def arguments_error(self) -> str:
+        """Why Kubernetes did not start with its new arguments, while it uses the previous ones; otherwise empty."""
+        return ""
+
+    @property
     def identity(self) -> Identity:
         """This node's private key. Start each message that you sign with a text that is unique to your plugin."""
         raise PluginError("this host gives jobs no access to the node's identity")
@@ -180,7 +185,7 @@ class JobHost(ABC):
 
 
 class Job(ABC):
-    """A background task in the node's event loop. The node waits for a job only in `before_kubernetes`."""
+    """A task in the node's event loop. The node waits for a job only in `before_kubernetes` and `restart_turn`."""
 
     @abstractmethod
     async def run(self, host: JobHost) -> None:
@@ -194,6 +199,13 @@ class Job(ABC):
 
         Raises EngineError to keep the engine from applying it; the node reports the error and tries again later.
         """
+
+    def restart_turn(self) -> AbstractAsyncContextManager[None]:
+        """Return a context that a running master enters before it restarts Kubernetes for a changed configuration.
+
+        Entering may wait for other masters. The node leaves the context when Kubernetes is ready, or has failed.
+        """
+        return nullcontext()
 
     def examine(self) -> Sequence[Finding]:
         """Return the running job's health findings for `kairos doctor`. Must be cheap and send nothing."""

@@ -18,6 +18,7 @@ from kairos_core.model import Address, EngineState, EngineStatus, NodePlan, PodN
 
 if TYPE_CHECKING:
     from kairos_core.interfaces.datastore import Datastore, Snapshot
+    from kairos_core.runtime.restarts import SafeRestarts
 
 logger = logging.getLogger(__name__)
 
@@ -56,6 +57,8 @@ class EngineRunner:
         """The networks of pods, as the engine last reported them; None while it has not."""
         self.preparations: Sequence[Callable[[NodePlan], Awaitable[None]]] = ()
         """The functions to await before the engine applies a plan."""
+        self.restarts: SafeRestarts | None = None
+        """Applies the plans, if set: it waits for turns, and returns to the last working arguments."""
         self._changed = changed
         self.is_dismissed = False
         """True if Kubernetes was removed from this machine, and there has been no new plan since."""
@@ -85,6 +88,11 @@ class EngineRunner:
             if is_other or self._is_stopping:
                 self.status = EngineStatus(EngineState.STARTING)  # a ready Kubernetes still runs the old plan
             self._request(plan=plan)
+
+    def apply_again(self) -> None:
+        """Apply the current plan once more."""
+        if self._plan is not None:
+            self._new_plan.set()
 
     def restore(self, request: Restore) -> None:
         """Replace this machine's datastore with a snapshot, as soon as `offer_snapshot` has provided it."""
@@ -156,6 +164,13 @@ class EngineRunner:
 
     async def run(self) -> None:
         """Apply Kubernetes configurations and poll the status until cancelled. Kubernetes outlives the agent."""
+        try:
+            await self._run()
+        finally:
+            if self.restarts:
+                await self.restarts.end_turn()
+
+    async def _run(self) -> None:
         with contextlib.suppress(Exception):  # engine errors are reported when a plan is applied
             self._was_installed = await self._engine.service() is not None
         await self._new_plan.wait()
@@ -164,6 +179,7 @@ class EngineRunner:
             if self._new_plan.is_set():
                 self._new_plan.clear()
                 if not await self._execute():
+                    await self._observe()
                     await self._pause(APPLY_AGAIN)
                     self._new_plan.set()
                     continue
@@ -174,15 +190,22 @@ class EngineRunner:
             status = await self._poll_status()
             if not self._new_plan.is_set():  # otherwise it describes the previous request
                 self._set(status)
+                await self._observe()
             is_steady = self.status.state in (EngineState.READY, EngineState.STOPPED)
             slowest = max(0.9 * slowest, time.monotonic() - began)
             await self._pause(LOOK_RUNNING if is_steady else min(LOOK_RUNNING, max(LOOK_STARTING, REST * slowest)))
+
+    async def _observe(self) -> None:
+        if self.restarts and self._plan is not None:
+            await self.restarts.observe(self.status)
 
     async def _execute(self) -> bool:
         """Carry out the latest request (apply, restore, stop or remove); return True on success."""
         async with self._changing:
             if self._plan is not None:
                 return await self._apply(self._plan)
+            if self.restarts:
+                await self.restarts.end_turn()
             if self._restore is not None:
                 return await self._replace_data(self._restore)
             return await (self._halt() if self._is_stopping else self._remove())
@@ -221,6 +244,8 @@ class EngineRunner:
     async def _remove(self) -> bool:
         logger.info("removing Kubernetes")
         is_removed = await self._attempt(self._engine.remove())
+        if is_removed and self.restarts:
+            await self.restarts.forget()
         if is_removed and self._is_dismissing:
             self.is_dismissed = True
             self.status, self.pods = EngineStatus(EngineState.ABSENT), PodNetworks()
@@ -257,7 +282,7 @@ class EngineRunner:
             await prepare(plan)
         watching = asyncio.create_task(self._watch())
         try:
-            await self._engine.apply(plan)
+            await (self.restarts or self._engine).apply(plan)
         finally:
             watching.cancel()
             await asyncio.gather(watching, return_exceptions=True)

@@ -113,6 +113,11 @@ class NodeJobHost(JobHost):
         return runner.maintenance(message) if runner else super().engine_maintenance(message)
 
     @property
+    def arguments_error(self) -> str:
+        runner = self._reconciler.engine
+        return runner.restarts.error if runner and runner.restarts else ""
+
+    @property
     def identity(self) -> Identity:
         return self._driver.gossip.identity
 

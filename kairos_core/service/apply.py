@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from kairos_core.service.definition import File
 from kairos_core.service.installed_files import Disk
+from kairos_core.service.restart_gate import RESTART_GATE
 from kairos_core.service.supervisor import Supervisor
 
 
@@ -37,10 +38,20 @@ async def converge_service(supervisor: Supervisor, disk: Disk, wanted: WantedSer
 
     The digest of the files is recorded after the start, so a crash in between causes an extra restart but never leaves
     the service running from old files. Stop a service of a different name first.
+
+    On a master that waits for its turn to restart, nothing changes; the agent applies the plan again later.
     """
     before = await asyncio.to_thread(disk.state)
     whole = _digest(wanted.read_at_start)
     digest = whole if wanted.compared is None else _digest(wanted.compared)
+    # A service that was started before `compared` was set has the digest of the complete files.
+    is_current = before.running in (digest, whole)
+    is_optional = before.service == wanted.name and bool(before.running) and not wanted.has_news
+    gate = RESTART_GATE.get()
+    if gate and gate.is_closed and is_optional and not is_current and await supervisor.is_running(wanted.name):
+        gate.has_postponed = True
+        await supervisor.start(wanted.name)  # a new agent must still supervise the service
+        return
     await asyncio.to_thread(disk.converge, (*wanted.read_at_start, *wanted.read_later))
     await asyncio.to_thread(
         disk.remember,
@@ -49,8 +60,7 @@ async def converge_service(supervisor: Supervisor, disk: Disk, wanted: WantedSer
         kubeconfig=wanted.kubeconfig,
         health_port=wanted.health_port,
     )
-    # A service that was started before `compared` was set has the digest of the complete files.
-    if before.service == wanted.name and before.running in (digest, whole) and not wanted.has_news:
+    if before.service == wanted.name and is_current and not wanted.has_news:
         await supervisor.start(wanted.name)
     else:
         await supervisor.restart(wanted.name)

@@ -29,6 +29,7 @@ class FakeJobHost(JobHost):
     cluster: ClusterInfo | None = None
     engine: Engine | None = None
     engine_state: EngineState = EngineState.ABSENT
+    arguments_error: str = ""
     identity: Identity = Identity(bytes(32))
     operator: PeerId | None = None
 

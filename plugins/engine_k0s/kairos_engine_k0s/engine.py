@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from kairos_core import (
+    Certificates,
     Datastore,
     Disk,
     DiskState,
@@ -31,7 +32,9 @@ from kairos_core import (
     check_kernel,
     converge_service,
     detect_supervisor,
+    encode_arguments,
     node_networks,
+    with_arguments,
     with_server,
 )
 from kairos_engine_k0s.binary import (
@@ -43,6 +46,7 @@ from kairos_engine_k0s.binary import (
     program_version,
     reset,
 )
+from kairos_engine_k0s.certificates import K0sCertificates
 from kairos_engine_k0s.following import RESTORED, moved_kubeconfig, restart_kube_proxy
 from kairos_engine_k0s.health import HealthChecker
 from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS, Issuer, invalidate_tokens_of, saved_tokens
@@ -214,6 +218,16 @@ class K0sEngine(Engine):
     async def service(self) -> SupervisedService | None:
         service = await asyncio.to_thread(SupervisedService, self._supervisor, self._disk, JOURNAL.blotted)
         return service if service.name else None
+
+    def arguments(self) -> SecretStr:
+        return encode_arguments(self._controller, self._worker, also=("config",))
+
+    def use_arguments(self, arguments: SecretStr) -> None:
+        self._controller = with_arguments(self._controller, arguments)
+        self._worker = with_arguments(self._worker, arguments)
+
+    def certificates(self) -> Certificates:
+        return K0sCertificates(self._disk, self._supervisor, self._changing)
 
     def datastore(self) -> Datastore:
         from kairos_engine_k0s.datastore import K0sDatastore  # noqa: PLC0415 - keeps the agent's start fast

@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from kairos_core import (
+    Certificates,
     Datastore,
     Disk,
     DiskState,
@@ -23,6 +24,7 @@ from kairos_core import (
     Kubectl,
     NodePlan,
     Preview,
+    RenewedAtStart,
     Role,
     SecretStr,
     SupervisedService,
@@ -33,7 +35,9 @@ from kairos_core import (
     ask_kubelet,
     converge_service,
     detect_supervisor,
+    encode_arguments,
     node_networks,
+    with_arguments,
     with_server,
 )
 from kairos_engine_k3s.binary import (
@@ -44,6 +48,7 @@ from kairos_engine_k3s.binary import (
     program_version_sync,
     unlink_kubectl,
 )
+from kairos_engine_k3s.certificates import CERTIFICATES
 from kairos_engine_k3s.config_checks import advise
 from kairos_engine_k3s.configuration import read_configuration
 from kairos_engine_k3s.dual_stack import stable_ipv6
@@ -237,6 +242,15 @@ class K3sEngine(Engine):
             SupervisedService, self._supervisor, self._disk, JOURNAL.blotted, ("K3S_URL",)
         )
         return service if service.name else None
+
+    def arguments(self) -> SecretStr:
+        return encode_arguments(self._server, self._agent, also=("embedded_registry",))
+
+    def use_arguments(self, arguments: SecretStr) -> None:
+        self._server, self._agent = with_arguments(self._server, arguments), with_arguments(self._agent, arguments)
+
+    def certificates(self) -> Certificates:
+        return RenewedAtStart(self._disk, self._supervisor, self._changing, CERTIFICATES)
 
     def datastore(self) -> Datastore:
         from kairos_engine_k3s.datastore import EngineParts, K3sDatastore  # noqa: PLC0415 - loads SQLite

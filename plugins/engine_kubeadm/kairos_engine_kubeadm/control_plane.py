@@ -1,4 +1,4 @@
-"""Stops the control plane's containers, which keep running when the kubelet stops."""
+"""Stops or restarts the control plane's containers, which keep running when the kubelet stops."""
 
 from __future__ import annotations
 
@@ -19,6 +19,9 @@ COMMIT_DELAY = 0.3
 STOP_TIMEOUT = 20.0
 """Seconds that a process has to exit after a signal."""
 
+START_TIMEOUT = 360.0
+"""Seconds that the kubelet has to start a container again. After several crashes it waits for five minutes."""
+
 _API = ("kube-apiserver",)
 
 
@@ -35,6 +38,23 @@ async def stop_control_plane(disk: Disk, supervisor: Supervisor) -> None:
     await _end(proc, (*_API, "kube-controller-manager", "kube-scheduler"), signal.SIGKILL)
     if not (await _end(proc, ("etcd",), signal.SIGTERM) or await _end(proc, ("etcd",), signal.SIGKILL)):
         raise EngineError("etcd does not exit after SIGKILL: it is blocked in the kernel. Reboot.")
+
+
+async def restart_control_plane(disk: Disk) -> None:
+    """End the processes of a master's static pods, and wait until the kubelet has started them. Raises EngineError."""
+    proc, programs = disk.path("/proc"), (*_API, "kube-controller-manager", "kube-scheduler")
+    await _end(proc, programs, signal.SIGKILL)
+    if not await _end(proc, ("etcd",), signal.SIGTERM):
+        await _end(proc, ("etcd",), signal.SIGKILL)
+    deadline = time.monotonic() + START_TIMEOUT
+    while missing := {*programs, "etcd"} - await asyncio.to_thread(_programs, proc):
+        if time.monotonic() > deadline:
+            raise EngineError(f"the kubelet has not started {min(missing)} again. See: kairos engine logs")
+        await asyncio.sleep(1)
+
+
+def _programs(proc: Path) -> set[str]:
+    return {_program(proc, pid) for pid in _pids(proc)}
 
 
 async def _end(proc: Path, programs: Collection[str], number: signal.Signals) -> bool:

@@ -10,6 +10,7 @@ from secrets import token_hex
 
 from kairos_core import (
     Address,
+    Certificates,
     Datastore,
     Disk,
     Engine,
@@ -22,14 +23,18 @@ from kairos_core import (
     PodNetworks,
     Preview,
     Role,
+    SecretStr,
     SupervisedService,
     Supervisor,
     detect_supervisor,
+    encode_arguments,
     run_program,
+    with_arguments,
 )
 from kairos_engine_kubeadm import etcd, preview
 from kairos_engine_kubeadm.addons import forget_addons
 from kairos_engine_kubeadm.bootstrap import Bootstrap, kubeadm_version
+from kairos_engine_kubeadm.certificates import KubeadmCertificates
 from kairos_engine_kubeadm.endpoint import ApiEndpoint
 from kairos_engine_kubeadm.health import Health
 from kairos_engine_kubeadm.kubelet import JOURNAL, SERVICE, wanted_service
@@ -147,6 +152,17 @@ class KubeadmEngine(Engine):
     async def service(self) -> SupervisedService | None:
         service = SupervisedService(self._supervisor, self._disk, JOURNAL.blotted)
         return service if service.name else None
+
+    def arguments(self) -> SecretStr:
+        return encode_arguments(self._settings, also=("kubelet_args",))
+
+    def use_arguments(self, arguments: SecretStr) -> None:
+        self._settings = with_arguments(self._settings, arguments)
+        if self._work is not None:
+            self._work.kubelet_settings = self._settings
+
+    def certificates(self) -> Certificates:
+        return KubeadmCertificates(self._disk, self._supervisor)
 
     def datastore(self) -> Datastore:
         from kairos_engine_kubeadm.datastore import KubeadmDatastore  # noqa: PLC0415 - keeps the agent's start fast

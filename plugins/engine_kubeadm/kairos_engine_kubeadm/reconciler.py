@@ -61,6 +61,7 @@ class Reconciler:
     ) -> None:
         self.plan, self.secrets = plan, secrets
         self.servers: Sequence[Address] = ()
+        self.kubelet_settings = settings
         self.activity = ""
         self.errors: dict[str, str] = {}
         self._kernel = KernelReconciler(is_paused=self._is_paused)
@@ -90,7 +91,8 @@ class Reconciler:
 
     async def converge_kubelet(self) -> None:
         """Write the kubelet's files, and start or restart it if needed. Raises EngineError."""
-        wanted = wanted_service(self.plan, self._settings, self._supervisor, require("kubelet", self._disk.root))
+        kubelet = require("kubelet", self._disk.root)
+        wanted = wanted_service(self.plan, self.kubelet_settings, self._supervisor, kubelet)
         await converge_service(self._supervisor, self._disk, wanted)
 
     async def reset_for_restore(self) -> None:

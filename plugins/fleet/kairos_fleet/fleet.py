@@ -12,12 +12,14 @@ from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.blobs.store import BlobStore
 from kairos_fleet.blobs.transfer import Blobs
+from kairos_fleet.certificates.renewal import Renewal
 from kairos_fleet.errors import FleetError
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.messages import Message
 from kairos_fleet.rollout.driver import Rollouts
 from kairos_fleet.rollout.kinds import Actions
 from kairos_fleet.settings import BackupSettings, FleetSettings
+from kairos_fleet.turns.local_turns import LocalTurns
 
 POLL_TIME = 5.0
 """Seconds that an API request waits for a long operation. It must be below the timeout of the API client."""
@@ -37,6 +39,9 @@ class Fleet:
         self.blobs = Blobs(host, BlobStore(self.directory / "blobs", settings.quota_mb * 1_000_000))
         self.backups = Backups(Holdings(host, self.blobs, self.directory), self.inventory, backup)
         self.rollouts = Rollouts(host, self.directory, self.blobs, self.backups, Actions(self, settings.accepts))
+        self.turns = LocalTurns(host, self.rollouts, self.inventory)
+        renews = "certificates" in settings.accepts
+        self.renewal = Renewal(host, self.directory, self.inventory, self.turns, is_automatic=renews)
         self.handlers: dict[str, Callable[[Stream, Message], Awaitable[Message | None]]] = {
             "blob": self.blobs.serve,
             "ping": lambda *_: asyncio.sleep(0, {}),
@@ -48,6 +53,7 @@ class Fleet:
     async def run(self) -> None:
         """Run all parts until cancelled."""
         tasks = [asyncio.create_task(part.run()) for part in (self.inventory, self.blobs, self.backups, self.rollouts)]
+        tasks += [asyncio.create_task(part.run()) for part in (self.turns, self.renewal)]
         try:
             await asyncio.gather(*tasks)
         finally:

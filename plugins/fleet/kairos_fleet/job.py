@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from kairos_core import EngineState, Finding, Job, JobHost, Metric, NodePlan, PeerService, Stream
@@ -58,18 +59,27 @@ class FleetJob(Job):
 
             await before_kubernetes(self.open())
 
+    @asynccontextmanager
+    async def restart_turn(self) -> AsyncIterator[None]:
+        while self._host is None:  # noqa: ASYNC110 - the job is about to start
+            await asyncio.sleep(0.1)
+        async with self.open().turns.turn("with its new configuration", stops_at_failure=True):
+            yield
+
     def examine(self) -> Sequence[Finding]:
         if (fleet := self._fleet) is None:
             return ()
-        return (*fleet.inventory.examine(), *fleet.backups.health().findings(), *fleet.rollouts.examine())
+        local = (*fleet.turns.examine(), *fleet.renewal.examine())
+        return (*fleet.inventory.examine(), *fleet.backups.health().findings(), *fleet.rollouts.examine(), *local)
 
     def facts(self) -> Mapping[str, str]:
         if (fleet := self._fleet) is None:
             return {}
-        return {**fleet.inventory.facts(), **fleet.backups.health().facts(), **fleet.rollouts.facts()}
+        local = {**fleet.renewal.facts(), **fleet.turns.facts()}
+        return {**fleet.inventory.facts(), **fleet.backups.health().facts(), **fleet.rollouts.facts(), **local}
 
     def metrics(self) -> Sequence[Metric]:
-        return self._fleet.backups.health().metrics() if self._fleet else ()
+        return (*self._fleet.backups.health().metrics(), *self._fleet.renewal.metrics()) if self._fleet else ()
 
 
 async def fleet_of(node: JobHost | Control) -> Fleet:

@@ -24,6 +24,7 @@ from kairos_core import (
     describe_installation,
     version_numbers,
 )
+from kairos_fleet.certificates.expiry import read_expiry
 from kairos_fleet.inventory.versions import Machine, examine_skew, summarize
 from kairos_fleet.text import clean, safe_name
 
@@ -42,6 +43,7 @@ class Inventory:
 
     def __init__(self, host: JobHost, *, holds_backups: bool, accepts: tuple[str, ...] = ()) -> None:
         self._accepts = accepts
+        self._added: dict[str, Any] = {}
         self._host, self._holds_backups = host, holds_backups
         self._entries: Mapping[PeerId, Mapping[str, Any]] = {}
         self._machines: dict[PeerId, Machine] = {}
@@ -61,6 +63,13 @@ class Inventory:
             if is_ready:
                 await self._wait_until(is_ready=False)
             await self._wait_until(is_ready=True)
+
+    def add(self, name: str, value: Any) -> None:
+        """Set a further value of this machine's inventory."""
+        self._added[name] = value
+        entry = self._host.published(TOPIC).get(self._host.me.peer)
+        if entry is not None and entry.get(name) != value:
+            self._host.publish(TOPIC, {**entry, name: value})
 
     def machines(self) -> Mapping[PeerId, Machine]:
         """Return the members of this cluster that have published an inventory."""
@@ -114,7 +123,7 @@ class Inventory:
             "memory": os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
             "disk": shutil.disk_usage(host.state_directory).total,
         }
-        host.publish(TOPIC, entry)
+        host.publish(TOPIC, entry | self._added)
 
 
 def _read(peer: PeerId, entry: Mapping[str, Any]) -> Machine:
@@ -122,7 +131,8 @@ def _read(peer: PeerId, entry: Mapping[str, Any]) -> Machine:
     accepts = tuple(map(clean, found[:32])) if isinstance(found := entry.get("accepts"), list) else ()
     texts = {key: clean(entry.get(key), 200) for key in ("arch", "install", "build", "engine", "minor_upgrade_problem")}
     name = safe_name(entry.get("name"), peer)
-    return Machine(name, agent, kubernetes, entry.get("holds_backups") is True, accepts, **texts)
+    holds, expiry = entry.get("holds_backups") is True, read_expiry(entry.get("certificates"))
+    return Machine(name, agent, kubernetes, holds, accepts, certificates=expiry, **texts)
 
 
 def _system_name() -> str:

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from kairos_core import Finding, PeerId, Severity
+from kairos_fleet.certificates.expiry import Expiry
 
 MAX_KUBELET_LAG = 3
 """Minor versions by which a kubelet may be older than an API server. Before Kubernetes 1.25 it was two."""
@@ -30,6 +31,7 @@ class Machine:
     kubernetes: str
     holds_backups: bool = True
     accepts: tuple[str, ...] = ()
+    certificates: Expiry | None = field(default=None, kw_only=True)
     arch: str = field(default="", kw_only=True)
     install: str = field(default="", kw_only=True)
     build: str = field(default="", kw_only=True)

@@ -54,6 +54,8 @@ class Rollouts:
         self._wake, self._local_turn, self._local_lock = asyncio.Event(), asyncio.Event(), asyncio.Lock()
         self._is_ready = self._has_cordons = False
         self._last_ready = time.monotonic()
+        self.without_turns: frozenset[PeerId] = frozenset()
+        """The masters that a local turn does not wait for, because their agents do not take turns."""
         blobs.store.pins.append(lambda: actions.files(self.orders().values()))
 
     async def run(self) -> None:
@@ -127,7 +129,7 @@ class Rollouts:
         """On a master, wait until it may restart Kubernetes. Leave the context when Kubernetes is ready, or has failed.
 
         That is when no other master has a turn, and all of them are ready. It waits forever for a master that is
-        offline, or whose agent does not take turns.
+        offline, unless that master is in `without_turns`. `LocalTurns.turn` adds the exceptions.
         """
         try:
             async with self._local_lock:
@@ -146,6 +148,8 @@ class Rollouts:
         await self._observe_engine()
         saved = await asyncio.to_thread(self._load) if self._state is None else self._state
         view, state = self.view(), saved
+        if view.wants_local_turn:
+            view = replace(view, masters=view.masters - self.without_turns)
         for task, running in list(self._tasks.items()):
             if running.done() and task in rules.tasks_of(view, state):
                 result = self._tasks.pop(task).result()

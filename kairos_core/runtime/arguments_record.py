@@ -1,0 +1,81 @@
+"""Saves the engine arguments that last worked on this machine, and those that Kubernetes did not start with."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any
+
+from kairos_core.host.files import write_whole
+from kairos_core.settings import SecretStr
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Working:
+    """Arguments with which Kubernetes was ready. `setup` identifies the role, the boot and the network interface."""
+
+    arguments: SecretStr
+    is_master: bool
+    setup: str
+
+
+@dataclass(frozen=True, slots=True)
+class Rejected:
+    """The digest of arguments that Kubernetes did not start with, and the engine's message."""
+
+    digest: str
+    error: str
+
+
+def digest_of(arguments: SecretStr) -> str:
+    """Return the SHA-256 of engine arguments."""
+    return hashlib.sha256(arguments.get_secret_value().encode()).hexdigest()
+
+
+class ArgumentsRecord:
+    """Two files in the state directory. Methods block. A damaged file is ignored, and a write error is only logged."""
+
+    def __init__(self, state: Path) -> None:
+        self._working_file, self.rejected_file = state / "working-arguments.json", state / "rejected-arguments.json"
+        self.working: Working | None = None
+        self.rejected: Rejected | None = None
+
+    def load(self) -> None:
+        """Read both files."""
+        if saved := _read(self._working_file, arguments=str, is_master=bool, setup=str):
+            self.working = Working(SecretStr(saved["arguments"]), saved["is_master"], saved["setup"])
+        if saved := _read(self.rejected_file, digest=str, error=str):
+            self.rejected = Rejected(saved["digest"], saved["error"])
+
+    def save_working(self, working: Working | None) -> None:
+        """Replace the working arguments; None deletes them."""
+        self.working = working
+        _write(self._working_file, working and {**asdict(working), "arguments": working.arguments.get_secret_value()})
+
+    def save_rejected(self, rejected: Rejected | None) -> None:
+        """Replace the rejected arguments; None deletes them."""
+        self.rejected = rejected
+        _write(self.rejected_file, rejected and asdict(rejected))
+
+
+def _read(file: Path, **fields: type) -> Any:
+    try:
+        saved = json.loads(file.read_bytes())
+        return saved if all(isinstance(saved[name], kind) for name, kind in fields.items()) else None
+    except (OSError, ValueError, TypeError, KeyError):
+        return None
+
+
+def _write(file: Path, value: object) -> None:
+    try:
+        if value is None:
+            file.unlink(missing_ok=True)
+        else:
+            write_whole(file, json.dumps(value).encode())
+    except OSError as error:
+        logger.warning("cannot write %s: %s", file, error.strerror)

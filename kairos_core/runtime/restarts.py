@@ -1,0 +1,173 @@
+"""Makes a changed configuration safe: masters restart in turns, and failing arguments give way to the working ones.
+
+A master whose Kubernetes would restart keeps running with its previous arguments until the jobs give it a turn. The
+turn lasts until Kubernetes is ready again, or has failed with both the new and the previous arguments.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from kairos_core.interfaces import Engine
+from kairos_core.interfaces.job import Job
+from kairos_core.kernel.sysctls import boot_id
+from kairos_core.model import EngineState, EngineStatus, Finding, NodePlan, Severity
+from kairos_core.runtime.arguments_record import ArgumentsRecord, Rejected, Working, digest_of
+from kairos_core.runtime.startup import Startup
+from kairos_core.service.restart_gate import RESTART_GATE, RestartGate
+from kairos_core.settings import SecretStr
+
+logger = logging.getLogger(__name__)
+
+_NO_ARGUMENTS = SecretStr("")
+
+
+class SafeRestarts:
+    """Applies plans for the `EngineRunner`, and calls `apply_again` when the same plan must be applied once more."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        state: Path,
+        jobs: Sequence[Job],
+        apply_again: Callable[[], None],
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._engine, self._jobs, self._apply_again, self._clock = engine, jobs, apply_again, clock
+        self._record, self._trial = ArgumentsRecord(state), state / "trial"
+        self._configured = self._in_use = _NO_ARGUMENTS
+        self._setup, self._is_master = "", False
+        self._gate, self._startup = RestartGate(), Startup()
+        self._turn: asyncio.Task[None] | None = None
+        self._is_waiting = False
+        self._may_fall_back, self._is_falling_back = True, False
+
+    @property
+    def error(self) -> str:
+        """Why Kubernetes did not start with the configured arguments, while it uses the previous ones; else ""."""
+        rejected = self._record.rejected
+        return rejected.error if rejected and self._previous and rejected.digest == digest_of(self._configured) else ""
+
+    def examine(self) -> Sequence[Finding]:
+        """Return a finding while the configured arguments are rejected."""
+        if not (error := self.error):
+            return ()
+        message = f"Kubernetes did not start with the new arguments, so it uses the previous ones: {error}"
+        remedy = f"correct them and restart the agent. To try the same ones, first delete {self._record.rejected_file}"
+        return (Finding("arguments", Severity.WRONG, message, remedy),)
+
+    async def apply(self, plan: NodePlan) -> None:
+        """Apply a plan, but leave a restart of a running master for its turn. Raises the engine's errors."""
+        RESTART_GATE.set(self._gate)
+        await self._follow(plan)
+        if not self._is_waiting:
+            self._gate.has_postponed = False
+            await self._apply_with(plan, self._previous if self.error else None)
+            if not self._gate.has_postponed:
+                self._gate.is_closed = False
+                return
+            if (await self._engine.status()).state is EngineState.FAILED:
+                self._gate.is_closed = False
+                await self._engine.apply(plan)
+                return
+            logger.info("the new configuration needs a restart of Kubernetes, which waits for this master's turn")
+            self._is_waiting, self._turn = True, asyncio.create_task(self._take_turn())
+        await self._apply_with(plan, self._previous)
+
+    async def observe(self, status: EngineStatus) -> None:
+        """Record the engine's status after a plan was applied, and change the arguments if the start has failed."""
+        if not self._setup or self._is_waiting or self._startup.has_succeeded:
+            return
+        self._startup.observe(status, self._clock())
+        is_unchanged = self._previous in (None, self._in_use)
+        if self._startup.has_succeeded or (is_unchanged and status.state is EngineState.READY):
+            await self._save_working()
+        if self._startup.error:
+            await self._handle_failure(self._startup.error)
+        elif self._startup.has_succeeded or status.state is EngineState.STOPPED:
+            self._is_falling_back = False
+            await self.end_turn()
+
+    async def end_turn(self) -> None:
+        """Give up this master's turn, or stop waiting for it. Later restarts are not postponed."""
+        turn, self._turn = self._turn, None
+        self._is_waiting = self._gate.is_closed = False
+        if turn is not None:
+            turn.cancel()
+            await asyncio.wait({turn})
+
+    async def forget(self) -> None:
+        """Delete the saved arguments, after Kubernetes was removed from this machine."""
+        await asyncio.to_thread(self._record.save_working, None)
+        await asyncio.to_thread(self._record.save_rejected, None)
+
+    @property
+    def _previous(self) -> SecretStr | None:
+        """The arguments that last worked in this role."""
+        working = self._record.working
+        return working.arguments if working and working.is_master == self._is_master else None
+
+    async def _follow(self, plan: NodePlan) -> None:
+        """Close the gate at an agent's first plan, unless a boot, a new role or a new interface needs the restart."""
+        setup = f"{plan.role} {boot_id()} {plan.attachment.node_ip} {plan.attachment.made}"
+        before, self._setup, self._is_master = self._setup, setup, plan.role.is_master
+        if not before:
+            self._configured = self._in_use = self._engine.arguments() or _NO_ARGUMENTS
+            await asyncio.to_thread(self._record.load)
+            has_worked = self._record.working is not None and self._record.working.setup == setup
+            self._gate.is_closed = self._is_master and has_worked and not self._is_in_rollout()
+        elif setup != before:
+            self._startup = Startup()
+            await self.end_turn()
+
+    async def _apply_with(self, plan: NodePlan, arguments: SecretStr | None) -> None:
+        arguments = self._configured if arguments is None else arguments
+        if arguments != self._in_use:
+            self._engine.use_arguments(arguments)
+            self._in_use, self._startup = arguments, Startup()
+        await self._engine.apply(plan)
+
+    async def _take_turn(self) -> None:
+        """Wait for the turn, have the plan applied again, and keep the turn until `end_turn` cancels this task."""
+        async with contextlib.AsyncExitStack() as turns:
+            for job in self._jobs:
+                try:
+                    await turns.enter_async_context(job.restart_turn())
+                except Exception:  # a bug in a plugin must not block the new configuration forever
+                    logger.exception("the job %s failed to wait for this master's turn", type(job).__name__)
+            logger.info("restarting Kubernetes with the new configuration")
+            self._is_waiting = self._gate.is_closed = False
+            self._startup = Startup()
+            self._apply_again()
+            await asyncio.Event().wait()
+
+    async def _save_working(self) -> None:
+        working = Working(self._in_use, self._is_master, self._setup)
+        if working != self._record.working:
+            await asyncio.to_thread(self._record.save_working, working)
+        if self._record.rejected and not self.error and not self._is_in_rollout():  # it may go back to the rejected
+            await asyncio.to_thread(self._record.save_rejected, None)
+
+    async def _handle_failure(self, error: str) -> None:
+        self._startup = Startup()
+        if self._is_falling_back:
+            logger.warning("Kubernetes does not start with the previous arguments either; using the new ones again")
+            self._is_falling_back = self._may_fall_back = False
+            await asyncio.to_thread(self._record.save_rejected, None)
+            self._apply_again()
+        elif self._may_fall_back and self._previous not in (None, self._in_use) and not self._is_in_rollout():
+            logger.error("Kubernetes did not start with the new arguments, so it uses the previous ones: %s", error)
+            self._is_falling_back = True
+            await asyncio.to_thread(self._record.save_rejected, Rejected(digest_of(self._configured), error))
+            self._apply_again()
+            return
+        await self.end_turn()
+
+    def _is_in_rollout(self) -> bool:
+        """Return True while a rollout tries a change here. It holds the turn, and undoes a failed change itself."""
+        return self._trial.is_dir()

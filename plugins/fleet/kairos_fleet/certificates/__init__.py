@@ -1,0 +1,1 @@
+"""The expiry of the certificates of Kubernetes: warnings, and renewal in turns."""

@@ -1,0 +1,112 @@
+"""Decides when a machine renews its certificates, and when their expiry is a problem. No I/O. Times are Unix time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any
+
+from kairos_core import Certificate, Finding, Metric, Severity
+
+DAY = 86400
+
+WINDOW = 80 * DAY
+"""How long before their end certificates are due, at most. k3s renews only those that end within 90 days."""
+
+LATE = 3 / 8
+"""The remaining part of the window at which a missing renewal is a problem: 30 of 80 days."""
+
+AUTHORITY_NOTE, AUTHORITY_WRONG = 365 * DAY, 90 * DAY
+"""How long before its end a certificate authority gives a note, and a warning."""
+
+LATEST = 253402300799
+"""The end of the year 9999, the latest time in a certificate."""
+
+_MANUAL = "docs/how-to/certificates.md"
+
+
+@dataclass(frozen=True, slots=True)
+class Expiry:
+    """When a machine's first certificate `ends`, when it is `due` for renewal, and when its first `authority` ends.
+
+    A value is 0 if the machine has no such certificate. `is_automatic` is False if it refuses renewals.
+    """
+
+    ends: int = 0
+    due: int = 0
+    authority: int = 0
+    is_automatic: bool = True
+
+    def renews_at(self, share: float) -> float:
+        """Return a time in the first half of the window. `share`, from 0 to 1, spreads the workers over it."""
+        return self.due + share * (self.ends - self.due) / 2
+
+    def is_late(self, now: float) -> bool:
+        """Return True if the certificates should have been renewed by now."""
+        return self.ends > 0 and now >= self.ends - LATE * (self.ends - self.due)
+
+
+def expiry_of(certificates: Sequence[Certificate], *, is_automatic: bool) -> Expiry:
+    """Summarize a machine's certificates. One that lasts less than 240 days is due in the last third of its life."""
+    leaves = [each for each in certificates if not each.is_authority]
+    ends = min((each.not_after for each in leaves), default=0)
+    due = min((each.not_after - min(WINDOW, (each.not_after - each.not_before) / 3) for each in leaves), default=0)
+    authority = min((each.not_after for each in certificates if each.is_authority), default=0)
+    return Expiry(int(ends), int(due), int(authority), is_automatic)
+
+
+def read_expiry(value: Any) -> Expiry | None:
+    """Parse the certificates in a peer's inventory. Return None if they are missing or invalid."""
+    if not isinstance(value, dict):
+        return None
+    times: list[Any] = [value.get(name) for name in ("ends", "due", "authority")]
+    if not all(type(each) is int and 0 <= each <= LATEST for each in times):
+        return None
+    return Expiry(times[0], times[1], times[2], value.get("is_automatic") is True)
+
+
+def examine(machines: Mapping[str, Expiry], now: float) -> Iterator[Finding]:
+    """Yield findings for the certificates of these machines, by name."""
+    late = {name: each for name, each in machines.items() if each.is_late(now)}
+    manual = {name: each for name, each in machines.items() if not each.is_automatic and 0 < each.due <= now}
+    if found := late or manual:
+        name = min(found, key=lambda name: (found[name].ends, name))
+        others = f" (and {len(found) - 1} more)" if len(found) > 1 else ""
+        remedy = (
+            f"run `kairos doctor` on {name} to see why they were not renewed"
+            if found[name].is_automatic
+            else f"remove certificates from p2p.fleet.refuse on {name}, or renew them by hand: {_MANUAL}"
+        )
+        message = f"the Kubernetes certificates of {name}{others} {_expire(found[name].ends, now)}"
+        yield Finding("certificates", Severity.WRONG if late else Severity.NOTE, message, remedy)
+    authority = min((each.authority for each in machines.values() if each.authority), default=LATEST)
+    if authority - now < AUTHORITY_NOTE:
+        name = min(name for name, each in machines.items() if each.authority == authority)
+        yield Finding(
+            "certificates",
+            Severity.WRONG if authority - now < AUTHORITY_WRONG else Severity.NOTE,
+            f"the cluster's CA certificates on {name} {_expire(authority, now)}, and Kairos does not renew them",
+            f"back up the cluster, then replace them: {_MANUAL}",
+        )
+
+
+def facts(machines: Mapping[str, Expiry], now: float) -> Mapping[str, str]:
+    """Return the line of the status that shows the first expiry in the cluster."""
+    first = min(((each.ends, name) for name, each in machines.items() if each.ends), default=None)
+    if first is None:
+        return {}
+    renewal = "automatic" if machines[first[1]].is_automatic else "manual"
+    return {"certs": f"{_expire(first[0], now)} ({first[1]}); renewal is {renewal}"}
+
+
+def metrics(own: Expiry) -> Iterator[Metric]:
+    """Yield the gauges for this machine's certificates."""
+    if own.ends:
+        yield Metric("certificate_expiry_timestamp_seconds", "When this node's first certificate expires", own.ends)
+    if own.authority:
+        yield Metric("ca_expiry_timestamp_seconds", "When this node's first CA certificate expires", own.authority)
+
+
+def _expire(end: int, now: float) -> str:
+    return f"{'expire' if end > now else 'expired'} on {datetime.fromtimestamp(end, UTC):%Y-%m-%d}"

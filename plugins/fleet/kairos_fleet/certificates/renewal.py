@@ -1,0 +1,140 @@
+"""Publishes when this machine's certificates expire, and renews them in time."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+import zlib
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from kairos_core import Certificates, EngineState, Finding, JobHost, KairosError, Metric, Severity
+from kairos_fleet.certificates import expiry
+from kairos_fleet.certificates.expiry import DAY, Expiry, expiry_of
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.files import write_file
+from kairos_fleet.rollout.health import wait_until_ready
+
+if TYPE_CHECKING:
+    from kairos_fleet.inventory.publisher import Inventory
+    from kairos_fleet.turns.local_turns import LocalTurns
+
+logger = logging.getLogger(__name__)
+
+CHECK_INTERVAL = 3600.0
+"""Seconds between two readings of the certificates, at most. They are also read when the engine's state changes."""
+
+SHORTEST_PAUSE = 60.0
+"""Seconds between two readings, at least, while the engine's state stays the same."""
+
+WORKER_DELAY = 3600.0
+"""Seconds over which workers spread their renewals if all of them are overdue, as after an upgrade of Kairos."""
+
+PATIENCE = 300.0
+"""Seconds that a master waits for unready masters at least. It may wait for up to half of the remaining time."""
+
+READY_TIMEOUT = 300.0
+"""Seconds that Kubernetes may take to become ready after a renewal."""
+
+
+class Renewal:
+    """The certificates of this machine. `is_automatic` is False if it only reports them."""
+
+    def __init__(
+        self, host: JobHost, directory: Path, inventory: Inventory, turns: LocalTurns, *, is_automatic: bool
+    ) -> None:
+        self._host, self._inventory, self._turns, self._is_automatic = host, inventory, turns, is_automatic
+        self._unfinished = directory / "renewing-certificates"  # new files may exist that no process uses yet
+        self._own, self._error, self._retry_at = Expiry(), "", 0.0
+        self._share = zlib.crc32(str(host.me.peer).encode()) / (1 << 32)
+
+    async def run(self) -> None:
+        """Check the certificates until cancelled."""
+        certificates = self._host.engine.certificates() if self._host.engine else None
+        while certificates is not None:
+            state = self._host.engine_state
+            try:
+                await self._check(certificates)
+            except KairosError as error:
+                if str(error) != self._error:
+                    logger.warning("cannot renew the certificates of Kubernetes: %s", error)
+                self._error = str(error)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._part_of_remaining(CHECK_INTERVAL, SHORTEST_PAUSE)):
+                    async for _ in self._host.changes():
+                        if self._host.engine_state is not state:
+                            break
+
+    def facts(self) -> Mapping[str, str]:
+        """Return the line of the status that shows the first expiry in the cluster."""
+        return expiry.facts(self._machines(), time.time())
+
+    def examine(self) -> Sequence[Finding]:
+        """Return findings for certificates that expire soon on any machine, and for a failed renewal on this one."""
+        found = list(expiry.examine(self._machines(), time.time()))
+        if self._error:
+            message = f"cannot renew the certificates of Kubernetes: {self._error}"
+            remedy = "fix the cause; Kairos tries again within a day, and when the agent restarts"
+            found.append(Finding("certificates", Severity.WRONG, message, remedy))
+        return found
+
+    def metrics(self) -> Sequence[Metric]:
+        """Return the gauges for this machine's certificates."""
+        return tuple(expiry.metrics(self._own))
+
+    def _machines(self) -> dict[str, Expiry]:
+        return {each.name: each.certificates for each in self._inventory.machines().values() if each.certificates}
+
+    async def _check(self, certificates: Certificates) -> None:
+        if not await self._is_due(certificates):
+            self._error = ""
+        if time.monotonic() < self._retry_at or not await self._should_renew(certificates):
+            return
+        if not self._is_master():
+            await asyncio.sleep(self._share * self._part_of_remaining(WORKER_DELAY, SHORTEST_PAUSE))
+        deadline = time.monotonic() + (1 + self._share) * max(PATIENCE, (self._own.ends - time.time()) / 4)
+        async with self._turns.turn("to renew its certificates", is_urgent=lambda: time.monotonic() > deadline):
+            if await self._should_renew(certificates):  # another restart may have renewed them meanwhile
+                await self._renew(certificates)
+
+    async def _is_due(self, certificates: Certificates) -> bool:
+        """Read and publish the expiry, and return True if this machine's time to renew has come."""
+        self._own = own = expiry_of(await certificates.read(), is_automatic=self._is_automatic)
+        self._inventory.add("certificates", asdict(own))
+        if not self._is_automatic or not own.ends:
+            return False
+        return time.time() >= own.renews_at(0 if self._is_master() else self._share) or self._unfinished.exists()
+
+    async def _should_renew(self, certificates: Certificates) -> bool:
+        """Return True if a renewal is due, and Kubernetes is ready, or is not ready because they have expired."""
+        if not await self._is_due(certificates):
+            return False
+        state, has_expired = self._host.engine_state, self._own.ends < time.time()
+        is_broken = state in (EngineState.STARTING, EngineState.FAILED) and (has_expired or self._unfinished.exists())
+        return state is EngineState.READY or is_broken
+
+    async def _renew(self, certificates: Certificates) -> None:
+        logger.info("renewing the certificates of Kubernetes")
+        self._retry_at = time.monotonic() + self._part_of_remaining(DAY, 2 * READY_TIMEOUT)
+        with disk_errors(f"write {self._unfinished}"):
+            await asyncio.to_thread(write_file, self._unfinished, b"")
+            await certificates.renew()
+            self._unfinished.unlink()
+        await wait_until_ready(self._host, READY_TIMEOUT)
+        if await self._is_due(certificates):
+            leaves = (each for each in await certificates.read() if not each.is_authority)
+            first = min(leaves, key=lambda each: each.not_after)
+            raise FleetError(f"the engine did not replace {first.name}. If you issued it yourself, issue a new one")
+        logger.info("the certificates of Kubernetes are renewed")
+        self._error, self._retry_at = "", 0.0
+
+    def _is_master(self) -> bool:
+        return self._host.me.role is not None and self._host.me.role.is_master
+
+    def _part_of_remaining(self, longest: float, shortest: float) -> float:
+        """Return an eighth of the seconds until the first certificate expires, within these bounds."""
+        return max(shortest, min(longest, (self._own.ends - time.time()) / 8)) if self._own.ends else longest

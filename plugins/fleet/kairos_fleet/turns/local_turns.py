@@ -1,0 +1,161 @@
+"""Waits for this master's turn to restart Kubernetes, and tells the other machines about rejected arguments."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import TYPE_CHECKING
+
+from kairos_core import EngineState, Finding, JobHost, PeerId, Severity
+from kairos_fleet.rollout.state import Phase
+from kairos_fleet.text import clean
+
+if TYPE_CHECKING:
+    from kairos_fleet.inventory.publisher import Inventory
+    from kairos_fleet.rollout.driver import Rollouts
+    from kairos_fleet.rollout.view import View
+
+logger = logging.getLogger(__name__)
+
+TOPIC = "fleet-arguments"
+
+POLL = 1.0
+"""Seconds between two checks while this master waits."""
+
+INVENTORY_TIMEOUT = 90.0
+"""Seconds after which an online master without an inventory counts as one whose agent does not take turns."""
+
+DOWN_TIMEOUT = 90.0
+"""Seconds without a ready Kubernetes after which a master no longer waits for offline masters."""
+
+LONG_WAIT = 900.0
+"""Seconds of waiting after which the status shows a warning."""
+
+MAX_ERROR, MAX_FINDINGS = 400, 3
+"""Characters of another machine's error, and machines whose errors the status shows."""
+
+
+class LocalTurns:
+    """This master's turns outside of rollouts. They use the lock of the rollouts."""
+
+    def __init__(self, host: JobHost, rollouts: Rollouts, inventory: Inventory) -> None:
+        self._host, self._rollouts, self._inventory = host, rollouts, inventory
+        self._waits: dict[str, tuple[float, str]] = {}  # by purpose: since when, and for what
+
+    async def run(self) -> None:
+        """Keep this machine's rejected arguments published until cancelled."""
+        async for _ in self._host.changes():
+            error = self._host.arguments_error[:MAX_ERROR]
+            entry = {"error": error} if error else None
+            if entry != self._host.published(TOPIC).get(self._host.me.peer):
+                self._host.publish(TOPIC, entry)
+
+    @asynccontextmanager
+    async def turn(
+        self, purpose: str, *, stops_at_failure: bool = False, is_urgent: Callable[[], bool] = lambda: False
+    ) -> AsyncIterator[None]:
+        """Wait until this machine may restart Kubernetes. `purpose` completes "this master restarts Kubernetes".
+
+        With `stops_at_failure`, it also waits while another master has rejected its new arguments. A master that is
+        down, or whose restart `is_urgent`, waits only for a turn that is in progress.
+        """
+        async with AsyncExitStack() as lock:
+            try:
+                await self._wait(lock, purpose, stops_at_failure=stops_at_failure, is_urgent=is_urgent)
+            finally:
+                self._waits.pop(purpose, None)
+            yield
+
+    async def _wait(
+        self, lock: AsyncExitStack, purpose: str, *, stops_at_failure: bool, is_urgent: Callable[[], bool]
+    ) -> None:
+        """Return when the restart may begin. `lock` then holds the masters' lock, or the request for it."""
+        began = last_ready = time.monotonic()
+        first, granted = self._host.cluster, None
+        while first and (cluster := self._host.cluster or first).generation == first.generation:
+            now, view = time.monotonic(), self._rollouts.view()
+            last_ready = now if self._host.engine_state is EngineState.READY else last_ready
+            failed = self._failed_master() if stops_at_failure else None
+            self._rollouts.without_turns = ignored = self._without_turns(view, now - began)
+            if view.me not in cluster.masters or (granted and granted.is_set() and failed is None):
+                return
+            if (now - last_ready >= DOWN_TIMEOUT or is_urgent()) and _active_master(view) is None:
+                return
+            if failed is not None:  # rollouts and renewals must not wait for this master
+                await lock.aclose()
+                granted = None
+            elif granted is None:
+                granted = asyncio.Event()
+                lock.push_async_callback(_cancel, asyncio.create_task(self._hold_lock(granted)))
+            self._report(purpose, began, self._obstacle(view, failed, ignored))
+            await asyncio.sleep(POLL)
+
+    def facts(self) -> Mapping[str, str]:
+        """Return the line of the status that says what this master is waiting for."""
+        return {"restart": min(self._waits.values())[1]} if self._waits else {}
+
+    def examine(self) -> Sequence[Finding]:
+        """Return a finding for a long wait, and for other machines that have rejected their new arguments."""
+        remedy = "fix that master first. To restart without a turn: kairos engine stop, then restart the agent"
+        long = (text for began, text in self._waits.values() if time.monotonic() - began > LONG_WAIT)
+        waits = (Finding("restart", Severity.WRONG, text, remedy) for text in long)
+        return [*waits, *(_rejection(*each) for each in sorted(self._errors().values())[:MAX_FINDINGS])]
+
+    def _errors(self) -> dict[PeerId, tuple[str, str]]:
+        """Return the name and the error of each other machine of this cluster that has rejected its arguments."""
+        entries = {peer: each for peer, each in self._host.published(TOPIC).items() if peer != self._host.me.peer}
+        names = self._rollouts.view().names if entries else {}
+        return {peer: (names[peer], clean(entries[peer].get("error"), MAX_ERROR)) for peer in entries if peer in names}
+
+    def _failed_master(self) -> PeerId | None:
+        cluster = self._host.cluster
+        return min(cluster.masters.intersection(self._errors()), default=None) if cluster else None
+
+    def _without_turns(self, view: View, waited: float) -> frozenset[PeerId]:
+        """Return the masters whose agents do not take turns."""
+        machines = self._inventory.machines()
+        known = {peer for peer in view.masters & machines.keys() if "turns" not in machines[peer].accepts}
+        silent = (view.masters & view.alive) - machines.keys() - view.states.keys()
+        return frozenset((known | silent if waited >= INVENTORY_TIMEOUT else known) - {view.me})
+
+    async def _hold_lock(self, granted: asyncio.Event) -> None:
+        async with self._rollouts.local_turn():
+            granted.set()
+            await asyncio.Event().wait()
+
+    def _obstacle(self, view: View, failed: PeerId | None, ignored: frozenset[PeerId]) -> str:
+        if failed is not None:
+            return f"{view.name(failed)} did not start with its new arguments"
+        if (active := _active_master(view)) is not None:
+            return f"it is the turn of {view.name(active)}"
+        for peer in view.unready_masters():
+            if peer not in ignored and (peer in view.states or peer not in view.alive):
+                return f"{view.name(peer)} is {'not ready' if peer in view.alive else 'offline'}"
+        is_ready = self._host.engine_state is EngineState.READY
+        return "the other masters have not answered yet" if is_ready else "Kubernetes is not ready here"
+
+    def _report(self, purpose: str, began: float, obstacle: str) -> None:
+        text = f"this master waits to restart Kubernetes {purpose}: {obstacle}"
+        if self._waits.get(purpose) != (began, text):
+            logger.info("%s", text)
+        self._waits[purpose] = began, text
+
+
+def _active_master(view: View) -> PeerId | None:
+    """Return an online master that has a turn, if any. This master's own local turn does not count."""
+    turns = {peer: view.states[peer].turn for peer in view.masters & view.alive & view.states.keys()}
+    active = (peer for peer, turn in turns.items() if turn and (peer != view.me or turn.phase is not Phase.LOCAL))
+    return min(active, default=None)
+
+
+def _rejection(name: str, error: str) -> Finding:
+    message = f"Kubernetes on {name} did not start with its new arguments, so it uses the previous ones: {error}"
+    return Finding("arguments", Severity.WRONG, message, f"correct the configuration of {name}, and restart its agent")
+
+
+async def _cancel(task: asyncio.Task[None]) -> None:
+    task.cancel()
+    await asyncio.wait({task})

@@ -1,0 +1,161 @@
+"""Certificates are renewed in time and in turns, and masters wait only for the right reasons."""
+
+import asyncio
+import time
+from dataclasses import replace
+
+import pytest
+from kairos_fleet.certificates.expiry import DAY, Expiry, examine, expiry_of, read_expiry
+from kairos_fleet.settings import BackupSettings, FleetSettings
+
+from kairos_core import Certificate, Certificates, EngineState, Role
+
+
+class FakeCertificates(Certificates):
+    def __init__(self, days: float, log: list[str], *, is_custom: bool = False) -> None:
+        self.end, self.log, self.is_custom = time.time() + days * DAY, log, is_custom
+
+    async def read(self):
+        return [Certificate(name="admin.crt", not_before=self.end - 365 * DAY, not_after=self.end)]
+
+    async def renew(self):
+        self.log.append("begin")
+        await asyncio.sleep(0.1)
+        self.end = self.end if self.is_custom else time.time() + 365 * DAY
+        self.log.append("end")
+
+
+@pytest.fixture(autouse=True)
+def no_pauses(monkeypatch):
+    for name in (
+        "turns.local_turns.POLL",
+        "rollout.health.STABLE",
+        "rollout.health.POLL",
+        "certificates.renewal.SHORTEST_PAUSE",
+    ):
+        monkeypatch.setattr(f"kairos_fleet.{name}", 0.01)
+
+
+async def masters(network, count):
+    nodes = [await network.add(f"node-{number}") for number in range(count)]
+    network.topics["peers"] = {node.peer: {"kind": "node"} for node in nodes}
+    for node in nodes:
+        node.me = replace(node.me, role=Role.HA)
+    network.elect(*nodes)
+    return nodes
+
+
+async def restart_with(node, certificates):
+    await node.stop()
+    node.engine.certificates = lambda: certificates
+    await node.start()
+
+
+def waits_for(node):
+    return node.jobs["fleet"].facts().get("restart", "").partition(": ")[2]
+
+
+async def take_turn(node):
+    async with node.jobs["fleet"].restart_turn():
+        pass
+
+
+async def test_masters_renew_one_at_a_time_and_publish_the_new_expiry(network):
+    nodes, log = await masters(network, 3), []
+    for node in nodes:
+        await restart_with(node, FakeCertificates(20, log))
+    await network.until(lambda: len(log) == 6 and "certificates" not in str(nodes[0].warnings()))
+    assert log == ["begin", "end"] * 3
+    assert nodes[0].jobs["fleet"].metrics()[-1].value > time.time() + 364 * DAY
+    assert "renewal is automatic" in nodes[0].jobs["fleet"].facts()["certs"]
+
+
+async def test_a_machine_that_refuses_renewals_only_warns(network):
+    (first, second), log = await masters(network, 2), []
+    second._settings = FleetSettings(refuse=("certificates",)), BackupSettings()
+    await restart_with(second, FakeCertificates(70, log))
+    await network.until(lambda: "note: the Kubernetes certificates of node-1 expire on" in str(first.warnings()))
+    assert (log, waits_for(second)) == ([], "")
+
+
+async def test_a_certificate_that_the_engine_does_not_replace_causes_one_restart_and_a_warning(network, monkeypatch):
+    monkeypatch.setattr("kairos_fleet.certificates.renewal.CHECK_INTERVAL", 0.01)
+    [node], log = await masters(network, 1), []
+    await restart_with(node, FakeCertificates(20, log, is_custom=True))
+    await network.until(lambda: "did not replace admin.crt" in str(node.warnings()))
+    await asyncio.sleep(0.2)
+    assert log == ["begin", "end"]
+
+
+async def test_an_interrupted_renewal_is_repeated(network):
+    [node], log = await masters(network, 1), []
+    certificates = FakeCertificates(20, log)
+    await restart_with(node, certificates)
+    await network.until(lambda: log)
+    await restart_with(node, FakeCertificates(365, log))
+    await network.until(lambda: log.count("begin") == 2)
+
+
+async def test_expired_certificates_are_renewed_although_no_master_is_ready(network, monkeypatch):
+    monkeypatch.setattr("kairos_fleet.turns.local_turns.DOWN_TIMEOUT", 0.05)
+    monkeypatch.setattr("kairos_fleet.inventory.publisher.LONGEST_START", 0)
+    (first, second), log = await masters(network, 2), []
+    await second.stop()
+    first.engine_state = EngineState.FAILED
+    await restart_with(first, FakeCertificates(-1, log))
+    await network.until(lambda: log == ["begin", "end"])
+
+
+async def test_an_offline_master_delays_a_renewal_only_until_it_is_urgent(network, monkeypatch):
+    monkeypatch.setattr("kairos_fleet.certificates.renewal.PATIENCE", 0.2)
+    (first, second), log = await masters(network, 2), []
+    await second.stop()
+    await restart_with(first, FakeCertificates(20, log))
+    await network.until(lambda: waits_for(first) == "node-1 is offline")
+    assert log == []
+    await restart_with(first, FakeCertificates(1 / DAY, log))
+    await network.until(lambda: log)
+
+
+async def test_a_master_waits_while_another_master_has_rejected_its_arguments(network):
+    first, second = await masters(network, 2)
+    second.arguments_error = "unknown flag\x1b"
+    second.wake()
+    await network.until(lambda: "previous ones: unknown flag?" in str(first.warnings()))
+    turn = asyncio.create_task(take_turn(first))
+    await network.until(lambda: waits_for(first) == "node-1 did not start with its new arguments")
+    second.arguments_error = ""
+    second.wake()
+    await network.until(turn.done)
+    assert waits_for(first) == ""
+
+
+@pytest.mark.parametrize("has_inventory", [True, False])
+async def test_a_master_waits_neither_for_an_older_agent_nor_for_a_worker(network, monkeypatch, has_inventory):
+    first, older, worker = await masters(network, 3)
+    network.elect(first, older)
+    worker.arguments_error = "unknown flag"
+    await older.stop()
+    older.task = asyncio.create_task(asyncio.Event().wait())  # online, but without this plugin's tasks
+    older.publish("fleet-rollout", None)
+    older.publish("fleet-inventory", {"cluster": "kairos"} if has_inventory else None)
+    monkeypatch.setattr("kairos_fleet.turns.local_turns.INVENTORY_TIMEOUT", 1e9 if has_inventory else 0.1)
+    await asyncio.wait_for(take_turn(first), 60)
+
+
+def test_renewals_are_within_the_window_of_k3s_and_before_the_warning():
+    year = expiry_of([Certificate(name="a", not_before=0, not_after=365 * DAY)], is_automatic=True)
+    assert [365 - year.renews_at(share) / DAY for share in (0, 1)] == [80, 40]
+    assert (year.is_late(334 * DAY), year.is_late(335 * DAY)) == (False, True)
+    month = expiry_of([Certificate(name="a", not_before=0, not_after=30 * DAY)], is_automatic=True)
+    assert month.due == 20 * DAY
+
+
+@pytest.mark.parametrize(("days", "verdicts"), [(400, []), (300, ["note"]), (80, ["wrong"])])
+def test_an_expiring_certificate_authority_gives_a_warning(days, verdicts):
+    assert [each.verdict for each in examine({"node": Expiry(authority=days * DAY)}, 0)] == verdicts
+
+
+@pytest.mark.parametrize("ends", [None, "1", -1, 1e3, 10**20, True])
+def test_an_invalid_expiry_from_a_peer_is_ignored(ends):
+    assert read_expiry({"ends": ends, "due": 1, "authority": 1}) is None

@@ -1,0 +1,181 @@
+"""Turns and the return to working arguments, across restarts of the agent, with a fake init system and clock."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from kairos_core import (
+    Disk,
+    EngineState,
+    EngineStatus,
+    File,
+    Home,
+    Job,
+    NodePlan,
+    Role,
+    SecretStr,
+    ServiceSettings,
+    WantedService,
+    converge_service,
+    encode_arguments,
+    with_arguments,
+)
+from kairos_core.runtime.restarts import SafeRestarts
+from kairos_core.runtime.startup import STABLE, TIMEOUT, Startup
+from kairos_testing.engines import PLAN, FakeEngine
+from kairos_testing.supervisors import FakeSupervisor
+
+WORKER = replace(PLAN, role=Role.WORKER)
+
+
+class Node(FakeEngine, Job):
+    """A machine whose Kubernetes exits with the flag --bad, and never becomes ready with --slow. It is also the job."""
+
+    def __init__(self, root: Path) -> None:
+        super().__init__()
+        self.root, self.disk, self.supervisor = root, Disk(Home("/state", "/etc"), root), FakeSupervisor()
+        self.now, self.is_broken, self.has_turn, self.granted = 0.0, False, False, asyncio.Event()
+        self.started: list[str] = []
+        self.restarts: SafeRestarts | None = None
+
+    def arguments(self) -> SecretStr:
+        return encode_arguments(self.settings)
+
+    def use_arguments(self, arguments: SecretStr) -> None:
+        self.settings = with_arguments(self.settings, arguments)
+
+    async def apply(self, plan: NodePlan) -> None:
+        unit = File("/unit", " ".join((*self.settings.args, *plan.tls_names)))
+        await converge_service(
+            self.supervisor, self.disk, WantedService(name="k", read_at_start=(unit,), data_directory="")
+        )
+        if "restart k" in self.supervisor.orders():
+            self.started.append(unit.content)
+
+    async def status(self) -> EngineStatus:
+        if self.is_broken or "--bad" in self.started[-1]:
+            return EngineStatus(EngineState.FAILED, "unknown flag")
+        return EngineStatus(EngineState.STARTING if "--slow" in self.started[-1] else EngineState.READY)
+
+    async def run(self, host) -> None:
+        """Do nothing in the background."""
+
+    @asynccontextmanager
+    async def restart_turn(self) -> AsyncIterator[None]:
+        await self.granted.wait()
+        self.has_turn = True
+        try:
+            yield
+        finally:
+            self.has_turn = False
+
+    async def start_agent(self, flag: str, plan: NodePlan = PLAN, seconds: float = 60) -> None:
+        if self.restarts:
+            await self.restarts.end_turn()
+        self.settings = ServiceSettings(args=(flag,), env={"PASSWORD": SecretStr("secret")})
+        self.plan, self.must_apply = plan, asyncio.Event()
+        self.must_apply.set()
+        self.restarts = SafeRestarts(self, self.root, [self], self.must_apply.set, lambda: self.now)
+        await self.pass_time(seconds)
+
+    async def pass_time(self, seconds: float) -> None:
+        for _ in range(int(seconds / 5)):
+            await asyncio.sleep(0)
+            if self.must_apply.is_set():
+                self.must_apply.clear()
+                await self.restarts.apply(self.plan)
+            await self.restarts.observe(await self.status())
+            self.now += 5
+
+
+@pytest.fixture
+async def node(tmp_path: Path) -> AsyncIterator[Node]:
+    node = Node(tmp_path)
+    await node.start_agent("--old")
+    yield node
+    await node.restarts.end_turn()
+
+
+async def test_a_master_keeps_its_arguments_until_its_turn_and_holds_the_turn_until_it_is_stable(node):
+    await node.start_agent("--new")
+    assert (node.started, node.disk.read("/unit"), node.settings.args) == (["--old"], "--old", ("--old",))
+    node.granted.set()
+    await node.pass_time(STABLE)
+    assert (node.started, node.has_turn) == (["--old", "--new"], True)
+    await node.pass_time(STABLE)
+    assert not node.has_turn
+
+
+async def test_a_changed_plan_waits_for_a_turn_too(node):
+    await node.start_agent("--old", replace(PLAN, tls_names=("api",)))
+    assert node.started == ["--old"]
+    node.granted.set()
+    await node.pass_time(30)
+    assert node.started == ["--old", "--old api"]
+
+
+@pytest.mark.parametrize("reason", ["boot", "not running", "failed", "new role", "upgrade", "rollout"])
+async def test_a_restart_does_not_wait_if_it_is_needed_anyway(node, reason, monkeypatch):
+    node.supervisor.runs, node.is_broken = reason != "not running", reason == "failed"
+    if reason == "boot":
+        monkeypatch.setattr("kairos_core.runtime.restarts.boot_id", lambda: "another")
+    elif reason == "upgrade":
+        node.disk.remember(running="")
+    elif reason == "rollout":
+        (node.root / "trial").mkdir()
+    await node.start_agent("--new", replace(PLAN, role=Role.HA) if reason == "new role" else PLAN, seconds=5)
+    assert node.started == ["--old", "--new"]
+
+
+@pytest.mark.parametrize(("flag", "error"), [("--bad", "unknown flag"), ("--slow", "not ready after 300 s")])
+async def test_a_worker_uses_its_previous_arguments_until_they_change_again(tmp_path, flag, error):
+    node = Node(tmp_path)
+    await node.start_agent("--old", WORKER)
+    for _ in range(2):
+        await node.start_agent(flag, WORKER, TIMEOUT + 60)
+        assert node.started == ["--old", flag, "--old"]
+        assert error in node.restarts.examine()[0].message
+        assert node.settings.env == {"PASSWORD": SecretStr("secret")}
+    assert (tmp_path / "working-arguments.json").stat().st_mode & 0o777 == 0o600
+    await node.start_agent("--new", WORKER)
+    assert (node.started[-1], node.restarts.examine()) == ("--new", ())
+
+
+async def test_a_master_holds_its_turn_while_it_goes_back_and_the_advice_lets_it_try_again(node):
+    node.granted.set()
+    await node.start_agent("--bad", seconds=25)
+    assert (node.started, node.has_turn) == (["--old", "--bad", "--old"], True)
+    await node.pass_time(30)
+    assert not node.has_turn
+    Path(node.restarts.examine()[0].remedy.rpartition(" ")[2]).unlink()
+    await node.start_agent("--bad")
+    assert node.started.count("--bad") == 2
+
+
+async def test_new_arguments_are_not_blamed_if_the_previous_ones_fail_too(node):
+    node.is_broken = True
+    await node.start_agent("--new", seconds=200)
+    assert (node.started, node.restarts.error) == (["--old", "--new", "--old", "--new"], "")
+
+
+async def test_a_failure_during_a_rollout_is_left_to_the_rollout(node):
+    (node.root / "trial").mkdir()
+    await node.start_agent("--bad")
+    assert node.started == ["--old", "--bad"]
+
+
+async def test_a_damaged_record_is_ignored(node):
+    (node.root / "working-arguments.json").write_text('{"arguments": 1')
+    await node.start_agent("--new")
+    assert node.started == ["--old", "--new"]
+
+
+def test_one_crash_or_a_long_stop_is_not_a_failed_start():
+    startup = Startup()
+    for now, state in ((0, "failed"), (20, "starting"), (30, "stopped"), (1000, "starting"), (1010, "ready")):
+        startup.observe(EngineStatus(EngineState(state)), now)
+    assert (startup.error, startup.has_succeeded) == ("", False)
