@@ -60,9 +60,11 @@ async def started(command: Sequence[str], *, may_prompt: bool = False) -> AsyncI
         if process.returncode is None:
             with suppress(ProcessLookupError):
                 (os.kill if may_prompt else os.killpg)(process.pid, signal.SIGKILL)
-        # Process has no close(), and wait() would block while a surviving child holds one of the pipes.
+        # wait() would block while a surviving child holds one of the pipes. Closing the transport any earlier could
+        # reap the process before asyncio does, which then logs a warning.
+        while process.returncode is None:  # noqa: ASYNC110
+            await asyncio.sleep(0.005)
         process._transport.close()  # type: ignore[attr-defined]
-        await process.wait()
 
 
 async def run(command: Sequence[str], stdin: Iterable[bytes] = (), timeout: float | None = None) -> Output:

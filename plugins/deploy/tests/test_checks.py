@@ -15,7 +15,7 @@ from kairos_deploy.facts import NEEDED_MB, Facts, find_problems
 from kairos_deploy.k3s_supply import choose_version
 from kairos_deploy.machine import AgentStatus, Machine
 from kairos_deploy.new_config import Choices
-from kairos_deploy.processes import MAX_OUTPUT, DeployError, run
+from kairos_deploy.processes import MAX_OUTPUT, DeployError, run, started
 from kairos_deploy.ssh import Connection, checked_destination
 
 from kairos_core.cli import kairos
@@ -109,6 +109,16 @@ async def test_the_output_and_the_time_of_a_program_are_limited() -> None:
     assert len((await run(["head", "-c", str(2 * MAX_OUTPUT), "/dev/zero"])).stdout) == MAX_OUTPUT
     with pytest.raises(DeployError, match="did not finish"):
         await run(["sh", "-c", "sleep 600; true"], timeout=0.1)
+
+
+async def test_a_program_that_exits_just_before_it_is_killed_causes_no_warning(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    for _ in range(50):
+        async with started(["true"]) as process:
+            pass
+        assert process.returncode != 255
+    assert caplog.text == ""
 
 
 def test_agents_import_only_the_entry_module_of_the_plugin() -> None:
