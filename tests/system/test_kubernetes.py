@@ -2,10 +2,12 @@
 
 import asyncio
 import base64
+import itertools
+import json
 import shutil
 import signal
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
 import pytest
@@ -55,6 +57,19 @@ class Cluster:
         agents = agents or self.agents
         await until(agents, are_ready, TIMEOUT, "Kubernetes is ready")
         await self.workload.until_answering([agent.name for agent in agents], TIMEOUT)
+
+    async def connect(self):
+        """Fetch the kubeconfig again, as an administrator does after the masters have changed."""
+
+        async def fetch():
+            kubectl = Kubectl.with_kubeconfig(self.laptop, await kairos(self.laptop, "get-kubeconfig"))
+            await kubectl.nodes()
+            return kubectl
+
+        self.kubectl = self.workload.kubectl = await eventually(fetch, TIMEOUT)
+
+    async def uid(self):
+        return (await self.kubectl.get("namespace", "kube-system"))["metadata"]["uid"]
 
     async def containers(self):
         pods = (await self.kubectl.get("pods", "--all-namespaces"))["items"]
@@ -115,17 +130,21 @@ async def install_next_to_the_kubelet_package(machine):
     await kairos(machine, "install")
 
 
-async def test_a_three_node_cluster_survives_restarts_a_power_cut_a_leave_and_a_revocation(forks):
+async def test_a_cluster_survives_restarts_a_power_cut_a_revocation_a_lost_master_and_a_leave(forks):
     """One cluster serves all steps, since forming it takes most of the time."""
-    async with cluster_of(forks, 3) as cluster:
-        [master], (first, second) = cluster.masters, cluster.workers
+    async with cluster_of(forks, 4) as cluster:
+        [master], (first, second, third) = cluster.masters, cluster.workers
         await check_doctor_and_laptop(cluster)
         await check_traffic_to_the_outside(cluster, first)
         await check_agent_restart(cluster, master, first)
         await check_power_cut(cluster, first)
-        await check_leave(cluster, first)
+        await cluster.kubectl.run("create", "secret", "generic", "kept", "--from-literal=pin=5678")
+        await eventually(lambda: kairos(cluster.laptop, "backup", "create"), TIMEOUT)
+        await cluster.kubectl.run("create", "namespace", "after-the-backup")
         await check_revocation(cluster, second)
-        assert await cluster.kubectl.nodes() == {master.name: True}
+        await check_restore(cluster, third, first)
+        await check_leave(cluster, first)
+        assert await cluster.kubectl.nodes() == {third.name: True}
 
 
 async def check_doctor_and_laptop(cluster):
@@ -236,6 +255,63 @@ async def check_revocation(cluster, stolen):
         await as_kubelet.get("secret", "bank")
     assert "default/bank" in await kairos(cluster.laptop, "ledger", "get", "farewells")
     await eventually(has_no_token, TIMEOUT)
+
+
+async def processes(agent):
+    """Return the process id of the workload's server on a machine, which changes if its container restarts."""
+    return (await agent.machine.run("pgrep", "-x", "httpd")).stdout.split()
+
+
+async def check_restore(cluster, target, worker):
+    """One command replaces a destroyed master. The backup is older than the revocation, and has the revoked Node."""
+    [master], uid, running = cluster.masters, await cluster.uid(), await processes(worker)
+    newest = json.loads(await kairos(cluster.laptop, "backup", "list", "--json"))
+    await master.machine.power_off()
+    await asyncio.to_thread(shutil.rmtree, master.machine.directory / "disk")
+    await kairos(cluster.laptop, "restore", newest[0]["id"], "--to", target.name, "--yes")
+    await cluster.connect()
+    assert await cluster.uid() == uid
+    assert base64.b64decode((await cluster.kubectl.get("secret", "kept"))["data"]["pin"]) == b"5678"
+    assert "after-the-backup" not in await cluster.kubectl.run("get", "namespaces")
+
+    async def has_only_members():
+        if (nodes := await cluster.kubectl.nodes()) != {target.name: True, worker.name: True}:
+            raise LabError(f"the nodes are {nodes}")
+
+    await eventually(has_only_members, TIMEOUT)
+    await cluster.until_working([target, worker])
+    assert await processes(worker) == running
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(2400)
+async def test_the_master_moves_without_losing_a_write_then_the_cluster_grows_and_survives_its_loss(forks):
+    async with cluster_of(forks, 3) as cluster:
+        [old], (target, worker) = cluster.masters, cluster.workers
+        uid, running, written = await cluster.uid(), await processes(worker), set()
+        moving = asyncio.create_task(kairos(cluster.laptop, "cluster", "move-master", target.name, "--yes"))
+        for name in map("written-{}".format, itertools.count()):
+            if moving.done():
+                break
+            with suppress(LabError):
+                await cluster.kubectl.run("create", "configmap", name, "--request-timeout=3s")
+                written.add(name)
+            await asyncio.sleep(0.1)
+        await moving
+        await cluster.connect()
+        assert written
+        assert written <= {each["metadata"]["name"] for each in (await cluster.kubectl.get("configmaps"))["items"]}
+        await until([old], lambda seen: seen[0]["me"]["role"] == "worker", TIMEOUT, "the old master is a worker")
+        await cluster.until_working()
+        assert await processes(worker) == running
+        assert "kube-apiserver" not in (await old.machine.run("ps", "-e", "-o", "comm")).stdout
+
+        await kairos(cluster.laptop, "cluster", "grow", "--masters", "3", "--yes")
+        await cluster.connect()
+        assert await cluster.etcd_members(target) == sorted(agent.name for agent in cluster.agents)
+        await target.machine.power_off()
+        await eventually(lambda: cluster.workload.add_service("new"), TIMEOUT)
+        assert await cluster.uid() == uid
 
 
 def newest_certificate(agent):

@@ -71,7 +71,7 @@ def next_action(plan: NodePlan, secrets: JoinSecrets, record: Membership | None,
     if secrets.ca_hash or (known is not None and known.ca_hash):
         raise EngineError(
             f"this master has lost its etcd data in {found.etcd_directory}, and no other master is up. It will not "
-            "create a second cluster. Restore the data, start another master, or run: kairos cluster new-generation"
+            "create a second cluster. Start another master, or run: kairos restore"
         )
     return Action.INIT
 

@@ -28,10 +28,10 @@ _PROBE = "0"
 @yes_option
 @api_option
 def restore(backup: str | None, node: str | None, force: bool, yes: bool, api: str | None) -> None:
-    """Restore the cluster after its master is lost, or after etcd has lost its quorum. Workers keep their pods.
+    """Restore the cluster after its master is lost. Workers keep their pods.
 
-    BACKUP is an id from `kairos backup list`, or a downloaded file. Without it, the data of a remaining etcd member is
-    used, or else the newest backup.
+    This also recovers etcd without a quorum. BACKUP is an id from `kairos backup list`, or a downloaded file.
+    Without it, the data of a remaining etcd member is used, or else the newest backup.
     """
     session = Session(ApiClient(api), "restore the cluster", _say)
     cluster = session.cluster
@@ -105,7 +105,7 @@ def _rebuild(session: Session, survivor: Machine, target: Machine, *, yes: bool)
 @yes_option
 @api_option
 def move_master(node: str | None, cancel: bool, yes: bool, api: str | None) -> None:
-    """Move the only master to NODE, without losing a write. The API pauses meanwhile; workers keep their pods."""
+    """Move the only master to another node. No write is lost: the API pauses meanwhile. Workers keep their pods."""
     if cancel == (node is not None):
         raise click.UsageError("give either NODE or --cancel.")
     session = Session(ApiClient(api), "move the master", _say)
@@ -153,7 +153,7 @@ def _move(session: Session, target: Machine, *, yes: bool) -> None:
 @yes_option
 @api_option
 def grow(nodes: tuple[str, ...], masters: int, yes: bool, api: str | None) -> None:
-    """Promote workers to masters, so that the cluster survives the loss of one. NODEs and spares are chosen first."""
+    """Promote workers to masters. Three masters survive the loss of one. NODEs and spares are chosen first."""
     if masters % 2 == 0:
         raise click.UsageError(f"{masters} masters survive no more losses than {masters - 1}. Use an odd number.")
     session = Session(ApiClient(api), "add masters", _say)
