@@ -34,7 +34,7 @@ from kairos_core import (
     sync_to_disk,
 )
 from kairos_engine_k0s.binary import MISSING, find_program, program_version
-from kairos_engine_k0s.following import RESTORED
+from kairos_engine_k0s.following import RESTORED, kubeconfig_for
 from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS
 from kairos_engine_k0s.launch import CONFIG, CONTROLLER, HOME, KUBELET_CONFIG, Launch
 from kairos_engine_k0s.tokens import authority_in, format_tokens
@@ -105,6 +105,8 @@ class K0sDatastore(Datastore):
                     tokens = json.loads(files.read(_STATE[0]) or b"{}")
                     await self._create_data(files, launch, work)
                     await finish_in_thread(self._move_into_place, files, launch.data_directory, work / "data")
+                    if own := kubeconfig_for(self._disk, launch.data_directory, plan.attachment.node_ip or "localhost"):
+                        self._disk.write(own)
             finally:
                 await finish_in_thread(shutil.rmtree, work, ignore_errors=True)
         if "worker" not in tokens:

@@ -12,17 +12,31 @@ RESTORED = f"{HOME.state}/restored"
 
 
 def moved_kubeconfig(disk: Disk, launch: Launch, plan: NodePlan) -> File | None:
-    """Return a worker's kubelet.conf with the plan's master, or None if it needs no change. Raises EngineError."""
-    name, host = f"{launch.data_directory}/{KUBELET_CONFIG}", urlsplit(plan.join.server).hostname if plan.join else None
-    if launch.is_controller or not host or launch.token is None or not (text := disk.read(name)):
+    """Return kubelet.conf with the plan's master, or None if it needs no change. Raises EngineError.
+
+    A controller that has its data is left alone, since a restart would stop its API server.
+    """
+    host = urlsplit(plan.join.server).hostname if plan.join else None
+    has_data = not launch.spec.has_etcd or disk.path(f"{launch.data_directory}/etcd/member").exists()
+    if not host or launch.token is None or (launch.is_controller and has_data):
         return None
-    if disk.read(launch.token.path) in (None, launch.token.content):  # the token names the master too
+    is_new = disk.read(launch.token.path) not in (None, launch.token.content)  # the token names the master too
+    return kubeconfig_for(disk, launch.data_directory, host) if is_new else None
+
+
+def kubeconfig_for(disk: Disk, data_directory: str, host: str) -> File | None:
+    """Return kubelet.conf with this server, or None if it is missing or has that server. Raises EngineError.
+
+    Even a controller reads its kubelet's settings from the server in that file before it starts the kubelet.
+    """
+    name = f"{data_directory}/{KUBELET_CONFIG}"
+    text = disk.read(name)
+    if not text or f"//{host}:" in text or f"//[{host}]:" in text:
         return None
     try:
-        is_current = f"//{host}:" in text or f"//[{host}]:" in text
-        return None if is_current else File(name, with_server(text, host))
+        return File(name, with_server(text, host))
     except (ValueError, KeyError, TypeError):
-        raise EngineError(f"{name} is damaged. Delete it, and this worker joins again.") from None
+        raise EngineError(f"{name} is damaged. Delete it, and this node joins again.") from None
 
 
 async def restart_kube_proxy(disk: Disk, program: str, launch: Launch, plan: NodePlan) -> None:

@@ -4,7 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from kairos_core import EngineState, Join, Role
+from kairos_core import EngineState, Join, Role, SnapshotFiles
+from kairos_testing.database_files import write_database
 from kairos_testing.machines import begun, joined, reached
 
 
@@ -20,3 +21,19 @@ async def test_a_worker_is_restarted_only_when_its_master_has_another_address(ma
     assert f"https://localhost:{master.port}" in (worker.root / "var/lib/k0s/kubelet.conf").read_text()
     assert worker.pid("k0sworker") != pid
     await reached(engine, EngineState.READY)
+
+
+@pytest.mark.system
+async def test_a_restored_master_no_longer_asks_the_lost_master_for_its_kubelets_settings(machine, tmp_path):
+    _, join = await begun(machine("master"), role=Role.MASTER)
+    worker = machine("worker")
+    engine, program = await joined(worker, Role.WORKER, join), worker.root / "usr/local/bin/k0s"
+    restore = '[ "$1" = restore ] && exec mkdir -p "${2#*=}/etcd/member"'  # the fake has no etcd
+    program.write_text(program.read_text().replace("\nexec ", f"\n{restore}\nexec "))
+    write_database(tmp_path / "db", "uid-1", "")
+    async with SnapshotFiles.create(tmp_path / "backup", "etcd") as files:
+        await files.add_database(tmp_path / "db")
+        files.add_keys(tmp_path / "master/var/lib/k0s/pki", ("ca.crt", "ca.key"))
+        snapshot = await files.finish("k0s", await engine.installed(), "master")
+    await engine.datastore().restore(tmp_path / "backup", snapshot, worker.plan(Role.MASTER))
+    assert f"https://{worker.address}:" in (worker.root / "var/lib/k0s/kubelet.conf").read_text()
