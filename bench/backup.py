@@ -131,7 +131,7 @@ async def measure(master: Machine, worker: Machine, laptop: Machine) -> list[str
         listed = await asyncio.to_thread(backups.create)
         busy.append((pauses[-1][1], time.monotonic()))
         if len(listed.copies) != 3:
-            raise LabError(f"the backup is only on {', '.join(listed.names)}")
+            raise LabError(f"the backup should have 3 copies, but is stored only on {', '.join(listed.names)}")
     for task in sampling:
         task.cancel()
     sizes = (listed.record.blob.size, (ours.sent() - ours.sent_before) / ROUNDS, ours.before, ours.peak - ours.before)
@@ -162,7 +162,10 @@ async def run(lab: Lab, result: DemoResult, sizes: tuple[int, ...]) -> None:
         await laptop.run(*script, "fill", str(first), str(filled), timeout=TIMEOUT)
         row = [f"{size} MB", *await measure(master, worker, laptop)]
         click.echo(f"{format_columns(HEADINGS, [row])}\n")  # filling is slow, so each result is shown immediately
-    click.echo("TIME includes both copies. Resident memory: the master's AGENT, its growth, and its encrypting CHILD.")
+    click.echo(
+        "TIME includes making both copies. AGENT is the resident memory of the master's agent, followed by its "
+        "growth. CHILD is the resident memory of the process that encrypts the backup."
+    )
 
 
 @click.command()

@@ -146,7 +146,9 @@ async def timed(count: int, start: Start, kubernetes: Distribution | None) -> fl
             async with asyncio.timeout(CLUSTER_TIMEOUT):
                 await asyncio.gather(start(lab.machines, nodes, kubernetes), nodes.until_ready())
         except TimeoutError:
-            raise LabError(f"no cluster of {count} nodes within {CLUSTER_TIMEOUT:g} s: {nodes.seen()}") from None
+            raise LabError(
+                f"the cluster of {count} nodes was not ready within {CLUSTER_TIMEOUT:g} s: {nodes.seen()}"
+            ) from None
         return time.monotonic() - began
 
 
@@ -158,9 +160,13 @@ async def measure(count: int, rounds: int, kubernetes: Distribution | None) -> N
         took = {start: await timed(count, start, kubernetes) for start in starts}
         hand, kairos = took[by_hand], took[by_kairos]
         pairs.append((hand, kairos, kairos / hand))
-        click.echo(f"round {number + 1}: by hand {hand:.1f} s, Kairos {kairos:.1f} s, {kairos / hand:.2f} x", err=True)
+        click.echo(
+            f"round {number + 1}: manual setup took {hand:.1f} s, Kairos took {kairos:.1f} s, ratio "
+            f"{kairos / hand:.2f}",
+            err=True,
+        )
     hand, kairos, ratio = map(median, zip(*pairs, strict=True))
-    click.echo(f"medians: by hand {hand:.1f} s, Kairos {kairos:.1f} s, ratio {ratio:.2f}")
+    click.echo(f"median setup times: manual {hand:.1f} s, Kairos {kairos:.1f} s, ratio {ratio:.2f}")
 
 
 @click.command()

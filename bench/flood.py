@@ -197,7 +197,8 @@ def show(document: dict[str, Any], file: Path | None) -> None:
         file.write_text(json.dumps(document, indent=2))
     click.echo(table(document))
     click.echo(
-        f"\nthe attacker sent {document['sent']} frames per second; dropped by the target: {document['drops']}\n"
+        f"\nthe attacker sent {document['sent']} frames per second; frames that the target node dropped: "
+        f"{document['drops']}\n"
     )
     for verdict in document["bounds"]:
         click.echo(figures.told(verdict))

@@ -58,7 +58,9 @@ async def compare(rounds: int, seconds: int) -> float:
 def main(rounds: int, seconds: int) -> None:
     """Compare the throughput of a port forward and the VPN."""
     if asyncio.run(compare(rounds, seconds)) < LEAST_RATIO:
-        raise click.ClickException(f"the forward's throughput is below {LEAST_RATIO} of the VPN's")
+        raise click.ClickException(
+            f"the throughput of `kairos forward` is less than {LEAST_RATIO} times the throughput of the VPN"
+        )
 
 
 if __name__ == "__main__":

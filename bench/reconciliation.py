@@ -50,7 +50,7 @@ def differ(swarm: Swarm, count: int, run: int) -> dict[str, float]:
     swarm.streams.clear()
     before, stream_bytes, began = swarm.now, swarm.stream_bytes, time.process_time()
     if not swarm.run(60.0, swarm.agree, step=0.01):
-        raise RuntimeError(f"{count} differences are not synchronized after a minute")
+        raise RuntimeError(f"two ledgers with {count} different entries did not synchronize within a minute")
     return {
         "bytes": sum(swarm.sent.values()) + swarm.stream_bytes - stream_bytes,
         "streams": sum(swarm.streams.values()),

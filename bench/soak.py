@@ -93,7 +93,7 @@ async def measure(minutes: float, loss: float, roam_every: float, mbits: float) 
         await testbed.lose(bed, loss)
         noted = await Soak(bed, ours).run(60 * minutes, roam_every, mbits)
         if planes != [await data_plane(agent) for agent in ours.daemons]:
-            raise LabError("a data plane crashed and was restarted during the soak")
+            raise LabError("a VPN data plane process crashed and was restarted during the soak test")
         drops = [(await agent.status() or {}).get("drops", {}) for agent in ours.agents]
     found = endurance.report(noted, 60 * minutes)
     return {"minutes": minutes, "loss": loss, "roam": roam_every, "mbits": mbits, **found, "drops": drops}

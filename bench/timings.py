@@ -117,7 +117,7 @@ async def measure(name: str, rounds: int) -> bool:
 def main(chosen: tuple[str, ...], rounds: int) -> None:
     """Measure name resolution, pod outages, failure detection, TCP retransmissions and CLI startup."""
     if missed := [name for name in chosen or TARGETS if not run_to_the_end(measure(name, rounds))]:
-        raise click.ClickException(f"above the target: {', '.join(missed)}")
+        raise click.ClickException(f"these measurements were slower than their targets: {', '.join(missed)}")
 
 
 if __name__ == "__main__":

@@ -114,7 +114,7 @@ def main(file: Path | None, **options: Any) -> None:
     """Measure the data plane's time per stage."""
     need(iperf3="iperf3", ethtool="ethtool", ping="iputils-ping")
     found = run_to_the_end(measure(**options))
-    click.echo(f"{found['test']}: {found['value']:.3f} with the probe enabled")
+    click.echo(f"result of the test {found['test']}: {found['value']:.3f}, measured with profiling enabled")
     click.echo(stages.table(found["sides"], found["unit"]))
     click.echo("waiting: " + ", ".join(f"{name} {share:.0%}" for name, share in found["idle"].items()))
     if file is not None:

@@ -53,7 +53,7 @@ class GuestAccess:
     def parse(cls, texts: object) -> GuestAccess:
         """Parse a user's list of rules, which may include `default` and `all`. Raises ValueError."""
         if not isinstance(texts, list | tuple) or len(texts) > MAX_RULES:
-            raise ValueError(f"allow must be a list of up to {MAX_RULES} rules")
+            raise ValueError(f"the guest's field allow must be a list of up to {MAX_RULES} rules")
         rules = [_parse_rule(DEFAULT_RULE if text == "default" else text) for text in texts if text != "all"]
         return cls(None if "all" in texts else tuple(dict.fromkeys(rules)))
 
@@ -86,7 +86,9 @@ class GuestAccess:
     def check_routes(self, routes: Iterable[str]) -> None:
         """Raise ValueError if a restricted guest offers a default route: its packets could have any source address."""
         if self.is_restricted and any(route.endswith("/0") for route in routes):
-            raise ValueError("a peer with a default route cannot be restricted. Add --allow all, or remove that route")
+            raise ValueError(
+                "a WireGuard guest with a default route cannot have access rules. Add --allow all, or remove that route"
+            )
 
 
 def read_guests(entry: Mapping[str, Any]) -> dict[Any, Any]:
@@ -107,13 +109,13 @@ def write_guests(guests: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
 
 def _parse_rule(text: object) -> AccessRule:
     if not isinstance(text, str) or len(text) > MAX_RULE_LENGTH:
-        raise ValueError(f"a rule must be a string of up to {MAX_RULE_LENGTH} characters")
+        raise ValueError(f"an access rule must be a string of up to {MAX_RULE_LENGTH} characters")
     try:
         if (match := _RULE.fullmatch(text)) is None:
             return AccessRule(target=_parse_target(text))
         target, ports = _parse_target(match["ipv6"] or match["target"]), PortRanges.parse(match["ports"].split(","))
     except ValueError as error:
-        raise ValueError(f"invalid rule {text!a}: {error} (examples: nodes:22, 192.168.1.0/24:53/udp)") from None
+        raise ValueError(f"invalid access rule {text!a}: {error} (examples: nodes:22, 192.168.1.0/24:53/udp)") from None
     return AccessRule(target=target, ports=ports, protocol=match["protocol"] or "")
 
 

@@ -43,7 +43,7 @@ class PeerId:
 
     def __post_init__(self) -> None:
         if len(self.public_key) != 32:
-            raise ValueError(f"a peer id has 32 bytes, not {len(self.public_key)}")
+            raise ValueError(f"invalid peer id: a peer id has 32 bytes, not {len(self.public_key)}")
 
     def __hash__(self) -> int:  # bytes cache their hash; that of all fields would be computed each time
         return hash(self.public_key)
@@ -225,7 +225,10 @@ class NodePlan:
     def check(self) -> None:
         """Raise EngineError if no Kubernetes engine could run this engine plan, whatever its settings are."""
         if self.role is Role.NONE:
-            raise EngineError("role 'none' runs no Kubernetes, so there is nothing to apply. Remove the engine.")
+            raise EngineError(
+                "the engine plan has the role 'none', which runs no Kubernetes, so the plan cannot be applied. "
+                "Remove the engine instead."
+            )
         if self.role is Role.CLUSTER_INIT and self.join is not None:
             raise EngineError(
                 f"the engine plan both initialises a cluster and joins {self.join.server}. Give the node the role "

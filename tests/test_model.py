@@ -11,7 +11,7 @@ JOIN = Join("https://10.1.0.2:6443", SecretStr("hidden"))
 
 
 def test_validation_rejects_a_kubernetes_configuration_that_no_engine_can_run() -> None:
-    with pytest.raises(EngineError, match="nothing to apply"):
+    with pytest.raises(EngineError, match="runs no Kubernetes"):
         replace(PLAN, role=Role.NONE).check()
     with pytest.raises(EngineError, match=r"and joins https://10\.1\.0\.2:6443") as caught:
         replace(PLAN, role=Role.CLUSTER_INIT, join=JOIN).check()

@@ -43,7 +43,9 @@ class Ports:
     def of(self, number: int) -> int:
         """Return the port of an agent. Raises ValueError if the range has too few ports."""
         if not self.first <= self.first + number <= self.last:
-            raise ValueError(f"{self.name} has no port for agent {number}: its range is {self.first} to {self.last}")
+            raise ValueError(
+                f"the port range {self.name} has no port for agent {number}: the range is {self.first} to {self.last}"
+            )
         return self.first + number
 
 

@@ -46,5 +46,7 @@ def _received(document: Mapping[str, Any]) -> Mapping[str, Any]:
     try:
         received: Mapping[str, Any] = document["end"]["sum_received"]
     except KeyError as missing:
-        raise ValueError(f"iperf3 printed no {missing}: is it older than 3.7?") from None
+        raise ValueError(
+            f"the output of iperf3 has no field {missing}. Check that iperf3 is version 3.7 or later"
+        ) from None
     return received

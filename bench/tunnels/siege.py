@@ -90,7 +90,7 @@ class Siege:
         deadline = time.monotonic() + START_TIMEOUT
         while (age := self.member()["handshake"]) is None:
             if time.monotonic() > deadline:
-                raise LabError("the first agent has no session with the target")
+                raise LabError("the first agent has no VPN session with the node under attack")
             await asyncio.sleep(0.1)
         return float(age)
 
@@ -112,6 +112,6 @@ async def _begun(attack: Process) -> None:
     deadline = time.monotonic() + START_TIMEOUT
     while "begun" not in attack.last_lines():
         if not attack.is_running or time.monotonic() > deadline:
-            raise LabError(f"the flood did not start: {attack.last_lines(3)}")
+            raise LabError(f"the process that floods the node with packets did not start: {attack.last_lines(3)}")
         await asyncio.sleep(0.05)
     await asyncio.sleep(SETTLE)

@@ -85,7 +85,10 @@ async def lose(bed: Testbed, percent: float) -> None:
     """
     ports = [f'"{port}"' for port in await _ports(bed)]
     if len(ports) != len(bed.machines):
-        raise LabError(f"the testbed has {len(ports)} ports on its bridge, not two: create it with lossy=True")
+        raise LabError(
+            f"the test network has {len(ports)} ports on its Linux bridge instead of two. To simulate packet loss, "
+            "create the testbed with lossy=True"
+        )
     # Declaring the table first lets the delete succeed when there was none; nft applies a file as one change.
     rules = (
         "table netdev testbed",

@@ -119,7 +119,7 @@ async def data_plane(agent: Process) -> int:
     for pid in descendants(await agent.pid()):
         if "kairos_net_vpn.dataplane" in command_line(pid):
             return pid
-    raise LabError(f"the agent has no data plane: {agent.last_lines(3)}")
+    raise LabError(f"the agent has no VPN data plane process: {agent.last_lines(3)}")
 
 
 def address_of(machine: Machine, prefix: str) -> str:
@@ -149,7 +149,7 @@ async def appeared(machine: Machine, interface: str) -> None:
     deadline = time.monotonic() + TUNNEL_TIMEOUT
     while (await machine.run("ip", "link", "show", "dev", interface, check=False)).code:
         if time.monotonic() > deadline:
-            raise LabError(f"{machine.name} has no {interface} after {TUNNEL_TIMEOUT:g} s")
+            raise LabError(f"{machine.name} has no network interface {interface} after {TUNNEL_TIMEOUT:g} s")
         await asyncio.sleep(0.05)
 
 

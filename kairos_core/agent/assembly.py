@@ -69,8 +69,8 @@ def make_parts(config: Config, plugins: PluginRegistry, ledger_directory: Path, 
     transport = one(Kind.TRANSPORT)
     if transport is None:
         raise PluginError(
-            "no transport is installed, so this node cannot reach any peer. Install kairos-transport-tls, or "
-            "everything: pip install 'kairos-core[default]'"
+            "no transport plugin is installed, so this node cannot reach any peer. Install kairos-transport-tls, or "
+            "all default plugins: pip install 'kairos-core[default]'"
         )
     discoveries, skipped = _discoveries(config, plugins, names[Kind.DISCOVERY])
     parts = Parts(
@@ -217,8 +217,8 @@ def guards_routes(config: Config) -> bool:
     is_guarded = wants_approved_routes(config)
     if is_guarded and operator_of(network_block(config)) is None:
         raise ConfigError(
-            "p2p.vpn.accept_routes is 'approved', but the network has no operator key to approve routes with. "
-            "Add one (kairos operator create), or list the networks to accept"
+            "p2p.vpn.accept_routes is 'approved', but the network has no operator key to approve routes with. Create "
+            "a key (kairos operator create), or list the accepted subnets in that setting"
         )
     return is_guarded
 

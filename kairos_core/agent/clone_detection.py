@@ -83,7 +83,10 @@ class CloneDetection:
                 self.is_certain.set()
 
     async def _search(self) -> None:
-        logger.info("the hardware has changed, or this disk was copied from another machine: looking for a clone")
+        logger.info(
+            "the hardware has changed, or this disk was copied from another machine: checking whether another "
+            "machine uses the same identity"
+        )
         while not lan_addresses():  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(ANSWER_DELAY)
         with contextlib.suppress(TimeoutError):
@@ -97,7 +100,9 @@ class CloneDetection:
             assert self._entry is not None
             fingerprint = _fingerprint_in(self._entry)
             if fingerprint != answered:
-                logger.warning("%s has this machine's identity too", printable(_described(self._entry)))
+                logger.warning(
+                    "another machine (%s) uses the same identity as this machine", printable(_described(self._entry))
+                )
             await asyncio.sleep(ANSWER_INTERVAL if fingerprint == answered else ANSWER_DELAY)
             answered = fingerprint
             self._introduce()

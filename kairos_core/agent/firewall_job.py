@@ -102,16 +102,21 @@ class PortFilterJob(Job):
 
     async def _load(self, script: str, state: Path) -> bool:
         """Keep the firewall's nftables table loaded. Return True if that changed the table. Raises KairosError."""
-        problem = "p2p.vpn.firewall is on, but Kubernetes' ports are open"
         if find_nft() is None:
-            raise NetworkError(f"{problem}: nft is missing. To fix it, {INSTALL_NFT}, or set p2p.vpn.firewall: false")
+            raise NetworkError(
+                "p2p.vpn.firewall is on, but Kubernetes' ports are open: the nft command is missing. "
+                f"To fix it, {INSTALL_NFT}, or set p2p.vpn.firewall: false"
+            )
         self._kernel.want("firewall", DesiredState(tables={TABLE: script}))
         if self._kernel.has_table(TABLE):
             return False
         (state / MARKER).touch()
         await self._kernel.load_tables()
         if reason := self._kernel.table_failures.get(TABLE):
-            raise NetworkError(f"{problem}: {reason}. Use a kernel with nf_tables, or set p2p.vpn.firewall: false")
+            raise NetworkError(
+                f"p2p.vpn.firewall is on, but Kubernetes' ports are open: {reason}. Use a kernel with nf_tables, or "
+                "set p2p.vpn.firewall: false"
+            )
         return self._kernel.has_table(TABLE)
 
     def _wanted(self, role: Role | None) -> PortFilter:
@@ -129,13 +134,18 @@ async def remove_port_filter(state: Path) -> list[str]:
     if not os.access(marker, os.F_OK):  # also False if this user cannot read the directory
         return []
     if find_nft() is None:
-        logger.warning("nft is no longer installed, so the table %s stays until the next reboot", TABLE)
+        logger.warning(
+            "nft is no longer installed, so the nftables table %s cannot be deleted and stays until the next reboot",
+            TABLE,
+        )
     else:
         try:
             await delete_table(TABLE)
         except NetworkError as error:
             advice = f"As root, run: nft delete table {TABLE}"
-            raise NetworkError(f"cannot open Kubernetes' ports again: {error}. {advice}") from None
+            raise NetworkError(
+                f"cannot remove the firewall rules that block Kubernetes' ports: {error}. {advice}"
+            ) from None
     marker.unlink(missing_ok=True)
     return [f"removed the nftables table {TABLE}: Kubernetes' ports are no longer restricted to the VPN"]
 

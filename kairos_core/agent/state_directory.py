@@ -65,8 +65,8 @@ class StateDirectory:
             raise StoreError(f"cannot read or write {file}: {error.strerror}. Check its owner and the disk") from error
         if len(seed) != 32:
             raise StoreError(
-                f"{file} has {len(seed)} bytes instead of 32: it is damaged. Restore it from a backup; if there is "
-                "none, remove it, and this machine will come back as a new one"
+                f"the identity file {file} has {len(seed)} bytes instead of 32: it is damaged. Restore it from a "
+                "backup; if there is none, delete the file, and this machine gets a new identity"
             )
         return Identity(seed)
 
@@ -96,7 +96,8 @@ class StateDirectory:
             self._clear()
         except OSError as error:
             raise StoreError(
-                f"cannot remove the contents of {self.path}: {error.strerror}. Remove it yourself; the machine has left"
+                f"cannot remove the contents of {self.path}: {error.strerror}. The machine has left its network; "
+                "delete the directory manually"
             ) from error
 
     def renew(self) -> None:
@@ -108,8 +109,8 @@ class StateDirectory:
             self._clear()
         except OSError as error:
             raise StoreError(
-                f"cannot remove the contents of {self.path}: {error.strerror}. It is a copy from another machine; "
-                "remove it yourself, and start the agent again"
+                f"cannot remove the contents of {self.path}: {error.strerror}. The directory was copied from another "
+                "machine. Delete it manually, and start the agent again"
             ) from error
 
     def _clear(self) -> None:
@@ -166,8 +167,9 @@ class ElectionFile:
             return _decode(json.loads(self._file.read_text()))
         except (ValueError, KeyError, TypeError, ProtocolError) as error:
             raise StoreError(
-                f"{self._file} is damaged ({error}). Restore it from a backup: without it this machine could vote "
-                "twice. If there is none, remove only this file: the machine then recovers its votes from other nodes"
+                f"{self._file} is damaged ({error}). Restore the file from a backup: it keeps this machine from "
+                "voting twice in a master election. If you have no backup, remove only this file: the machine then "
+                "recovers its votes from other nodes"
             ) from error
         except OSError as error:
             raise StoreError(f"cannot read {self._file}: {error.strerror}. Check its owner and the disk") from error
@@ -203,7 +205,8 @@ def _lock(path: Path) -> int:
     except BlockingIOError:
         os.close(handle)
         raise StoreError(
-            f"{path} is in use by another agent. Stop it first, or give this one another --state"
+            f"the state directory {path} is in use by another agent. Stop that agent, or choose another directory "
+            "with --state"
         ) from None
     return handle
 

@@ -51,7 +51,10 @@ def route_table(plugins: PluginRegistry, settings: Mapping[str, object] | None =
     added = [(name, route) for name, offer in plugins.offers(Kind.ROUTES).items() for route in offer.create(settings)]
     for name, route in added:
         if not (isinstance(route, Route) and route.path.startswith("/")):
-            raise PluginError(f"the route list {name!r} contains {route!r}; expected a Route whose path starts with /")
+            raise PluginError(
+                f"a plugin is faulty: the API route list {name!r} contains {route!r}; expected a Route whose path "
+                "starts with /"
+            )
     listed = list(OPERATIONS)
     openapi = openapi_operation(listed)
     uses = Counter((route.method, route.path) for route in (*OPERATIONS, openapi, *(route for _, route in added)))
@@ -59,7 +62,12 @@ def route_table(plugins: PluginRegistry, settings: Mapping[str, object] | None =
         if uses[route.method, route.path] == 1:
             listed.append(route)
         else:
-            log.warning("ignoring %s %s of the plugin %s: the route is defined twice", route.method, route.path, name)
+            log.warning(
+                "ignoring the API route %s %s of the plugin %s: the route is defined twice",
+                route.method,
+                route.path,
+                name,
+            )
     return [openapi, *listed]
 
 

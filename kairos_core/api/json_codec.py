@@ -23,7 +23,7 @@ def parse_json(text: str | bytes) -> Any:
     try:
         value = json.loads(text, parse_constant=_refuse_constant)
     except RecursionError:
-        raise ValueError(f"the value is nested deeper than {MAX_DEPTH} levels") from None
+        raise ValueError(f"the JSON value is nested deeper than {MAX_DEPTH} levels") from None
     except UnicodeDecodeError:
         raise ValueError("the text is not UTF-8") from None
     _check(value, MAX_DEPTH)
@@ -44,16 +44,16 @@ def _refuse_constant(name: str) -> NoReturn:
 
 def _check(value: Any, depth: int) -> None:
     if depth < 0:
-        raise ValueError(f"the value is nested deeper than {MAX_DEPTH} levels")
+        raise ValueError(f"the JSON value is nested deeper than {MAX_DEPTH} levels")
     match value:
         case str():
             _check_text(value)
         case bool() | None:
             pass
         case int() if value not in _INTEGERS:
-            raise ValueError("an integer has more than 64 bits; write it as a string")
+            raise ValueError("a JSON integer has more than 64 bits; write it as a string")
         case float() if not math.isfinite(value):
-            raise ValueError("a number is too large; write it as a string")
+            raise ValueError("a JSON number is too large; write it as a string")
         case list():
             for item in value:
                 _check(item, depth - 1)

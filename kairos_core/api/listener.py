@@ -78,7 +78,9 @@ def _remove_stale(path: Path) -> None:
     if not stat.S_ISSOCK(mode):
         raise ControlError(f"cannot listen on {path}: it is not a socket. Move it away, or give another path.")
     if _is_served(path):
-        raise ControlError(f"cannot listen on {path}: another agent answers there. Stop it, or give another path.")
+        raise ControlError(
+            f"cannot listen on {path}: another agent answers on this socket. Stop that agent, or choose another path."
+        )
     path.unlink(missing_ok=True)
 
 

@@ -144,7 +144,7 @@ def _open(listen: Listen, stack: ExitStack) -> list[socket.socket]:
     if listen.tcp:
         sockets.append(stack.enter_context(tcp_listener(*listen.tcp)))
     if not sockets:
-        raise ControlError("the API has nowhere to listen: give it a unix socket or a TCP address.")
+        raise ControlError("the API has no address to listen on. Configure a Unix socket or a TCP address.")
     return sockets
 
 

@@ -38,8 +38,8 @@ def admit(nodes: tuple[str, ...], yes: bool, api: str | None) -> None:
     eras = signer.current_eras()
     if not eras.lineage.heads and not state["needs_approval"]:
         raise ControlError(
-            "this agent has seen no secret rotation, so every machine with the cloud-config is already a member. "
-            "If a machine is missing, run on it: kairos doctor"
+            "the network secret has never been rotated, so machines need no approval: every machine with the "
+            "cloud-config is already a member. If a machine is missing, run on that machine: kairos doctor"
         )
     rows = [_choose(signer, waiting, node) for node in nodes]
     if not yes and any(row["peer"] not in nodes for row in rows):
@@ -50,7 +50,10 @@ def admit(nodes: tuple[str, ...], yes: bool, api: str | None) -> None:
     click.echo(f"Admitted: {labels(rows)}. To undo this: kairos revoke NODE")
     late = await_secret(client, [row for row in rows if row in waiting])
     if late := [row for row in rows if row in late or row not in waiting]:
-        click.echo(f"Not joined yet: {labels(late)}. Each receives the secret when it connects to a member.")
+        click.echo(
+            f"Not joined yet: {labels(late)}. Each of these machines receives the network secret when it connects to "
+            "a member."
+        )
 
 
 def _waiting(state: Row) -> list[Row]:
@@ -68,11 +71,13 @@ def _choose(signer: Signer, waiting: Sequence[Row], node: str) -> Row:
     peer = PeerId.parse(row["peer"])
     if peer in signer.book.revoked:
         raise ControlError(
-            f"{labels([row])} is permanently revoked. If you have the machine back, reinstall it, so that it "
+            f"the machine {labels([row])} is permanently revoked. To use the machine again, reinstall it, so that it "
             "asks to join with a new identity"
         )
     if not can_seal_to(peer):
-        raise ControlError(f"{peer} is not a valid peer id of a machine. To print the id, run there: kairos uuid")
+        raise ControlError(
+            f"{peer} is not a valid peer id of a machine. To print the id, run on that machine: kairos uuid"
+        )
     return row
 
 

@@ -93,9 +93,15 @@ def bridge(run_dir: Path | None, api: str, lease_dir: Path | None, **given: Any)
     config = read_operator_config("bridge", given, flags, plugins)
     run_dir = make_run_directory(run_dir or (BRIDGE_RUN if agent and agent.status else None))
     if agent and agent.status:
-        click.echo(f"An agent runs here too. To use this bridge, add: --api unix://{run_dir}/api.sock", err=True)
+        click.echo(
+            "An agent also runs on this machine. To send a command to `kairos bridge` instead, add: --api "
+            f"unix://{run_dir}/api.sock",
+            err=True,
+        )
     if agent and agent.is_in_network_of(config):  # the kernel can route the VPN's addresses into only one tunnel
-        click.echo("This machine reaches the nodes through that agent's tunnel.", err=True)
+        click.echo(
+            "This machine reaches the nodes through the VPN tunnel of the agent that is already running.", err=True
+        )
         config = without_tunnel(config)
     elif needs_root(config):
         click.echo(_WITHOUT_ROOT, err=True)
@@ -118,7 +124,8 @@ def read_operator_config(command: str, given: dict[str, Any], flags: dict[str, A
     paths = given["paths"]
     if not given["token"] and not paths:
         raise ConfigError(
-            f"{command} needs the network token: give --token, set KAIROS_TOKEN, or name the nodes' --config"
+            f"{command} needs the network token: give --token, set KAIROS_TOKEN, or pass the nodes' cloud-config with "
+            "--config"
         )
     text = json.dumps(flags, ensure_ascii=False)  # JSON is YAML
     config = read_config(lambda: [*_documents(paths), (f"the flags of {command}", text)], plugins)

@@ -60,11 +60,13 @@ def new_generation(yes: bool, force: bool, api: str | None, as_json: bool) -> No
     if as_json:
         print_json({"generation": answer["generation"]})
     elif signer:
-        click.echo(f"Generation {answer['generation']} begins on {masters}. Watch it: kairos status --watch")
+        click.echo(
+            f"A new cluster (generation {answer['generation']}) starts on {masters}. Watch it: kairos status --watch"
+        )
     else:
         click.echo(
-            f"Generation {answer['generation']} is requested. It begins once nodes have seen no ready master for "
-            "five minutes (p2p.auto.ha.replace_after). Watch it: kairos status --watch"
+            f"A new cluster (generation {answer['generation']}) is requested. It starts when the nodes have seen no "
+            "ready master for five minutes (p2p.auto.ha.replace_after). Watch it: kairos status --watch"
         )
 
 
@@ -107,4 +109,6 @@ def adopt(cluster_id: str, api: str | None, as_json: bool) -> None:
     if as_json:
         print_json(answer)
     else:
-        click.echo(f"This machine joins {printable(answer['cluster_id'])}. Watch it: kairos status --watch")
+        click.echo(
+            f"This machine is joining the cluster {printable(answer['cluster_id'])}. Watch it: kairos status --watch"
+        )

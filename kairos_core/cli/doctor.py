@@ -127,7 +127,7 @@ def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]]
         documents["status.json"] = str(error)
     services = [name for kind in Kind for offer in plugins.offers(kind).values() for name in offer.services]
     write_bundle(bundle, documents, secrets, services=services)
-    click.echo(f"written to {bundle}; review it before you share it", err=True)
+    click.echo(f"the support bundle was written to {bundle}; review it before you share it", err=True)
 
 
 def _agent(api: str | None) -> list[dict[str, Any]] | Finding:

@@ -126,7 +126,7 @@ def configuration(paths: Sequence[str | Path]) -> tuple[Config | None, PluginReg
         documents = read_documents([Path(path) for path in paths])
         config = parse_config(documents, plugins.sections()) if documents else None
     except ConfigError as error:
-        click.echo(f"Warning: using the default engine, because {error}", err=True)
+        click.echo(f"Warning: using the default Kubernetes engine, because {error}", err=True)
         config = None
     if config is not None and config.p2p is not None and config.p2p.plugins.disabled:
         plugins = load_plugins(config.p2p.plugins.disabled)

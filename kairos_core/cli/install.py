@@ -102,7 +102,9 @@ def _check_relay(options: tuple[str, ...]) -> None:
 def _absolute(path: Path, root: Path, option: str) -> Path:
     """Return a path as an absolute path for the service file. Raises ConfigError for a relative path in an OS image."""
     if root != HERE and not path.is_absolute():
-        raise ConfigError(f"{option} {path}: with --root this is a path in the image, and must begin with a slash.")
+        raise ConfigError(
+            f"{option} {path}: the path must be absolute, because with --root it refers to a file inside the image."
+        )
     return Path(os.path.abspath(path))
 
 
@@ -148,14 +150,14 @@ def _report(outcome: Outcome, init: Init) -> None:
         click.echo(f"wrote {path}")
     if outcome.started:
         hint = "kairos status" if init.program == "agent" else init.log_command
-        click.echo(f"{outcome.started} the {init.program}, under {init.name}. See: {hint}")
+        click.echo(f"{outcome.started} the {init.program} as a service of {init.name}. See: {hint}")
     elif outcome.owed:
         click.echo(
             f"The {init.program} is still running with its old options. "
             "To apply the change, run kairos install with these options and without --no-now"
         )
     elif outcome.written:
-        click.echo(f"The {init.program} starts at the next boot, under {init.name}")
+        click.echo(f"The {init.program} starts at the next boot as a service of {init.name}")
     else:
         click.echo("nothing to change")
 

@@ -52,7 +52,7 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
         click.echo(_LOCAL_ONLY, err=True)
     if merge and context:
         target = merge_into(file or default_file(), kubeconfig, context, replace=replace)
-        click.echo(f"merged into {target}; kubectl uses the context {context!r} now", err=True)
+        click.echo(f"the kubeconfig was merged into {target}; kubectl uses the context {context!r} now", err=True)
     else:
         click.echo(kubeconfig, nl=False)
 
@@ -93,7 +93,9 @@ def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False)
             if merged != existing or target.stat().st_mode & 0o077:
                 write_whole(target, merged.encode())
     except OSError as error:
-        raise ConfigError(f"cannot merge into {target}: {error.strerror}. It was not changed.") from None
+        raise ConfigError(
+            f"cannot merge the kubeconfig into {target}: {error.strerror}. The file was not changed."
+        ) from None
     except UnicodeDecodeError:
         raise ConfigError(f"{target} is not a valid kubeconfig: it is not text. It was not changed.") from None
     return target

@@ -34,7 +34,7 @@ def leave(force: bool, timeout: float, api: str | None, as_json: bool) -> None:
     if as_json:
         print_json(answer)
     else:
-        click.echo("This machine has left. To remove the agent: kairos uninstall. To rejoin: kairos join")
+        click.echo("This machine has left the network. To remove the agent: kairos uninstall. To rejoin: kairos join")
 
 
 def _wait(client: ApiClient, deadline: float, *, is_quiet: bool) -> None:
@@ -51,7 +51,9 @@ def _wait(client: ApiClient, deadline: float, *, is_quiet: bool) -> None:
             return
         message = printable(status["me"]["message"])
         if time.monotonic() > deadline:
-            raise ControlError(f"not removed yet: {message}. The removal continues; watch it: kairos status --watch")
+            raise ControlError(
+                f"this machine is not removed yet: {message}. The removal continues; watch it: kairos status --watch"
+            )
         if message != printed and not is_quiet:
             click.echo(message, err=True)
         printed = message
@@ -68,5 +70,8 @@ def join(state: Path) -> None:
     from kairos_core.agent.state_directory import come_back
 
     if not come_back(state):
-        raise ControlError(f"this machine has not left: there is no marker file in {state}. See: kairos status")
-    click.echo("This machine can rejoin. If its agent is not running: kairos start")
+        raise ControlError(
+            f"this machine has not left its network, so it does not need to rejoin (no marker file in {state}). See: "
+            "kairos status"
+        )
+    click.echo("This machine can rejoin the network. If its agent is not running, run: kairos start")

@@ -60,7 +60,10 @@ def orders(api: str | None) -> None:
     """List the signed orders that are in effect in the network."""
     book = read_book(ApiClient(api))
     if book is None:
-        raise ControlError("this network has no operator key, so it has no signed orders. See: kairos operator create")
+        raise ControlError(
+            "this network has no operator key, so there are no orders signed with such a key to list. See: kairos "
+            "operator create"
+        )
     rows = sorted([order.kind, order.subject, str(order.serial)] for order in book)
     click.echo(format_columns(("KIND", "SUBJECT", "SERIAL"), rows))
 
@@ -79,12 +82,18 @@ def adopt(without: tuple[str, ...], yes: bool, api: str | None) -> None:
     signer = Signer.require(ApiClient(api), "adopt the orders of a former key")
     inherited, rotates = orders_to_adopt(signer.book), bool(without) or has_inherited_secret(signer.book)
     if not inherited and not rotates:
-        click.echo("This agent has no orders of a former key. If it is a bridge, name a master's agent with --api.")
+        click.echo(
+            "This agent has no orders signed with a previous operator key. If you are connected to `kairos bridge`, "
+            "use --api to connect to a master's agent instead."
+        )
         return
     members = signer.client.get("members")["members"]
     left_out = {PeerId.parse(find_row(members, name, "is a member")["peer"]) for name in without}
     plan = plan_rotation(signer, left_out) if rotates else None
-    click.echo(f"Orders of {', '.join(key.short for key in signer.book.former)} to sign again: {len(inherited)}.")
+    click.echo(
+        "Orders to sign again with the new operator key (previous key: "
+        f"{', '.join(key.short for key in signer.book.former)}): {len(inherited)}."
+    )
     for line in sorted(f"{order.kind} {order.subject} {dict(order.body)}" for order in inherited):
         click.echo(f"  {printable(line)}")
     for line in plan.lines if plan else ():
@@ -96,4 +105,4 @@ def adopt(without: tuple[str, ...], yes: bool, api: str | None) -> None:
     signer.send(*(sign_order(order, signer.key, signer.network) for order in copies))
     if plan is not None:
         rotate(signer, plan)
-    click.echo("The orders are now signed by the new key.")
+    click.echo("The orders of the previous operator key are now signed with the new operator key.")

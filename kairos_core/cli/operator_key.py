@@ -43,8 +43,8 @@ def parse_phrase(text: str, source: str = "the recovery phrase") -> bytes:
     seed = raw[:SEED_BYTES]
     if raw[SEED_BYTES:] != _checksum(seed):
         raise ConfigError(
-            f"{source} is not a valid operator key: a character is wrong or missing. Expected 14 groups of four; "
-            "compare it with what you wrote down."
+            f"{source} is not a valid operator key: a character is wrong or missing. Expected 14 groups of four "
+            "characters; compare the recovery phrase with what you wrote down."
         )
     return seed
 
@@ -105,7 +105,7 @@ def ensure_key() -> Identity:
     is_silent = _is_stderr_in_output()
     for file, key in read_keys().items():
         if not is_silent:
-            click.echo(f"The operator key is {file}.", err=True)
+            click.echo(f"The operator key is stored in {file}.", err=True)
         return key
     seed = secrets.token_bytes(SEED_BYTES)
     try:
@@ -115,7 +115,11 @@ def ensure_key() -> Identity:
             raise
         notice = f"Warning: {error}\nThe phrase below is the only copy. Save it with: kairos operator recover"
     if not is_silent:
-        click.echo(f"{notice}\nWrite down its recovery phrase, and keep it secret:\n  {format_phrase(seed)}", err=True)
+        click.echo(
+            f"{notice}\nWrite down the recovery phrase of the operator key, and keep it secret:\n  "
+            f"{format_phrase(seed)}",
+            err=True,
+        )
     return Identity(seed)
 
 

@@ -109,7 +109,7 @@ def install_plugins(sources: tuple[str, ...]) -> None:
     from kairos_core.install.third_party import PluginDirectory
 
     names = PluginDirectory.of_this_archive("install").install(sources)
-    click.echo(f"installed {', '.join(names)}. Restart the agent to use the change.")
+    click.echo(f"installed the plugins {', '.join(names)}. Restart the agent to use the change.")
 
 
 @plugins.command("remove")
@@ -119,7 +119,7 @@ def remove_plugins(distributions: tuple[str, ...]) -> None:
     from kairos_core.install.third_party import PluginDirectory
 
     PluginDirectory.of_this_archive("uninstall").remove(distributions)
-    click.echo(f"removed {', '.join(distributions)}. Restart the agent to use the change.")
+    click.echo(f"removed the plugins {', '.join(distributions)}. Restart the agent to use the change.")
 
 
 @plugins.command("new")

@@ -30,11 +30,16 @@ def _renewed_token(old: str, file: Path, signer: Signer) -> str:
     token = parse_token(old)
     terms = token.kairos or Terms()
     if Keyring(token).network != signer.network:
-        raise ConfigError(f"{file} is for a different network than this agent's. Name a cloud-config of this network")
+        raise ConfigError(
+            f"{file} is for a different network than this agent's. Use a cloud-config of the agent's network"
+        )
     if terms.approve:
-        raise ConfigError(f"{file} requires approval, so it has no secret and stays valid. Use: kairos admit NODE")
+        raise ConfigError(
+            f"{file} does not need renewal: it contains no network secret, because new machines need approval. To "
+            "approve one, run: kairos admit NODE"
+        )
     current = signer.current_eras().secrets()
     if not current:
-        raise ConfigError(f"this agent has seen no secret rotation, so {file} is still valid for new machines")
+        raise ConfigError(f"the network secret has never been rotated, so {file} is still valid for new machines")
     terms = replace(terms, version=VERSION_WITH_SECRETS, operator=signer.book.operator, secrets=current)
     return format_token(replace(token, kairos=terms))

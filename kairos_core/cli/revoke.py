@@ -64,7 +64,10 @@ def revoke(node: str, without: tuple[str, ...], force: bool, yes: bool, api: str
     click.echo("\n".join(map(printable, _outcome(subject, _await_report(signer, subject)))))
     click.echo(f"{LIMITS}\n{OF_A_MASTER}" if subject["is_master"] else LIMITS)
     if plan is None:
-        raise ControlError("the secret was not rotated: the machine can rejoin with a new identity. See: kairos rotate")
+        raise ControlError(
+            "the network secret was not rotated, so the revoked machine can rejoin with a new identity. See: kairos "
+            "rotate"
+        )
 
 
 def _find(signer: Signer, text: str) -> Subject:
@@ -92,10 +95,12 @@ def _body(signer: Signer, subject: Subject) -> dict[str, Any]:
 
 def _check(subject: Subject, *, force: bool) -> None:
     if subject["is_me"]:
-        raise ControlError(f"{_label(subject)} is this machine. Run the command on another one, or use: kairos leave")
+        raise ControlError(
+            f"{_label(subject)} is this machine. Run the command on another machine, or use: kairos leave"
+        )
     if subject["is_master"] and not force:
         raise ControlError(
-            f"{_label(subject)} is a master: if it is the only one, or too few others are left, the cluster is lost. "
+            f"{_label(subject)} is a master: revoking it destroys the cluster if too few other masters remain. "
             "Nothing was changed. To revoke it anyway, use --force."
         )
 

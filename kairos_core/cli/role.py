@@ -62,7 +62,7 @@ def set_role(node: str, wish: str, network_id: str | None, api: str | None, as_j
     if as_json:
         print_json(answer)
     elif wish == "auto":
-        click.echo(f"The network decides the role of {answer['peer']}.")
+        click.echo(f"The role of {answer['peer']} is now chosen automatically.")
     else:
         click.echo(f"{answer['peer']}: role set to {wish}")
 
@@ -90,4 +90,4 @@ def spare(node: str, undo: bool, api: str | None) -> None:
     signer = Signer.require(ApiClient(api), "name a spare")
     peer = signer.subject(node)["peer"]
     signer.send(signer.sign(LEAD, peer, {"may": not undo}))
-    click.echo(f"{peer} may {'not ' if undo else ''}replace a lost master.")
+    click.echo(f"The node {peer} is {'not ' if undo else ''}allowed to replace a lost master.")

@@ -93,4 +93,6 @@ class RootlessMember:
         if failures:
             raise failures[0]
         if node.has_left:
-            raise TransportError("this member was revoked. Ask the administrator for a new configuration file")
+            raise TransportError(
+                "this machine's access to the network was revoked. Ask the administrator for a new configuration file"
+            )

@@ -70,9 +70,9 @@ def plan_rotation(signer: Signer, without: Collection[PeerId] = ()) -> RotationP
     members = [row for row in state["members"] if _peer(row) not in excluded and can_seal_to(_peer(row))]
     if unable := [row for row in members if row["is_alive"] and not row["can_follow"]]:
         raise ControlError(
-            f"a new secret would lock out {labels(unable)}: its Kairos is too old, or its "
-            "cloud-config lacks this operator key. Upgrade it and check p2p.operator, or exclude it: kairos rotate "
-            "--without NODE"
+            f"a new network secret would lock out {labels(unable)}: its Kairos is too old, or its cloud-config lacks "
+            "this operator key. Upgrade that machine and check p2p.operator, or exclude it: kairos rotate --without "
+            "NODE"
         )
     return RotationPlan(members, tuple(_describe(members, is_first=not state["eras"])), state["eras"])
 
@@ -80,11 +80,14 @@ def plan_rotation(signer: Signer, without: Collection[PeerId] = ()) -> RotationP
 def _check_agent(state: Row) -> None:
     if state["is_waiting"]:
         raise ControlError(
-            "this agent is pending approval, so it has no member list. Start `kairos bridge` and run the command there"
+            "this agent is pending approval, so it does not know the network's members. Start `kairos bridge` and "
+            "run the command against the bridge"
         )
     own = [row for row in state["members"] if row["peer"] == state["me"] and not row["is_bridge"]]
     if not state["is_introduced"] and not own:
-        raise ControlError("this bridge has not reached any machine yet. Wait until they appear in: kairos status")
+        raise ControlError(
+            "`kairos bridge` has not reached any machine yet. Wait until the machines appear in: kairos status"
+        )
 
 
 def _describe(members: Sequence[Row], *, is_first: bool) -> Iterator[str]:
@@ -106,13 +109,15 @@ def rotate(signer: Signer, plan: RotationPlan) -> None:
     try:
         orders = SecretVersionSigner(signer.key, signer.book, secrets.token_bytes).rotate(machines, bridges, plan.eras)
     except ValueError as error:
-        raise ControlError(f"{error}. This network has had too many rotations; it needs a new token") from error
+        raise ControlError(
+            f"{error}. This network has had too many secret rotations; create a new network token"
+        ) from error
     signer.send(*orders)  # only the last order activates the secret, so an interruption changes nothing
     late = await_secret(signer.client, [row for row in plan.members if row["is_alive"]])
     if late:
-        click.echo(f"The secret is rotated. Not confirmed yet by {labels(late)}; watch: kairos status")
+        click.echo(f"The network secret is rotated. Not confirmed yet by {labels(late)}; watch: kairos status")
     else:
-        click.echo("The secret is rotated, and every live member has it.")
+        click.echo("The network secret is rotated, and every online member has the new secret.")
     if not signer.client.get("members")["needs_approval"]:
         click.echo("Only new machines need a new cloud-config: kairos create-config --renew OLD-FILE")
 

@@ -63,14 +63,14 @@ def deactivate(context: click.Context, prefix: Path | None) -> None:
 
     with _versions(None, prefix) as (versions, tree), versions.locked():
         if versions.target("current") != tree:
-            click.echo(f"{tree} is not the current version; nothing to remove")
+            click.echo(f"the installation in {tree} is not the current version; nothing to remove")
             return
         for service in reversed(services()):
             if service.runs(versions.program):
                 context.invoke(uninstall, relay=service.program != "agent")
         versions.unlink()
         versions.prune()
-        click.echo(f"removed the links to {tree}")
+        click.echo(f"removed the symbolic links to {tree}")
 
 
 @contextmanager
@@ -80,7 +80,9 @@ def _versions(directory: Path | None, prefix: Path | None) -> Iterator[tuple[Ver
 
     tree = running_tree()
     if tree is None:
-        raise ServiceError("this Kairos was installed with pip or uv, not from an archive. Change it with that tool.")
+        raise ServiceError(
+            "this Kairos was installed with pip or uv, not from an archive. Use pip or uv to upgrade or remove it."
+        )
     os.umask(0o022)  # every user may run Kairos
     prefix = prefix or (Path("/usr/local") if os.geteuid() == 0 else Path.home() / ".local")
     home = directory or home_of(tree)

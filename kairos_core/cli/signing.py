@@ -60,9 +60,10 @@ class Signer:
                 return cls(client, book, key)
         found = f"{next(iter(keys))} is a different key" if keys else f"{key_files()[0]} does not exist"
         raise ControlError(
-            f"the operator key {book.operator.short} is needed to {purpose}, and {found}. Run the command with a "
-            f"bridge on the machine where kairos create-config ran, name the key's file in ${VARIABLE}, or type its "
-            "recovery phrase into: kairos operator recover. If both are lost, see: kairos operator adopt --help"
+            f"the operator key {book.operator.short} is needed to {purpose}, and {found}. Do one of these: run the "
+            f"command through `kairos bridge` on the machine where kairos create-config ran; set ${VARIABLE} to the "
+            "key file; or enter the recovery phrase in: kairos operator recover. If the key and the phrase are lost, "
+            "see: kairos operator adopt --help"
         )
 
     @classmethod
@@ -84,7 +85,9 @@ class Signer:
     def current_eras(self) -> SecretVersionSigner:
         """Return a signer for network secrets. Raises ControlError if an old operator key made the current secret."""
         if has_inherited_secret(self.book):
-            raise ControlError("a former operator key created the network secret. First run: kairos operator adopt")
+            raise ControlError(
+                "the current network secret was created with a previous operator key. First run: kairos operator adopt"
+            )
         return SecretVersionSigner(self.key, self.book, secrets.token_bytes)
 
     def sign(self, kind: str, subject: str, body: Mapping[str, Any]) -> Order:

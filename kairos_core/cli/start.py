@@ -124,7 +124,7 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
             failover = tasks.create_task(running.failover.run())  # not part of `Node.run`: `kairos forward` needs none
             if any(route.path == "/" for route in routes):
                 _print_dashboard_link(served.endpoints[-1], listen.token_file)
-            logging.getLogger("kairos").info("%s is running as %s", kind, running.driver.me)
+            logging.getLogger("kairos").info("%s is running with the peer id %s", kind, running.driver.me)
             notifier.ready(f"{kind} {running.driver.me}; see: kairos status")
             await stop.wait()
             notifier.stopping()

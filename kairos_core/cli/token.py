@@ -65,7 +65,9 @@ def create_config(interval: int, nodes: int | None, no_operator_key: bool, appro
         _print_renewed(renew)
         return
     if approve and no_operator_key:
-        raise click.UsageError("--approve needs an operator key to admit machines. Omit --no-operator-key.")
+        raise click.UsageError(
+            "--approve cannot be used with --no-operator-key: approving machines needs an operator key."
+        )
     token = _token(interval, nodes, None if no_operator_key else ensure_key().peer_id)
     if approve:
         token = replace(token, kairos=replace(token.kairos or Terms(), version=VERSION_WITH_SECRETS, approve=True))
@@ -109,7 +111,9 @@ def _print_renewed(file: Path) -> None:
 
     context = click.get_current_context()
     if sum(context.get_parameter_source(name) is not click.core.ParameterSource.DEFAULT for name in context.params) > 1:
-        raise click.UsageError("--renew keeps the parameters of the file's token, so it accepts no other argument.")
+        raise click.UsageError(
+            "--renew cannot be combined with other arguments: it keeps the settings of the token in the given file."
+        )
     click.echo(renewed_config(file, ApiClient(None)), nl=False)
 
 

@@ -52,7 +52,10 @@ def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: boo
     if purge and root != HERE:
         raise click.UsageError("--purge cannot be used with --root: an image has no state and no Kubernetes yet.")
     if purge and relay:
-        raise click.UsageError("--purge removes the relay too; --relay removes nothing else.")
+        raise click.UsageError(
+            "--purge cannot be used with --relay: --purge removes everything, and --relay removes only the relay "
+            "service."
+        )
     running = running_init() if root == HERE else None
     init = running or installed_init(root)
     installation = Installation(init, root, is_live=running is not None) if init else None
@@ -72,9 +75,9 @@ def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: boo
     done += _remove_jobs(agent, state) if root == HERE else []
     click.echo("\n".join(done) if done else "nothing to remove")
     if done and not purge and root == HERE:
-        click.echo("Kubernetes and the agent's state stay. To stop Kubernetes: kairos engine stop")
+        click.echo("Kubernetes and the agent's state were not removed. To stop Kubernetes: kairos engine stop")
     if relays and relays.is_installed():
-        click.echo("The relay stays. To remove it: kairos uninstall --relay")
+        click.echo("The relay service was not removed. To remove it: kairos uninstall --relay")
 
 
 def _confirm(state: Path) -> None:

@@ -129,7 +129,8 @@ def _check_can_be_master(view: View, decision: Decision, peer: PeerId) -> None:
         raise ControlError(f"{_name(view, peer)} cannot become a master: it {why}. See: kairos role list")
     if (serves := view.nodes[peer].serves) not in ("", decision.cluster_id):
         raise ControlError(
-            f"{_name(view, peer)} has the control plane of the abandoned cluster {serves}. Choose another node"
+            f"{_name(view, peer)} still holds the control plane data of the abandoned cluster {serves}. Choose "
+            "another node"
         )
 
 
@@ -143,7 +144,9 @@ def _check_versions(view: View, decision: Decision, following: Decision) -> None
     concerned = masters & view.alive if view.mandate is not None else view.candidates()
     old = sorted(_name(view, p) for p in concerned if p in view.nodes and FEATURE not in view.nodes[p].reads)
     if old:
-        raise ControlError(f"Kairos on {', '.join(old)} is too old for this. Upgrade it there first")
+        raise ControlError(
+            f"Kairos on {', '.join(old)} is too old for this operation. Upgrade Kairos on those machines first"
+        )
 
 
 def _name(view: View, peer: PeerId) -> str:

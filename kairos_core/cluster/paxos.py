@@ -117,7 +117,7 @@ class Decision:
         """Decode an election result from a ledger value. Raises ValueError, KeyError or TypeError."""
         cluster_id, incarnation = content["cluster_id"], content["incarnation"]
         if not (isinstance(cluster_id, str) and 0 < len(cluster_id) <= 64 and isinstance(incarnation, str)):
-            raise ValueError("a decision needs a cluster id and an incarnation")
+            raise ValueError("the election result has no valid cluster id or incarnation id")
         ha = tuple(PeerId(raw) for raw in content["ha"][:64])
         masters, counts = content["masters"], [content[name] for name in ("generation", "seen", "round")]
         if not (masters is None or type(masters) is int) or not all(type(count) is int for count in counts):
@@ -146,7 +146,7 @@ class VoterRegister:
         if not any(rank[_BALLOT:]):
             return cls(promised)
         if value is None:
-            raise ValueError("a vote without a value")
+            raise ValueError("the stored election vote has a ballot but no value")
         return cls(promised, Ballot.decode(rank[_BALLOT:]), Decision.decode(value))
 
 

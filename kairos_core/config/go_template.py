@@ -63,7 +63,7 @@ def _operands(words: Sequence[str], values: Mapping[str, str], depth: int) -> tu
         if words[0] == "(":
             value, words = _pipeline(words[1:], values, depth - 1)
             if words[0] != ")":
-                raise ValueError("a bracket is not closed")
+                raise ValueError("a bracket in the template is not closed")
         else:
             value = _operand(words[0], values)
         found.append(value)
@@ -99,7 +99,7 @@ def _random_text(name: str, length: int, seed: str) -> str:
 
 def _text(value: Value) -> str:
     if isinstance(value, list):
-        raise TypeError("expected text, got a list")
+        raise TypeError("a template function expected text, but got a list")
     return str(value)
 
 

@@ -57,7 +57,9 @@ def render_hostname(template: str, machine_id: str, random: Callable[[int], str]
 
     name = _ACTION.sub(fill, template)
     if "{{" in name or "}}" in name:
-        raise ConfigError(f"the host name template {_shown(template)} has {{{{ without }}}}, or the reverse. Close it.")
+        raise ConfigError(
+            f"the host name template {_shown(template)} has unmatched {{{{ or }}}}. Add the missing braces."
+        )
     return _checked(name, template)
 
 

@@ -97,7 +97,9 @@ def network_id(value: str) -> str:
     """
     value = value.strip()
     if len(value) > _MAX_NETWORK_ID:
-        raise ValueError(f"a network id has at most {_MAX_NETWORK_ID} characters, not {len(value)}")
+        raise ValueError(
+            f"the network id is too long: it may have at most {_MAX_NETWORK_ID} characters, not {len(value)}"
+        )
     if _NETWORK_ID.fullmatch(value):
         return value
     readable = re.sub(r"[^a-z0-9]+", "-", value.lower())[:23].strip("-") or "id"
@@ -132,7 +134,9 @@ def _public_key(value: str | None) -> str | None:
     try:
         return str(PeerId.parse(value)) if value else None
     except ValueError:  # do not show the value: it may be a private key
-        raise ValueError("this is not a public key, expected 12D3KooW… as printed by: kairos operator show") from None
+        raise ValueError(
+            "the value is not a public key, expected 12D3KooW… as printed by: kairos operator show"
+        ) from None
 
 
 def _hostname(value: str | None) -> str | None:

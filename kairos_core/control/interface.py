@@ -139,7 +139,7 @@ class Control(ABC):
 
         Without an operator key the generation begins now, unless `dry_run` is set. With one, the draft must be signed.
         """
-        raise ControlError("this node cannot change the masters of its cluster")
+        raise ControlError("this agent does not support requests to change the masters of its cluster")
 
     @abstractmethod
     async def adopt(self, cluster_id: str) -> None:
@@ -154,11 +154,13 @@ class Control(ABC):
 
     async def ask_to_leave(self, peer: PeerId) -> None:
         """Ask a machine to leave the cluster and network permanently, and save the request. Raises ControlError."""
-        raise ControlError(f"this node cannot ask {peer} to leave. On that machine: kairos leave")
+        raise ControlError(f"this node cannot ask {peer} to leave the network. Run on that machine: kairos leave")
 
     async def open_stream(self, peer: PeerId, service: str) -> Stream:
         """Open a stream to a service of another member; see `JobHost.open_stream`. Raises KairosError."""
-        raise ControlError(f"this node cannot open streams, so it cannot reach the service {service!r}")
+        raise ControlError(
+            f"this agent does not support connections to other nodes, so it cannot reach the service {service!r}"
+        )
 
     def job(self, name: str) -> Job | None:
         """Return one of this node's jobs, or None. A plugin's routes use this to reach the plugin's job."""

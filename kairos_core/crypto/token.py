@@ -267,9 +267,9 @@ def _decode(text: str) -> dict[str, Any]:
             raise ConfigError(
                 f"the network token is incomplete: it starts correctly, but a part is missing or changed. {advice}"
             ) from None
-        raise ConfigError(f"the network token is base64 of something that is not YAML. {advice}") from None
+        raise ConfigError(f"the network token is invalid: its base64-decoded content is not YAML. {advice}") from None
     if not isinstance(document, dict):
-        raise ConfigError(f"the network token holds no settings. {advice}")
+        raise ConfigError(f"the network token is invalid: its decoded content holds no settings. {advice}")
     if next(iter(document), "") in ("kairos", "otp") and "max_message_size" not in document:
         raise ConfigError(f"the network token is incomplete: its end is missing. {advice}")
     return document

@@ -37,7 +37,7 @@ def secrecy(public: Iterable[Document], config: Config) -> Finding:
     held = {name: _settings_in(text, secrets) for name, text in public}
     exposed = sorted(name for name, settings in held.items() if settings)
     if not exposed:
-        return Finding("secrecy", Severity.OK, "no other user can read a secret of the configuration")
+        return Finding("secrecy", Severity.OK, "no other user can read the secrets in the configuration files")
     message = "; ".join(f"{name} holds {_listed(held[name])}, and every user can read it" for name in exposed)
     return Finding("secrecy", Severity.WRONG, message, f"chmod 600 {shlex.join(exposed)}")
 

@@ -274,5 +274,5 @@ def _of_others(machine: MachineFacts) -> Sequence[Mapping[str, Any]] | None:
 def _disk_space(machine: MachineFacts) -> Finding:
     text = f"{machine.free / (1 << 30):.1f} GiB are free"
     if machine.free < MIN_FREE_BYTES:
-        return Finding("disk", Severity.WRONG, f"{text}; pods will be evicted soon", "free up space in /var/lib")
+        return Finding("disk", Severity.WRONG, f"{text}; pods will be evicted soon", "free up disk space in /var/lib")
     return Finding("disk", Severity.OK, text)

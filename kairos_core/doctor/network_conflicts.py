@@ -96,7 +96,10 @@ def _node_ip(config: Config, around: HostNetworks) -> Iterator[Finding]:
         if host not in ours:
             message = f"--node-ip={host} is not an address of this machine, so Kubernetes will not use it"
             yield Finding(
-                "addresses", Severity.WRONG, message, "use an address that `ip address` shows, or remove the flag"
+                "addresses",
+                Severity.WRONG,
+                message,
+                "set --node-ip to an address that `ip address` shows, or remove the flag",
             )
 
 

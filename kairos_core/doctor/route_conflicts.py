@@ -27,7 +27,9 @@ def examine_routes(vpn: VpnSettings) -> Iterator[Finding]:
             yield Finding(_CHECK, Severity.WRONG, message, f"ip rule add to {vpn.pool} lookup main")
             return
     if not diverted and not overlaps:
-        yield Finding(_CHECK, Severity.OK, f"the kernel routes {vpn.pool} to {vpn.interface}")
+        yield Finding(
+            _CHECK, Severity.OK, f"the kernel routes the VPN subnet {vpn.pool} to the interface {vpn.interface}"
+        )
 
 
 def _diverted(vpn: VpnSettings, routes: Iterable[netlink.Route]) -> Iterator[netlink.Route | None]:

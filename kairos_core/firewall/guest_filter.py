@@ -86,7 +86,7 @@ class GuestFilter:
         except (KairosError, OSError) as failure:
             error = str(failure)
         if guests and error and error != self._error:
-            logger.warning("restricted guests cannot reach this node: %s", error)
+            logger.warning("WireGuard guests with access rules cannot reach this node: %s", error)
         self._covered, self._error = frozenset() if error else sources, error if guests else ""
         self.is_in_use = bool(guests or error)
         return self._covered != before
@@ -100,7 +100,9 @@ class GuestFilter:
         if self._error:
             remedy = INSTALL_NFT if find_nft() is None else "use a kernel with nf_tables and connection tracking"
             remedy = "see the finding 'kernel state'" if self._error == _CONTESTED else remedy
-            yield Finding("VPN guests", Severity.WRONG, f"restricted guests are blocked: {self._error}", remedy)
+            yield Finding(
+                "VPN guests", Severity.WRONG, f"WireGuard guests with access rules are blocked: {self._error}", remedy
+            )
 
     @staticmethod
     async def remove(state_directory: Path) -> None:

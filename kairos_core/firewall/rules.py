@@ -102,7 +102,7 @@ def is_of_kairos(entry: Mapping[str, Any]) -> bool:
 def examine_closed(wanted: PortFilter, ruleset: Ruleset | None, *, has_nft: bool) -> Finding:
     """Return a finding on whether the rules are loaded, for a machine with `p2p.vpn.firewall` enabled."""
     if not has_nft:
-        return Finding(_CHECK, Severity.WRONG, "Kubernetes' ports are open: nft is missing", INSTALL_NFT)
+        return Finding(_CHECK, Severity.WRONG, "Kubernetes' ports are open: the nft command is missing", INSTALL_NFT)
     if ruleset is None:
         return Finding(
             _CHECK, Severity.NOTE, "cannot check that Kubernetes' ports are closed", "run as root: kairos doctor"
@@ -120,9 +120,9 @@ def examine_closed(wanted: PortFilter, ruleset: Ruleset | None, *, has_nft: bool
         if not ports:
             return Finding(_CHECK, Severity.OK, str(wanted))
         message = f"the nftables table {TABLE} is loaded, but it leaves {', '.join(ports)} open"
-        return Finding(_CHECK, Severity.NOTE, message, "restart the agent, which loads it again")
+        return Finding(_CHECK, Severity.NOTE, message, "restart the agent to reload the firewall rules")
     message = f"p2p.vpn.firewall is on, but the nftables table {TABLE} is not loaded"
-    return Finding(_CHECK, Severity.NOTE, message, "start or restart the agent, which loads it")
+    return Finding(_CHECK, Severity.NOTE, message, "start or restart the agent to load the firewall rules")
 
 
 def examine_open(possible: PortFilter, ruleset: Ruleset | None, lan: Sequence[LanAddress]) -> Iterator[Finding]:

@@ -146,7 +146,9 @@ class AntiEntropy:
             self._send(Cells(self._ledger.digest, asked.start, b""), source)
             return
         if not cells:
-            raise ProtocolError(Drop.MALFORMED, "the peer requested cells past the end of the ledger sketch")
+            raise ProtocolError(
+                Drop.MALFORMED, "the peer requested ledger synchronization data at a position that does not exist"
+            )
         if not self._disseminator.budget.has(member.peer, 0.0, now):
             raise ProtocolError(Drop.GREEDY)
         self._disseminator.budget.spend(member.peer, len(cells), now)

@@ -157,7 +157,9 @@ def judge(it: Situation, findings: Sequence[Finding]) -> Finding:
         others = it.nodes - {it.view.me}
         who = f"none of the {len(others)} others" if len(others) > 1 else it.names_of(others)
         answers = "answers" if len(others) > 1 else "does not answer"
-        return Finding(CABLE, Severity.WRONG, f"this machine is cut off: {who} {answers}", LOOK_AT_CABLE)
+        return Finding(
+            CABLE, Severity.WRONG, f"this machine is cut off from the network: {who} {answers}", LOOK_AT_CABLE
+        )
     if it.silent:
         return _silence(it, findings)
     if wrong:
@@ -215,7 +217,12 @@ def _silence(it: Situation, findings: Sequence[Finding]) -> Finding:
             message += f"; {rest} {'are' if len(here) > 1 else 'is'} not ready"
     message += "".join(f"; {each.message}" for each in findings if each.check == REVOCATION)
     if len(silent) > FEW_SILENT:
-        return Finding(NETWORK, Severity.WRONG, message, "first check what they share: power, a switch, a network")
+        return Finding(
+            NETWORK,
+            Severity.WRONG,
+            message,
+            "first check what the unreachable machines share: power, a switch, a network",
+        )
     remedies = (each.remedy for each in findings if each.check in _OF_MASTERS and each.remedy)
     advice = f"check that {'it is' if len(silent) == 1 else 'they are'} running and connected to the network"
     return Finding(NETWORK, Severity.WRONG, message, next(remedies, advice + _if_gone(it)))
@@ -234,7 +241,10 @@ def _progress(it: Situation) -> Finding:
     """Summarize the startup progress of a network that has no problems."""
     if not it.nodes:
         return Finding(
-            NETWORK, Severity.NOTE, "no machine has joined yet", "on the machines, with this token: kairos start"
+            NETWORK,
+            Severity.NOTE,
+            "no machine has joined the network yet",
+            "on each machine, with the same network token, run: kairos start",
         )
     groups = _by_state(it)
     stopped, leaving, unserved = (groups[MachineState(state)] for state in ("stopped", "leaving", "no-master"))

@@ -56,7 +56,9 @@ def _self_test(tree: Path) -> None:
     done = subprocess.run([tree / "bin/kairos", "self", "test"], capture_output=True, text=True, check=False)
     if done.returncode:
         reason = done.stderr.strip().removeprefix("Error: ") or f"exit code {done.returncode}"
-        raise ServiceError(f"Kairos {tree.name} failed its self-test, so nothing was changed: {reason}")
+        raise ServiceError(
+            f"the new version of Kairos ({tree.name}) failed its self-test, so nothing was changed: {reason}"
+        )
 
 
 def _restart(versions: Versions, installed: list[Installation]) -> Iterator[str]:

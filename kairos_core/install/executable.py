@@ -38,8 +38,9 @@ def program_in(root: Path, program: tuple[str, ...]) -> tuple[str, ...]:
     inside = first.relative_to(root) if first.is_relative_to(root) else first.relative_to("/")
     if not os.path.lexists(root / inside):
         raise ServiceError(
-            f"the image {root} has no {Path('/') / inside}, so its service would start nothing. Install Kairos there "
-            f"first, at the same path as here, or run the one in the image: chroot {root} kairos install --no-now"
+            f"the image {root} does not contain {Path('/') / inside}, so the service could not start. Install Kairos "
+            f"in the image at the same path as on this machine, or run the image's own Kairos: chroot {root} kairos "
+            "install --no-now"
         )
     return (str(Path("/") / inside), *program[1:])
 

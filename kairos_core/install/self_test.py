@@ -41,7 +41,9 @@ def self_test() -> Iterator[str]:
     try:
         asyncio.run(asyncio.wait_for(_exchange(plugins), _TIMEOUT))
     except TimeoutError:
-        raise TransportError("a TLS stream to 127.0.0.1 timed out. Check that the firewall allows loopback.") from None
+        raise TransportError(
+            "the self-test's TLS connection to 127.0.0.1 timed out. Check that the firewall allows loopback."
+        ) from None
     yield "opened a TLS stream"
 
 
@@ -93,7 +95,9 @@ async def _exchange(plugins: PluginRegistry) -> None:
         outgoing = await client.connect(Address("127.0.0.1", await server.start(host)))
         await outgoing.send(message)
         if await (await host.accepted.get()).receive() != message:
-            raise TransportError("a TLS stream to 127.0.0.1 delivered the wrong bytes. Report this as a bug.")
+            raise TransportError(
+                "the self-test's TLS connection to 127.0.0.1 delivered the wrong bytes. Report this as a bug."
+            )
     finally:
         await client.close()
         await server.close()

@@ -28,7 +28,7 @@ class PluginDirectory:
         tree = running_tree()
         if tree is None:
             raise PluginError(
-                "this Kairos was installed with pip or uv, so manage its plugins the same way: "
+                "this Kairos was installed with pip or uv, so manage its plugins with the same tool: "
                 f"{sys.executable} -m pip {pip_command} NAME"
             )
         return cls(tree)
@@ -45,7 +45,10 @@ class PluginDirectory:
             found = list(distributions(path=wheels))
             names = [plain(each.name) for each in found]
             if included := sorted(bundled.keys() & names):
-                raise PluginError(f"{included[0]} is part of the archive, and is upgraded with it. Omit it.")
+                raise PluginError(
+                    f"the plugin {included[0]} is bundled with Kairos and is upgraded together with Kairos. Remove it "
+                    "from the command."
+                )
             libraries = _libraries(found, available={*bundled, *names, *self._installed()})
             if libraries:
                 # The archive's libraries come first on the module path, so a different version would not be used.
@@ -61,8 +64,9 @@ class PluginDirectory:
         for name in names:
             if plain(name) not in installed:
                 raise PluginError(
-                    f"{name} is not in {self._directory}, which has: {', '.join(sorted(installed)) or 'nothing'}. "
-                    "To turn off a plugin of the archive, list it in p2p.plugins.disabled."
+                    f"the plugin {name} is not in {self._directory}, which has: "
+                    f"{', '.join(sorted(installed)) or 'nothing'}. To turn off a bundled plugin, list it in "
+                    "p2p.plugins.disabled."
                 )
         self._pip("uninstall", "--yes", "--", *names)
 
@@ -98,5 +102,7 @@ def _libraries(plugins: Iterable[Distribution], available: set[str]) -> list[str
             if not name.startswith(plain("kairos-")):
                 libraries.append(requirement)
             elif name not in available:
-                raise PluginError(f"{plugin.name} needs {name}, which is not installed. Install both together.")
+                raise PluginError(
+                    f"the plugin {plugin.name} needs {name}, which is not installed. Install both together."
+                )
     return libraries

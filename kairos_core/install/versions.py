@@ -93,7 +93,9 @@ class Versions:
         """Link the command and the manuals under the prefix. Raises ServiceError if the command is a regular file."""
         command = self._prefix / LINKED[0]
         if command.exists() and not command.is_symlink():
-            raise ServiceError(f"{command} belongs to another installation. Remove or rename it, and try again.")
+            raise ServiceError(
+                f"the command {command} belongs to another installation of Kairos. Remove or rename it, and try again."
+            )
         _replace_link(command, self.program)
         for name in LINKED[1:]:
             with suppress(OSError):  # the manuals are optional

@@ -267,7 +267,9 @@ class Network(ABC):
 
         A plugin's CLI commands use this to reach its network in the running agent. The request is not a signed order.
         """
-        raise NetworkError(f"this network plugin accepts no requests (got {sorted(order)}). See its documentation")
+        raise NetworkError(
+            f"this network plugin accepts no admin requests (got {sorted(order)}). See its documentation"
+        )
 
 
 class EngineService(ABC):
@@ -357,7 +359,10 @@ class Engine(ABC):
 
     def preview(self, plan: NodePlan) -> Preview:
         """Return what `apply` would run and why, changing nothing. Raises EngineError for an invalid configuration."""
-        raise EngineError(f"{type(self).__name__} does not support a preview. See its log for what it runs.")
+        raise EngineError(
+            f"{type(self).__name__} cannot preview its configuration. See the engine's log for the commands that it "
+            "runs."
+        )
 
     async def service(self) -> EngineService | None:
         """Return the Kubernetes service that `apply` created, even in an earlier run, or None. Raises EngineError.

@@ -117,7 +117,9 @@ class DiscoveryResources:
 
         Raises NetworkError if the host provides no secrets.
         """
-        raise NetworkError(f"no secret is available for {purpose!r}: this discovery host has no running node")
+        raise NetworkError(
+            f"the discovery plugin cannot get a secret for {purpose!r}: no Kairos node is running in this process"
+        )
 
     def seen(self, address: Address | None) -> None:
         """Report the external address of the node's UDP socket, which the node publishes in its ledger entry.
@@ -133,7 +135,9 @@ class DiscoveryResources:
 
         Raises NetworkError on entry if another discovery uses the socket, or the host does not share one.
         """
-        raise NetworkError("no shared socket is available: this discovery host has no running node")
+        raise NetworkError(
+            "the discovery plugin cannot use the node's UDP socket: no Kairos node is running in this process"
+        )
 
 
 class RelayedAddressSource:

@@ -103,7 +103,7 @@ class JobHost(ABC):
     @property
     def identity(self) -> Identity:
         """This node's private key. Start each message that you sign with a text that is unique to your plugin."""
-        raise PluginError("this host gives jobs no access to the node's identity")
+        raise PluginError("the agent that runs this job does not give jobs access to the node's identity")
 
     @property
     def operator(self) -> PeerId | None:
@@ -112,15 +112,15 @@ class JobHost(ABC):
 
     def network_secret(self, purpose: str) -> bytes:
         """Derive 32 bytes from the network token. They never change, so revoked machines know them too."""
-        raise PluginError(f"this host cannot derive the secret {purpose!r}")
+        raise PluginError(f"the agent that runs this job cannot derive the secret {purpose!r}")
 
     def offer_snapshot(self, origin: str, directory: Path, snapshot: Snapshot) -> None:
         """Provide the data for the restore with this origin. The node restores it only if a generation orders that."""
-        raise PluginError("this host cannot restore snapshots")
+        raise PluginError("the agent that runs this job cannot restore snapshots")
 
     async def prepare_growth(self) -> None:
         """Call `Datastore.prepare_growth` on this master, while the node applies no plan. Raises KairosError."""
-        raise PluginError("this host cannot prepare for more masters")
+        raise PluginError("the agent that runs this job cannot prepare the datastore for more masters")
 
     def job(self, name: str) -> Job | None:
         """Return one of this node's jobs, or None. A plugin's peer service uses this to reach the plugin's job."""
@@ -155,7 +155,9 @@ class JobHost(ABC):
 
         Raises TransportError with the reason, within 30 s: the peer is unreachable, too old, or lacks the service.
         """
-        raise TransportError(f"this host cannot open streams, so it cannot reach the service {service!r}")
+        raise TransportError(
+            f"the agent that runs this job cannot connect to other nodes, so it cannot reach the service {service!r}"
+        )
 
     def is_member(self, peer: PeerId) -> bool:
         """Return True if the peer is a member now: known, and not revoked or blocked. Faster than `members`."""

@@ -119,9 +119,16 @@ class KernelReconciler:
         for reason, changes in rejected.items():
             message = f"cannot {_summary(changes)}: {reason}"
             if reason == ROUTE_TAKEN:
-                yield Finding(_CHECK, Severity.NOTE, message, "to use the VPN for this network, delete the other route")
+                yield Finding(
+                    _CHECK, Severity.NOTE, message, "to use the VPN for this subnet, delete the conflicting route"
+                )
             else:
-                yield Finding(_CHECK, Severity.WRONG, message, "set it on the host, or run the agent as root there")
+                yield Finding(
+                    _CHECK,
+                    Severity.WRONG,
+                    message,
+                    "make this change on the host yourself, or run the agent as root on the host",
+                )
 
     async def _run(self, after_check: Callable[[], object]) -> None:
         while True:
@@ -160,7 +167,7 @@ class KernelReconciler:
         if subjects[0] not in contention.conflicts(now):
             _log.warning("repaired %s after a change by another program", _summary(subjects))
         if contention.note(subjects[0], now):
-            _log.warning("another program keeps changing %s; repairing it less often", subjects[0])
+            _log.warning("another program keeps changing %s; the agent now repairs it less often", subjects[0])
 
     def _converge(self) -> list[Change]:
         """Apply the differences other than tables, and return the changes that were made."""

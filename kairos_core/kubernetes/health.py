@@ -115,7 +115,7 @@ async def _ask(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, reque
     head, _, body = bytes(answer).partition(b"\r\n\r\n")
     words = head.split(b" ", 2)
     if len(words) < 2 or not words[1].isdigit():
-        raise OSError("the answer is not HTTP")
+        raise OSError("the API server's answer is not HTTP")
     return int(words[1]), body.decode(errors="replace")
 
 

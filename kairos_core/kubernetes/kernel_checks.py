@@ -43,11 +43,13 @@ def _modules(root: Path, modules: Mapping[str, str]) -> Finding:
     if missing:
         needs = ", ".join(f"{name} ({modules[name]})" for name in missing)
         message = f"the kernel has no module {needs}"
-        return Finding("kernel modules", Severity.WRONG, message, "install the distribution's full kernel")
+        return Finding(
+            "kernel modules", Severity.WRONG, message, "install the full kernel package of your Linux distribution"
+        )
     if unknown := [name for name in modules if _has_module(root, name) is None]:
         message = f"cannot tell whether the kernel has {', '.join(unknown)}: /lib/modules has no list for it"
         return Finding("kernel modules", Severity.NOTE, message)
-    return Finding("kernel modules", Severity.OK, f"none is missing: {', '.join(modules)}")
+    return Finding("kernel modules", Severity.OK, f"all required kernel modules are available: {', '.join(modules)}")
 
 
 def _has_module(root: Path, name: str) -> bool | None:

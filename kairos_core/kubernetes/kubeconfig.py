@@ -36,7 +36,8 @@ def of_the_engine() -> Iterator[None]:
         yield
     except NotAKubeconfig as reason:
         raise EngineError(
-            f"the engine's output is not a kubeconfig: {reason}. Check the file that it wrote on the master."
+            f"the Kubernetes engine's output is not a kubeconfig: {reason}. Check the file that the engine wrote on "
+            "the master."
         ) from None
 
 
@@ -75,7 +76,7 @@ def rewrite_kubeconfig(text: str, server: str, name: str, *, masters: Collection
     """
     target = _target(server)
     if not name:
-        raise ConfigError("a kubeconfig needs a name for its cluster: give the network id.")
+        raise ConfigError("the cluster name for the kubeconfig is empty. Pass the network id as the name.")
     with of_the_engine():
         config = parse(text)
         require_cluster(config)

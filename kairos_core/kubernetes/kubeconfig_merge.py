@@ -58,6 +58,6 @@ def _require_same(merged: dict[str, Any], new: dict[str, list[dict[str, Any]]], 
         authority = record["cluster"].get("certificate-authority-data")
         if record["name"] == name and authority != ours:
             raise ConfigError(
-                f"another cluster is called {name!r} there already. Merge under another name with --context NAME, or "
-                "replace that one with --replace."
+                f"the kubeconfig already has another cluster called {name!r}. Merge under another name with --context "
+                "NAME, or replace that cluster with --replace."
             )

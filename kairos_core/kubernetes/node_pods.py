@@ -100,7 +100,10 @@ class NodePods:
         first = "{namespace}/{name}".format_map(pods[0]["metadata"])
         if self._refusal:
             raise EngineError(f"cannot delete all pods of {self._name}, such as {first}: {self._refusal}")
-        raise EngineError(f"pods keep being created on {self._name}, such as {first}. Remove nodeName from their owner")
+        raise EngineError(
+            f"pods keep being created on {self._name}, such as {first}. Remove nodeName from the workload that "
+            "creates them"
+        )
 
     async def _request(self, method: str, path: str, body: Object | None = None) -> Any:
         """Return the API server's response, or an empty one if the object is gone or replaced. Raises EngineError."""

@@ -125,7 +125,7 @@ def node_name(credentials: Credentials) -> str:
     certificate = ssl.PEM_cert_to_DER_cert(credentials.client.partition(_END)[0] + _END)
     start = certificate.find(_NODE)
     if start < 1:
-        raise ValueError("its certificate is not that of a node")
+        raise ValueError("the client certificate is not a Kubernetes node certificate")
     return certificate[start + len(_NODE) : start + certificate[start - 1]].decode()
 
 

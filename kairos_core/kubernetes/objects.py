@@ -112,7 +112,7 @@ class ClusterObjects:
         answer = _parse(text)
         if answer is None or status >= HTTPStatus.MULTIPLE_CHOICES:
             why = str((answer or {}).get("message", "the response is not a JSON object"))[:MAX_REFUSAL]
-            raise EngineError(f"the API server answers {method} {path} with {status}: {why}")
+            raise EngineError(f"the API server answers {method} {path} with status {status}: {why}")
         return answer
 
 

@@ -41,7 +41,7 @@ class UnknownNodes:
             for name in due:
                 await _request(kubeconfig, "DELETE", name)
         except (OSError, ValueError, KeyError, TypeError) as error:
-            raise EngineError(f"cannot check for unknown nodes: {silence(error)}") from None
+            raise EngineError(f"cannot check for unknown nodes in Kubernetes: {silence(error)}") from None
         self._deleted |= set(due)
         self._deleted -= members.keys()
         for name in sorted(self._deleted):  # a node's pods outlive it, and with them its access to their Secrets
@@ -67,5 +67,5 @@ async def _request(kubeconfig: str, method: str, name: str = "", accept: str = "
     if status == HTTPStatus.NOT_FOUND:
         return {}
     if status >= HTTPStatus.MULTIPLE_CHOICES:
-        raise ValueError(f"status {status} for {method} {path}")
+        raise ValueError(f"the API server returned status {status} for {method} {path}")
     return json.loads(text)

@@ -119,7 +119,7 @@ def pack(value: Any) -> bytes:
     Raises ValueError for a value that msgpack cannot hold, or that is nested over MAX_DEPTH.
     """
     if not _is_flat_enough(value):
-        raise ValueError(f"the value is nested over {MAX_DEPTH} levels; write it flatter")
+        raise ValueError(f"the ledger value is nested over {MAX_DEPTH} levels deep; use fewer levels")
     return _encode(_sorted(value))
 
 
@@ -127,7 +127,7 @@ def _encode(value: Any) -> bytes:
     try:
         return bytes(msgpack.packb(value, use_bin_type=True))
     except OverflowError:
-        raise ValueError("the value has a whole number of over 64 bits; write it as text") from None
+        raise ValueError("the ledger value has an integer of over 64 bits; write it as a string") from None
 
 
 def _sorted(value: Any) -> Any:

@@ -199,7 +199,10 @@ class Ledger:
         """
         current = self._competitor(entry, unix_now)
         if not is_writer(entry.bucket, entry.key, entry.author) or entry.author != identity.peer_id:
-            raise ValueError(f"only the node that the key names may write {entry.bucket}/{entry.key}")
+            raise ValueError(
+                f"cannot write the ledger entry {entry.bucket}/{entry.key}: only the node that the key names may "
+                "write it"
+            )
         original = self.archive.get(entry.bucket, entry.key)
         for known in (current, original):
             if known is not None:
@@ -214,7 +217,9 @@ class Ledger:
             raise ValueError(f"cannot write {entry.bucket}/{entry.key}: the ledger is full ({full}). {MAKES_ROOM}")
         is_lesser = original is not None and not self.archive.is_news(signed, unix_now)
         if is_lesser or (current is not None and merge(current, signed) is current):
-            raise ValueError(f"{entry.bucket}/{entry.key} already has an entry that takes precedence")
+            raise ValueError(
+                f"cannot write the ledger entry {entry.bucket}/{entry.key}: an existing entry takes precedence"
+            )
         return self._place(signed, unix_now)
 
     def _exceeded_local_limit(self, entry: Entry, current: Entry | None, original: Entry | None) -> str:

@@ -110,7 +110,7 @@ class Reconciler:
     def _after_save(self, durable: DurableState, effects: Callable[[], None]) -> None:
         """Ask the driver to save a state, and defer the effects until it is saved. All durable changes use this."""
         if self._deferred is not None:
-            raise RuntimeError("a save is in progress. First call `saved` or `save_failed`")
+            raise RuntimeError("another save of the node's state is in progress. First call `saved` or `save_failed`")
         self._replica.output.durable, self._deferred = durable, effects
 
     def saved(self) -> None:

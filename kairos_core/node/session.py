@@ -67,7 +67,9 @@ class SyncSession:
                 self._check_not_blocked()
                 yield None
         elif type(message) in self._asked:  # each is answered with up to the whole ledger
-            raise ProtocolError(Drop.MALFORMED, "the peer repeated its OFFER or WANT message in one session")
+            raise ProtocolError(
+                Drop.MALFORMED, "the peer repeated its OFFER or WANT message in one ledger synchronization"
+            )
         else:
             self._asked.add(type(message))
         response: Message | None = None

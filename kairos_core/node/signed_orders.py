@@ -47,8 +47,8 @@ class SignedOrders:
                 self.book.check(raw)
         except ProtocolError:
             raise ControlError(
-                f"an order is damaged, or not signed for this network by its operator's key {self.book.operator}, so "
-                "none was accepted. See which key you have: kairos operator show"
+                "the request was rejected: an order in it is damaged, or not signed with this network's operator key "
+                f"{self.book.operator}. See which key you have: kairos operator show"
             ) from None
         for raw in raws:
             self._publisher.give(raw)

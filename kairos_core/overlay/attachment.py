@@ -42,7 +42,12 @@ def check_net_admin(root: Path) -> Finding:
     if capabilities >> _CAP_NET_ADMIN & 1:
         return Finding("CAP_NET_ADMIN", Severity.OK, "networks can be configured")
     remedy = "run as root (in a container: add the capability NET_ADMIN)"
-    return Finding("CAP_NET_ADMIN", Severity.WRONG, "this process lacks the capability to configure networks", remedy)
+    return Finding(
+        "CAP_NET_ADMIN",
+        Severity.WRONG,
+        "this process lacks the capability to configure networks (CAP_NET_ADMIN)",
+        remedy,
+    )
 
 
 def check_vpn_port(settings: VpnSettings, own_processes: frozenset[str], root: Path) -> Finding:
@@ -84,7 +89,9 @@ def check_routes(settings: VpnSettings, routes: Iterable[netlink.Route]) -> Iter
         yield Finding("VPN addresses", Severity.WRONG, message, "set another p2p.vpn.subnet on all nodes")
     else:
         message = f"the VPN's addresses {settings.pool} hide that part of the routed network {other}"
-        yield Finding("VPN addresses", Severity.NOTE, message, "if that part is in use, set another p2p.vpn.subnet")
+        yield Finding(
+            "VPN addresses", Severity.NOTE, message, "if you use the overlapping addresses, set another p2p.vpn.subnet"
+        )
 
 
 def _blocks_pool(network: ConnectedNetwork, pool: Prefix) -> bool:
@@ -109,7 +116,10 @@ async def lease_address(host: NetworkHost, settings: VpnSettings) -> IPv4Address
     except NetworkError as error:
         if settings.wanted is None or not settings.leases:
             raise
-        _log.warning("leasing a different address, because env.DHCP allows it: %s", error)
+        _log.warning(
+            "the configured VPN address is not available; leasing a different address, because env.DHCP allows it: %s",
+            error,
+        )
         return await host.lease(settings.pool)
     if settings.wanted is not None and not settings.leases and address != settings.wanted:
         holder = host.leases(settings.pool).get(settings.wanted)

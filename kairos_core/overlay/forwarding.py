@@ -31,8 +31,8 @@ def want_forwarding(kernel: KernelReconciler, settings: VpnSettings) -> None:
     for path in (FORWARDING[version] for version in sorted({route.version for route in settings.routes})):
         if read_sysctl(path) == "0":
             _log.warning(
-                "p2p.vpn.routes offers networks behind this node, but the kernel does not forward (%s is 0). "
-                "Set p2p.vpn.forward: true, or run: sysctl -w %s=1",
+                "p2p.vpn.routes advertises subnets behind this node, but IP forwarding is off (%s is 0). Set "
+                "p2p.vpn.forward: true, or run: sysctl -w %s=1",
                 *[path.replace("/", ".")] * 2,
             )
 

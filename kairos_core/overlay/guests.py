@@ -69,7 +69,7 @@ class AdmittedGuest:
 def parse_guest(value: object) -> Guest:
     """Parse a guest from a ledger entry or an admin request. Raises ValueError with a message for the user."""
     if not isinstance(value, Mapping):
-        raise ValueError("a peer must be a JSON object")
+        raise ValueError("a WireGuard guest must be a JSON object")
     key, keepalive = value.get("key"), value.get("keepalive", 0)
     if not isinstance(key, bytes) or len(key) != KEY_SIZE:
         raise ValueError("invalid public key: expected 32 bytes (44 characters of base64), as printed by: wg pubkey")
@@ -85,9 +85,9 @@ def parse_guests(value: Mapping[str, Any]) -> dict[str, Guest]:
     """Parse a node's `vpn-peers` entry. Raises ValueError if any part is malformed, which rejects all its guests."""
     peers = read_guests(value)
     if not isinstance(value.get("peers"), Mapping) or len(peers) > MAX_GUESTS:
-        raise ValueError(f"`peers` must be an object with at most {MAX_GUESTS} peers")
+        raise ValueError(f"the field `peers` must be an object with at most {MAX_GUESTS} WireGuard guests")
     if not all(isinstance(name, str) and NAME.fullmatch(name) for name in peers):
-        raise ValueError("a peer's name may contain only lower-case letters, digits, dots and hyphens")
+        raise ValueError("a WireGuard guest's name may contain only lower-case letters, digits, dots and hyphens")
     return {name: parse_guest(each) for name, each in peers.items()}
 
 

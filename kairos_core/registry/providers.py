@@ -122,15 +122,15 @@ class Provider:
         model = self.sections[section]
         if missing := _required(model):
             raise ConfigError(
-                f"the {self.kind.noun} {self.name!r} needs {section}.{missing[0]}, which is not configured. "
-                f"Set it, or turn the provider off in {self.kind.setting}."
+                f"the {self.kind.noun} {self.name!r} needs {section}.{missing[0]}, which is not configured. Set it, "
+                f"or turn the plugin off in {self.kind.setting}."
             )
         try:
             return model()
         except ValueError as error:
             raise ConfigError(
-                f"the {self.kind.noun} {self.name!r} needs the section {section}: {sentence(error)}. "
-                f"Set it, or turn the provider off in {self.kind.setting}."
+                f"the {self.kind.noun} {self.name!r} needs the section {section}: {sentence(error)}. Set it, or turn "
+                f"the plugin off in {self.kind.setting}."
             ) from None
 
 

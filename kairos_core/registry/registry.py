@@ -48,7 +48,7 @@ class PluginRegistry:
             return offers[0]
         if offers:
             raise PluginError(
-                f"{_both(offers)} both offer the {of.noun} {name!r}, so neither is used. Uninstall one of "
+                f"the plugins {_both(offers)} both offer the {of.noun} {name!r}, so neither is used. Uninstall one of "
                 "them, or name it in p2p.plugins.disabled."
             )
         raise PluginError(

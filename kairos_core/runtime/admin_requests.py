@@ -19,12 +19,13 @@ async def request_generation(driver: GossipDriver, reconciler: ReconcilerDriver,
     """Ask all nodes to elect a new cluster; return its generation. Raises ControlError, StoreError."""
     view, decision = reconciler.look(), reconciler.actions.decision
     if view.mandate is not None:
-        raise ControlError(f"a new generation {NEEDS_ORDER} kairos cluster new-generation")
+        raise ControlError(f"starting a new cluster generation {NEEDS_ORDER} kairos cluster new-generation")
     if not force:
         check_is_lost(view, decision)
     elif decision is not None and ready_masters(view, decision) and driver.me not in roles.masters(view, decision):
         raise ControlError(
-            f"the cluster {decision.cluster_id} is running, and only its masters may give it up. Run this on a master"
+            f"the cluster {decision.cluster_id} is running, and only its masters may replace it with a new cluster. "
+            "Run the command on a master"
         )
     generation = view.generation + 1
     try:
@@ -33,10 +34,10 @@ async def request_generation(driver: GossipDriver, reconciler: ReconcilerDriver,
         driver.flush()
         await driver.saved()
     except (ValueError, OverflowError) as error:
-        raise ControlError(f"generation {generation} cannot be requested: {error}") from error
+        raise ControlError(f"the new cluster generation {generation} cannot be requested: {error}") from error
     except StoreError as error:
         raise StoreError(
-            f"generation {generation} was requested, but is not saved on this machine yet: {error}"
+            f"the new cluster generation {generation} was requested, but is not saved on this machine yet: {error}"
         ) from error
     driver.wake()
     return generation
@@ -46,8 +47,8 @@ def check_is_lost(view: View, decision: Decision | None) -> None:
     """Raise ControlError unless a cluster was elected and has no ready master."""
     if decision is None:
         raise ControlError(
-            f"generation {view.generation} has decided nothing yet, so there is no cluster to give up. See what it "
-            "waits for: kairos doctor. If it can never decide, use --force"
+            f"the master election of cluster generation {view.generation} has not finished, so there is no cluster to "
+            "replace. To see why, run: kairos doctor. If the election can never finish, use --force"
         )
     ready = ready_masters(view, decision)
     if ready:
@@ -67,7 +68,10 @@ def ready_masters(view: View, decision: Decision) -> list[PeerId]:
 async def request_leave(reconciler: ReconcilerDriver, *, at_once: bool) -> None:
     """Make this machine leave the cluster and the network permanently. Raises ControlError."""
     if reconciler.spec.kind != "node":
-        raise ControlError("a bridge leaves when you stop it. Run the command on the node that should leave")
+        raise ControlError(
+            "`kairos bridge` is not a cluster node; to disconnect it, stop it. Run this command on the node that "
+            "should leave"
+        )
     if not at_once:
         _check_can_leave(reconciler)
     await reconciler.leave(Leaving.AT_ONCE if at_once else Leaving.ORDERLY)
@@ -80,7 +84,7 @@ def _check_can_leave(reconciler: ReconcilerDriver) -> None:
         return
     others = len(view.candidates()) - 1
     raise ControlError(
-        f"this is the only master of cluster {decision.cluster_id} that is ready: without it the cluster ends"
+        f"this is the only master of cluster {decision.cluster_id} that is ready: if it leaves, the cluster ends"
         f"{f', for {others} more nodes too' if others else ''}. Start another master first, or end the cluster with: "
         "kairos leave --force"
     )
@@ -94,16 +98,20 @@ async def request_adoption(reconciler: ReconcilerDriver, cluster_id: str) -> Non
         names = ", ".join(sorted(known)) or "none"
         raise ControlError(f"no cluster of this network is called {cluster_id!r}; known: {names}. See: kairos doctor")
     if reconciler.spec.kind != "node":
-        raise ControlError("a bridge belongs to no cluster. Run the command on the node that should join")
+        raise ControlError("`kairos bridge` cannot join a cluster. Run the command on the node that should join")
     if cluster_id == (ours.cluster_id if ours else "") and reconciler.actions.phase != "waiting":
         raise ControlError(f"this node is already in cluster {cluster_id}. See: kairos status")
     rival = stronger(view, known[cluster_id], has_begun=False)
     if rival is not None and view.confirmed:
-        raise ControlError(f"the operator has confirmed {rival.cluster_id}. To choose another: {CONFIRM}")
+        raise ControlError(
+            f"the administrator has chosen the cluster {rival.cluster_id} for this network. To choose another "
+            f"cluster, run: {CONFIRM}"
+        )
     if rival is not None:
         node = view.nodes.get(rival.init)
         raise ControlError(
-            f"cluster {cluster_id} is fenced off by {rival.cluster_id}. To keep it anyway, run this command "
-            f"first on the other cluster's first master, {node.name if node else rival.init.short}"
+            f"cluster {cluster_id} is blocked, because the cluster {rival.cluster_id} takes precedence in this "
+            f"network. To keep {cluster_id} anyway, run this command first on the other cluster's first master, "
+            f"{node.name if node else rival.init.short}"
         )
     await reconciler.adopt(known[cluster_id])

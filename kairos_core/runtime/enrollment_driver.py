@@ -87,7 +87,9 @@ def load_trust_state(holder: SecretRotation, state: Path) -> TrustState:
     except FileNotFoundError:
         return TrustState(holder)
     except (OSError, ProtocolError):
-        logger.error("%s cannot be read and will be recreated; other nodes have the same list", file)
+        logger.error(
+            "the list of known members in %s cannot be read and will be recreated; other nodes have the same list", file
+        )
         return TrustState(holder)
 
 

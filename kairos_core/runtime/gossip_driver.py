@@ -338,7 +338,9 @@ class GossipDriver:
             raise
         except Exception as error:  # a plugin bug must not stop the node
             logger.exception("the ledger store failed")
-            raise StoreError(f"the ledger cannot be saved: the store failed with {error!r}. Report it") from error
+            raise StoreError(
+                f"the ledger cannot be saved: the store failed with {error!r}. Report this as a bug"
+            ) from error
 
     def _save_quietly(self) -> None:
         try:

@@ -149,9 +149,11 @@ class Leases:
         if owner == self._driver.me:
             return
         if guest or self.is_bridge:
-            raise AddressTakenError(f"the address {wanted} is reserved for the absent node {owner}. {advice}")
+            raise AddressTakenError(f"the VPN address {wanted} is reserved for the offline node {owner}. {advice}")
         # A reinstalled machine has a new identity, and must be able to use its static address.
-        logger.warning("the static address %s is reserved for the absent node %s, which may reclaim it", wanted, owner)
+        logger.warning(
+            "the static VPN address %s is reserved for the offline node %s, which may reclaim it", wanted, owner
+        )
 
     def last_resort(self, pool: IPv4Network) -> IPv4Address:
         """Return a VPN address to take from a dead `kairos bridge`, or else an offline worker. Raises NetworkError."""
@@ -160,8 +162,15 @@ class Leases:
         masters, reserved = self._masters(), self.reserved(pool)
         address = min((address for address, owner in reserved.items() if owner not in masters), default=None)
         if address is None:
-            raise NetworkError(f"all {capacity(pool)} addresses of {pool} are taken. To add more, {how_to_grow(pool)}")
-        logger.warning("%s is full: taking %s from the absent node %s", pool, address, reserved[address])
+            raise NetworkError(
+                f"all {capacity(pool)} addresses of the VPN subnet {pool} are taken. To add more, {how_to_grow(pool)}"
+            )
+        logger.warning(
+            "the VPN subnet %s has no free address: taking the address %s from the offline node %s",
+            pool,
+            address,
+            reserved[address],
+        )
         return address
 
     def outweigh(self, mine: Claim, rivals: Iterable[Claim]) -> None:

@@ -67,7 +67,7 @@ class NetworkRunner:
                     await self._guard(host)
                 if host.is_outdated:
                     continue
-                logger.warning("another node holds our VPN address now")
+                logger.warning("another node holds this node's VPN address now")
                 self._set(None, None, None)
             except KairosError as error:
                 if isinstance(error, AddressTakenError) and self._callbacks.leases and self._callbacks.leases.is_bridge:
@@ -94,7 +94,9 @@ class NetworkRunner:
         with closing(netlink.Monitor()) as monitor:
             while (used := self.attachments.used) is not None and used.node_ip in self.attachments.lan:
                 if lan := self.node_address.successor(used):
-                    logger.warning("the node IP %s is gone; Kubernetes moves to %s", used.node_ip, lan.node_ip)
+                    logger.warning(
+                        "the node IP %s is no longer on this machine; Kubernetes now uses %s", used.node_ip, lan.node_ip
+                    )
                     self.node_address.keep(lan)
                     self._complete(lan)
                 await monitor.wait(LAN_CHECK)

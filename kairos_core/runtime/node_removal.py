@@ -72,7 +72,9 @@ class NodeRemovalDriver:
             before = self._reported.get(each)
             known = before.secrets or () if before else ()
             if new := [name for name in status.secrets or () if name not in known]:
-                logger.warning("the revoked node %s could read the Secrets %s", each.node_name, ", ".join(new))
+                logger.warning(
+                    "the revoked node %s had access to these Kubernetes Secrets: %s", each.node_name, ", ".join(new)
+                )
             self._reported[each] = with_secrets_of(status, before)
         self._publish(each, status)
 

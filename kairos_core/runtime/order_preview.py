@@ -65,13 +65,17 @@ class OrderPreview:
         if decision is None or is_disputed(view, decision) or self._reconciler.actions.fenced_by is not None:
             raise ControlError("this network has not agreed on one cluster yet. See: kairos doctor")
         if not after == decision.generation == view.generation:
-            raise ControlError("another command has changed the cluster meanwhile. Check it first: kairos status")
+            raise ControlError(
+                "another command has changed the cluster in the meantime. Check the cluster first: kairos status"
+            )
         following = continuation.draft(view, decision, change, int(self._driver.clock.now() * 1000))
         if view.mandate is None and not dry_run:
             try:
                 self._reconciler.steering.continue_as(following)
             except ValueError as error:
-                raise ControlError(f"generation {following.generation} cannot begin: {error}") from error
+                raise ControlError(
+                    f"the new cluster generation {following.generation} cannot begin: {error}"
+                ) from error
             self._driver.flush()
             await self._driver.saved()
         return self._described(view, following)
@@ -86,7 +90,9 @@ class OrderPreview:
             ha_masters = decision.masters
         draft = draft_generation(view, f"{self._network_id}-{secrets.token_hex(6)}", ha_masters)
         if draft is None:
-            raise ControlError("no live node may be the first master. Name one: kairos role set NODE master")
+            raise ControlError(
+                "no online node is allowed to be the first master. Choose one: kairos role set NODE master"
+            )
         return self._described(view, draft)
 
     def _latest_claim(self, peer: PeerId) -> Decision | None:

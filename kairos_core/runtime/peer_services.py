@@ -68,7 +68,9 @@ async def request_service(stream: Stream, name: str) -> None:
     try:
         status = _decode(await stream.receive())
     except TransportError:
-        raise TransportError(f"{problem}: it closed the stream, as older versions of Kairos do. Upgrade it") from None
+        raise TransportError(
+            f"{problem}: the node closed the connection, probably because it runs an older Kairos. Upgrade that node"
+        ) from None
     if status != "ok":
         raise TransportError(f"{problem}: {_REFUSALS.get(status, 'it refused the request')}")
 

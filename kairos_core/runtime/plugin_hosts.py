@@ -209,7 +209,8 @@ class NodeTransportHost(TransportHost):
         """Route DHT (KRPC) datagrams to a discovery plugin. Raises NetworkError if another plugin receives them."""
         if self._krpc_receiver is not None:
             raise NetworkError(
-                "another discovery already uses the node's socket for KRPC. Add one of the two to p2p.plugins.disabled"
+                "two discovery plugins want to receive DHT (KRPC) messages on the node's UDP socket. Add one of the "
+                "two to p2p.plugins.disabled"
             )
         self._krpc_receiver = receive
         try:
@@ -348,7 +349,8 @@ class NodeNetworkHost(NetworkHost):
         mine = self._claimed(pool, guest)
         if wanted is not None and wanted not in pool:
             raise NetworkError(
-                f"the address {wanted} is not in {pool}. Choose an address in that pool, or another pool"
+                f"the address {wanted} is not in the VPN subnet {pool}. Choose an address in that subnet, or another "
+                "subnet"
             )
         if mine and wanted in (None, *mine):
             return wanted or min(mine)

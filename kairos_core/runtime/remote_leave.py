@@ -31,10 +31,13 @@ def check_leave_request(view: View, decision: Decision | None, peer: PeerId) -> 
         raise ControlError(f"{name} is not a machine of this cluster. See: kairos status")
     if peer not in view.alive:
         raise ControlError(
-            f"{name} does not answer, so it cannot leave by itself. See: docs/how-to/remove-a-machine.md"
+            f"the machine {name} does not answer, so it cannot leave the cluster by itself. See: "
+            "docs/how-to/remove-a-machine.md"
         )
     if not _may_ask(view, decision, view.me):
-        raise ControlError(f"only a master or a bridge can ask another machine to leave. On {name}: kairos leave")
+        raise ControlError(
+            f"only a master or `kairos bridge` can ask another machine to leave. On {name}: kairos leave"
+        )
     is_master = decision is not None and peer in roles.masters(view, decision)
     if decision is None or (is_master and not set(ready_masters(view, decision)) - {peer}):
         raise ControlError(f"no other master is ready to remove {name} from the cluster. On {name}: kairos leave")
@@ -49,12 +52,12 @@ async def obey_leave_requests(driver: GossipDriver, reconciler: ReconcilerDriver
             continue
         if _may_ask(reconciler.look(), reconciler.actions.decision, entry.author):
             tried = entry
-            logger.warning("%s asks this machine to leave", entry.author)
+            logger.warning("the node %s asks this machine to leave the network", entry.author)
             try:
                 await request_leave(reconciler, at_once=False)
                 return
             except KairosError as error:
-                logger.error("this machine cannot leave as requested: %s", error)
+                logger.error("this machine cannot leave the network as requested: %s", error)
 
 
 def _may_ask(view: View, decision: Decision | None, asker: PeerId) -> bool:

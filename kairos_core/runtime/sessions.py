@@ -141,11 +141,11 @@ class Sessions:
         """Open a stream to a member and exchange HELLOs; the caller closes it. Raises TransportError, ProtocolError."""
         member = self._driver.gossip.membership.members.get(peer)
         if member is None or member.address is None:
-            raise TransportError(f"no address of {peer.short} is known")
+            raise TransportError(f"no address of the peer {peer.short} is known")
         stream = await self._transport.connect(member.address)
         try:
             if stream.peer != peer:
-                raise TransportError(f"the machine at {stream.address} is not {peer.short}")
+                raise TransportError(f"the machine at {stream.address} is not the expected peer {peer.short}")
             await self._greet(stream)
         except BaseException:
             await stream.close()
@@ -163,7 +163,7 @@ class Sessions:
                 on_error.pop_all()
         except (ProtocolError, TimeoutError) as error:
             reason = str(error) or f"no answer within {SESSION_TIME:.0f} s"
-            raise TransportError(f"cannot open the service {name!r} of {peer.short}: {reason}") from None
+            raise TransportError(f"cannot open the service {name!r} of the node {peer.short}: {reason}") from None
         return stream
 
     async def close(self) -> None:

@@ -52,7 +52,9 @@ class OrderFile:
             try:
                 self.book.restore(bytes.fromhex(line.decode()))
             except (ValueError, ProtocolError):
-                logger.error("line %d of %s is damaged or signed by another key, and is left out", number, self._file)
+                logger.error(
+                    "line %d of %s is ignored: it is damaged, or not signed with the operator key", number, self._file
+                )
 
 
 def record_operator(state: Path, network: bytes, operator: PeerId, of_token: PeerId | None) -> list[PeerId]:
@@ -98,7 +100,7 @@ class SignedOrdersDriver:
         self._orders.give(raws)
         self.flush()
         if self.save_error:
-            raise StoreError(f"the order was accepted, but {self.save_error}")
+            raise StoreError(f"the signed order was accepted, but {self.save_error}")
 
     def flush(self) -> None:
         """Do the node's pending work (`Ready`) after an input that may have contained signed orders."""

@@ -46,6 +46,10 @@ async def sweep_unknown_nodes(reconciler: ReconcilerDriver, book: OrderBook, clo
         since = sweep_start(book, time.monotonic() - started, time.time(), clock.offset if clock else 0.0)
         try:
             for name in await unknown_nodes.sweep(engine.kubeconfig.get_secret_value(), members, since):
-                logger.warning("deleted the node %s, which belongs to no member. Close port 6443 to non-members", name)
+                logger.warning(
+                    "deleted the Kubernetes node %s, which is not a member of the Kairos network. Block port 6443 "
+                    "for machines outside the network",
+                    name,
+                )
         except EngineError as error:
             logger.error("%s", error)

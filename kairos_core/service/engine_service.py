@@ -68,9 +68,11 @@ async def _lines(argv: tuple[str, ...]) -> AsyncGenerator[str, None]:
             yield line.decode(errors="replace").rstrip("\n")
         if await process.wait() != 0:
             errors = (await stderr).decode(errors="replace").strip()
-            raise EngineError(f"the log cannot be read: {errors or 'no error output'}. Run as root.")
+            raise EngineError(f"the service's log cannot be read: {errors or 'no error output'}. Run as root.")
     except ValueError:
-        raise EngineError(f"the log has a line of more than {MAX_LINE} bytes. Read it with: {' '.join(argv)}") from None
+        raise EngineError(
+            f"the service's log has a line of more than {MAX_LINE} bytes. Read it with: {' '.join(argv)}"
+        ) from None
     finally:
         stderr.cancel()
         await asyncio.gather(stderr, return_exceptions=True)

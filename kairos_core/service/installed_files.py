@@ -60,8 +60,8 @@ class Disk:
             raise EngineError(f"the installation record {file} is readable only by root. Run as root.") from None
         except (OSError, ValueError, TypeError, KeyError) as error:
             raise EngineError(
-                f"the installation record {file} cannot be read ({type(error).__name__}). "
-                "Remove the file: the files that it lists are then written again."
+                f"the installation record {file} cannot be read ({type(error).__name__}). Remove the record; Kairos "
+                "then writes the installed files again."
             ) from None
 
     def environment(self) -> dict[str, str]:

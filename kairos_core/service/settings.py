@@ -32,7 +32,7 @@ def _splittable(value: str) -> str:
     try:
         shlex.split(value)
     except ValueError as error:
-        raise ValueError(f"cannot be split into words: {str(error).lower()}") from None
+        raise ValueError(f"the value cannot be split into command-line arguments: {str(error).lower()}") from None
     return value
 
 

@@ -187,7 +187,7 @@ async def until(
         if len(answers) == len(agents) and holds(answers):
             return answers
         if asked >= deadline:
-            raise LabError(f"{what}: not within {timeout:g} s. {describe(agents, seen)}")
+            raise LabError(f"timed out after {timeout:g} s while waiting for: {what}. {describe(agents, seen)}")
         now = time.monotonic()
         pause = max(POLL, REST * (now - asked), min(BACKOFF * (now - began), LONGEST_POLL))
         await asyncio.sleep(min(pause, deadline - now))

@@ -141,7 +141,7 @@ class FakeControl(Control):
     def network(self, name: str) -> Mapping[str, Any]:
         """Return a network plugin's state from the attribute `states`. Raises ControlError if it has none."""
         if name not in self.states:
-            raise ControlError(f"this node has no network {name!r}")
+            raise ControlError(f"this node has no network plugin {name!r}")
         return self.states[name]
 
     async def order(self, network: str, order: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -203,7 +203,7 @@ async def _running(
             return
         if task.done():
             task.result()
-            raise AssertionError("run() returned, but must continue until it is cancelled")
+            raise AssertionError("the discovery plugin's run() returned, but must continue until it is cancelled")
         task.cancel()
         await asyncio.wait([task], timeout=within)
         assert task.cancelled(), f"run() did not stop within {within} s of its cancellation"

@@ -150,7 +150,7 @@ async def _ready(engine: Engine, patience: float) -> EngineStatus:
                 await asyncio.sleep(0.2)
                 status = await engine.status()
     except TimeoutError:
-        raise AssertionError(f"not ready within {patience:.0f} s: {status.message}") from None
+        raise AssertionError(f"the Kubernetes engine was not ready within {patience:.0f} s: {status.message}") from None
     return status
 
 
@@ -215,7 +215,9 @@ class FakeEngine(Engine):
     async def apply(self, plan: NodePlan) -> None:
         plan.check()
         if plan.join is None and (plan.role is Role.WORKER or (plan.role is Role.HA and not plan.datastore)):
-            raise EngineError(f"{plan.role} needs a server to join; the plan has none. Wait for a master.")
+            raise EngineError(
+                f"a node with the role {plan.role} needs a server to join; the plan has none. Wait for a master."
+            )
         if plan != self._plan:
             self._plan, self._asked = plan, 0
             self.plans.append(plan)

@@ -75,7 +75,7 @@ def test_loading_a_damaged_election_file_raises_an_error(tmp_path: Path, content
     election.load()
     file = next(tmp_path.glob("election-*"))
     file.write_bytes(content.encode("latin-1"))
-    with pytest.raises(StoreError, match="could vote twice"):
+    with pytest.raises(StoreError, match="from voting twice"):
         election.load()
     assert file.read_bytes() == content.encode("latin-1"), "the damaged file is kept for recovery"
 

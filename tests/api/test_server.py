@@ -78,7 +78,7 @@ def test_an_unusable_socket_path_is_named_in_the_error(path: Path) -> None:
 
 
 async def test_a_server_without_any_listen_address_is_an_error() -> None:
-    with pytest.raises(ControlError, match="nowhere to listen"):
+    with pytest.raises(ControlError, match="no address to listen on"):
         async with serving(FakeControl(), Listen(None)):
             pass
 

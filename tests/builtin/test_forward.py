@@ -172,7 +172,7 @@ async def test_a_port_forward_keeps_its_target_when_another_machine_takes_its_na
     (original,) = rig.members
     for absent in ([replace(original, alive=False)], []):
         rig.members = [*absent, NAMESAKE]
-        await expect_refusal(rig, "restart this forward")
+        await expect_refusal(rig, "restart `kairos forward`")
     rig.members = [replace(original, name="renamed"), NAMESAKE]
     stream = await rig.caller.reach(60)
     await stream.close()
@@ -233,7 +233,7 @@ async def test_forwarded_connections_do_not_count_against_the_gossip_session_lim
 
 async def test_a_peer_without_forwarding_support_is_reported_as_too_old(rig, monkeypatch):
     monkeypatch.setattr(sessions, "requested_service", lambda _: None)
-    await expect_refusal(rig, r"older versions of Kairos do\. Upgrade it")
+    await expect_refusal(rig, r"too old for port forwarding\. Upgrade")
     assert rig.node.drops["unknown_kind"]
 
 

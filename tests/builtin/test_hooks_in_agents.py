@@ -115,10 +115,10 @@ def test_a_plugin_cannot_replace_a_route_of_the_core_or_of_another_plugin(caplog
     status, shared, own = (Route("GET", path, print, "") for path in ("/api/v1/status", "/shared", "/own"))
     table = route_table(registry(one=[status, shared], two=[shared, own]))
     assert [route for route in table if route.handler is print] == [own]
-    assert "ignoring GET /api/v1/status of the plugin one" in caplog.text
+    assert "ignoring the API route GET /api/v1/status of the plugin one" in caplog.text
 
 
 @pytest.mark.parametrize("route", ["/text", Route("GET", "relative", print, "")])
 def test_the_error_for_an_invalid_route_names_the_plugin(route):
-    with pytest.raises(PluginError, match="the route list 'acme' contains"):
+    with pytest.raises(PluginError, match="the API route list 'acme' contains"):
         route_table(registry(acme=[route]))

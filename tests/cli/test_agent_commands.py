@@ -297,7 +297,7 @@ def test_the_new_generation_command_asks_for_confirmation(agent: ServedNode) -> 
     assert "c1" in no.stderr
     assert agent.control.node.generation == 1
     yes = CliRunner().invoke(cluster_command.cluster, arguments, input="y\n")
-    assert yes.stdout.startswith("Generation 2 is requested.")
+    assert yes.stdout.startswith("A new cluster (generation 2) is requested.")
     agent.control.refusal = ControlError("the cluster lives")
     assert "lives" in _fail(agent, cluster_command.cluster, "new-generation", "--yes")
     assert json.loads(_run(agent, cluster_command.cluster, "new-generation", "--yes", "--force", "--json").stdout) == {
@@ -307,7 +307,7 @@ def test_the_new_generation_command_asks_for_confirmation(agent: ServedNode) -> 
 
 
 def test_cluster_adopt_sends_the_cluster_id_to_the_agent(agent: ServedNode) -> None:
-    assert "joins k-2" in _run(agent, cluster_command.cluster, "adopt", "k-2").stdout
+    assert "joining the cluster k-2" in _run(agent, cluster_command.cluster, "adopt", "k-2").stdout
     assert agent.control.adopted == ["k-2"]
 
 
@@ -324,7 +324,7 @@ def _exit_after_leaving(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> N
 def test_the_leave_command_waits_until_the_agent_has_exited(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
     _exit_after_leaving(agent, monkeypatch)
     result = _run(agent, leave)
-    assert "This machine has left." in result.stdout
+    assert "This machine has left the network." in result.stdout
     assert agent.control.left == [False]
 
 

@@ -105,4 +105,4 @@ def test_engine_commands_use_the_default_engine_if_the_configuration_is_broken(
     file = tmp_path / "broken.yaml"
     file.write_text("p2p:\n  peer: 1\n")
     result = run("status", "--config", str(file))
-    assert "Warning: using the default engine, because" in result.stderr
+    assert "Warning: using the default Kubernetes engine, because" in result.stderr

@@ -53,7 +53,7 @@ def test_install_writes_and_enables_the_service_and_lists_the_files(image: Path)
         f"wrote {image}/{UNIT}",
         f"wrote {image}/etc/systemd/system/multi-user.target.wants/kairos.service",
     ]
-    assert "starts at the next boot, under systemd" in result.stdout
+    assert "starts at the next boot as a service of systemd" in result.stdout
     assert f"ExecStart={PROGRAM} \\\n    start\n" in (image / UNIT).read_text()
 
 
@@ -101,7 +101,7 @@ def test_install_rejects_a_broken_configuration_with_the_same_errors_as_validate
     [
         ("hostname: node-1\n", (), "no p2p block"),
         (f"p2p: {{network_token: {TOKEN}}}\n", ("--api", "nonsense"), "--api: "),
-        (f"p2p: {{network_token: {TOKEN}}}\n", ("--config", "kairos.yaml"), "must begin with a slash"),
+        (f"p2p: {{network_token: {TOKEN}}}\n", ("--config", "kairos.yaml"), "must be absolute"),
         (f"p2p: {{network_token: {TOKEN}}}\n", ("--config", "/missing.yaml"), "cannot be read: No such file"),
     ],
     ids=["no network", "address", "relative", "missing"],
@@ -219,7 +219,7 @@ def test_a_relay_is_installed_as_a_separate_service_without_a_configuration(imag
     (image / "etc/kairos/kairos.yaml").unlink()
     result = run("install", "--relay", "--root", str(image), "--", "--listen", "0.0.0.0:8443")
     assert (result.exit_code, result.stderr) == (0, ""), result.output
-    assert "The relay starts at the next boot, under systemd" in result.stdout
+    assert "The relay starts at the next boot as a service of systemd" in result.stdout
     assert set(service_files(image)) == {RELAY, "etc/systemd/system/multi-user.target.wants/kairos-relay.service"}
     assert f"ExecStart={PROGRAM} \\\n    relay \\\n    --listen \\\n    0.0.0.0:8443\n" in (image / RELAY).read_text()
     again = run("install", "--relay", "--root", str(image), "--", "--listen", "0.0.0.0:8443")
@@ -230,7 +230,7 @@ def test_agent_and_relay_are_uninstalled_separately(image: Path) -> None:
     run("install", "--root", str(image))
     run("install", "--relay", "--root", str(image))
     result = run("uninstall", "--root", str(image))
-    assert "The relay stays. To remove it: kairos uninstall --relay" in result.stdout
+    assert "The relay service was not removed. To remove it: kairos uninstall --relay" in result.stdout
     assert RELAY in service_files(image)
     assert len(run("uninstall", "--relay", "--root", str(image)).stdout.splitlines()) == 2
     assert service_files(image) == {}

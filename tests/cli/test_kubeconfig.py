@@ -69,7 +69,7 @@ def test_a_failed_merge_leaves_the_existing_kubeconfig_file_unchanged(agent: Ser
     file.with_name("config.lock").touch()
     assert "another process is changing" in refused(agent, file)
     assert file.with_name("config.lock").exists(), "another process's lock must not be removed"
-    assert "cannot merge into" in refused(agent, Path("/proc/version/config"))
+    assert "cannot merge the kubeconfig into" in refused(agent, Path("/proc/version/config"))
 
 
 def test_the_kubeconfig_environment_variable_selects_the_default_file(

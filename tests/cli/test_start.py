@@ -81,7 +81,7 @@ def test_the_dashboard_link_with_the_token_is_printed_only_on_a_terminal(
             printed, _ = agent.communicate(timeout=60)
         finally:
             agent.kill()
-    assert "node is running as" in said
+    assert "node is running with the peer id" in said
     link = [f"Open http://{api}/#token={token}"] if is_terminal else []
     assert [line for line in said.splitlines() if token in line] == link
     assert token not in ready + printed

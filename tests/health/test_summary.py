@@ -52,7 +52,7 @@ def test_the_summary_suggests_checking_shared_infrastructure_if_many_machines_ar
 def test_a_machine_that_reaches_no_peer_reports_itself_as_cut_off() -> None:
     finding = seen(B)
     assert (finding.check, finding.remedy) == ("cable", LOOK_AT_CABLE)
-    assert finding.message == "this machine is cut off: none of the 4 others answers"
+    assert finding.message == "this machine is cut off from the network: none of the 4 others answers"
     assert seen(B, LAPTOP).check == "network", "it still reaches a bridge"
 
 
@@ -60,7 +60,7 @@ def test_with_two_machines_the_network_carrier_shows_which_one_is_disconnected()
     two = replace(VIEW, nodes={A: NODES[A], B: NODES[B]}, alive=frozenset((B,)))
     assert judge(replace(HEALTHY, view=two), ()).message.startswith("a does not answer")
     unplugged = judge(replace(HEALTHY, view=two, is_linked=False), ())
-    assert unplugged.message == "this machine is cut off: a does not answer"
+    assert unplugged.message == "this machine is cut off from the network: a does not answer"
 
 
 def test_a_machine_that_has_just_started_reports_no_peer_as_unresponsive() -> None:

@@ -52,7 +52,7 @@ def test_the_executable_path_is_translated_to_the_path_inside_an_image(venv: Pat
 
 
 def test_an_image_without_the_executable_is_rejected(tmp_path: Path) -> None:
-    with pytest.raises(ServiceError, match="has no /usr/bin/kairos"):
+    with pytest.raises(ServiceError, match="does not contain /usr/bin/kairos"):
         program_in(tmp_path, ("/usr/bin/kairos",))
 
 

@@ -97,7 +97,9 @@ async def test_a_response_that_is_not_http_counts_as_unreachable(pairs: tuple[ss
         writer.close()
 
     async with _listening(babble, pairs) as kubeconfig:
-        assert await server_health(kubeconfig) == ServerHealth("the API server is unreachable (the answer is not HTTP)")
+        assert await server_health(kubeconfig) == ServerHealth(
+            "the API server is unreachable (the API server's answer is not HTTP)"
+        )
 
 
 async def test_a_server_that_never_answers_times_out(

@@ -156,7 +156,7 @@ def test_an_invalid_server_address_is_rejected(server: str) -> None:
 
 
 def test_an_empty_cluster_name_is_rejected() -> None:
-    with pytest.raises(ConfigError, match="needs a name"):
+    with pytest.raises(ConfigError, match="name for the kubeconfig is empty"):
         rewrite_kubeconfig(K3S, SERVER, "")
 
 

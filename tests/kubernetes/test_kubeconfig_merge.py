@@ -73,7 +73,7 @@ def test_merging_the_same_cluster_again_updates_its_address() -> None:
 
 
 def test_overwriting_another_cluster_of_the_same_name_requires_the_replace_option() -> None:
-    with pytest.raises(ConfigError, match=r"another cluster is called 'work'.*--context NAME.*--replace"):
+    with pytest.raises(ConfigError, match=r"another cluster called 'work'.*--context NAME.*--replace"):
         merge_kubeconfig(THEIRS, OURS, "work")
     assert names(merge_kubeconfig(THEIRS, OURS, "work", replace=True), "clusters") == ["work"]
 
@@ -88,7 +88,7 @@ def test_merging_into_an_invalid_kubeconfig_is_an_error(text: str) -> None:
 
 def test_an_invalid_kubeconfig_from_the_engine_is_an_engine_error() -> None:
     for text in ("nonsense", THEIRS.replace("kind: Config", "kind: Other"), "kind: Config\nclusters: []\n"):
-        with pytest.raises(EngineError, match="the engine's output"):
+        with pytest.raises(EngineError, match="the Kubernetes engine's output"):
             merge_kubeconfig(THEIRS, text, "kairos")
 
 

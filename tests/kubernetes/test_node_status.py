@@ -84,7 +84,7 @@ def test_a_certificate_without_a_node_name_is_rejected(tmp_path: Path) -> None:
     authority = new_authority("client")
     admin = issue(authority, "system:admin", "system:masters")
     KubeletIdentity(tmp_path).save("https://127.0.0.1:6444", authority.certificate, admin)
-    with pytest.raises(ValueError, match="not that of a node"):
+    with pytest.raises(ValueError, match="not a Kubernetes node certificate"):
         node_name(read_kubeconfig(tmp_path / "agent/kubelet.kubeconfig"))
 
 

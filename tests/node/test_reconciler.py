@@ -57,7 +57,7 @@ def test_the_controller_pauses_during_a_slow_save_while_the_ledger_continues(nod
     assert step(node) == Ready()
     node.replica.publish("values", "site", "north")
     assert list(node.replica.ready().entries) == [("values", "site")]
-    with pytest.raises(RuntimeError, match="a save is in progress"):
+    with pytest.raises(RuntimeError, match="another save of the node's state"):
         node.steering.leave(Leaving.ORDERLY)
 
 

@@ -150,7 +150,7 @@ def test_a_plugin_for_the_last_release_installs_beside_the_archive_and_survives_
     assert [(row["name"], row["state"]) for row in rows if row["distribution"] == "acme"] == [("file", "loaded")]
 
     refused = {
-        "is part of the archive": wheel(tmp_path, "kairos_names"),
+        "is bundled with Kairos": wheel(tmp_path, "kairos_names"),
         "needs kairos-missing": wheel(tmp_path, "lonely", requires=("kairos-missing",)),
         "pip install failed": wheel(tmp_path, "outdated", requires=("click<8",)),
     }

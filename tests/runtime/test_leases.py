@@ -204,7 +204,9 @@ async def test_kairos_bridge_and_guests_cannot_take_the_address_of_an_offline_no
     absent = await site.leave_absent(FIRST)
     async with site.member("witness") as witness, site.member("bridge", witness, is_bridge=True) as bridge:
         await site.world.until(lambda: bridge.leases.reserved(POOL))
-        with pytest.raises(AddressTakenError, match=f"reserved for the absent node {absent}. Choose another --address"):
+        with pytest.raises(
+            AddressTakenError, match=f"reserved for the offline node {absent}. Choose another --address"
+        ):
             await bridge.host.lease(POOL, FIRST)
         with pytest.raises(AddressTakenError, match="is reserved"):
             await witness.host.lease(POOL, FIRST, guest="phone")

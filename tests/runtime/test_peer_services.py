@@ -48,7 +48,7 @@ async def test_a_missing_service_is_named_in_the_error(pair):
 async def test_a_peer_without_support_for_services_is_reported_as_too_old(pair, monkeypatch):
     connect, _, node = pair
     monkeypatch.setattr(sessions, "requested_service", lambda _: None)
-    with pytest.raises(TransportError, match=r"older versions of Kairos do\. Upgrade it"):
+    with pytest.raises(TransportError, match=r"an older Kairos\. Upgrade that node"):
         await connect()
     assert node.drops == {"unknown_kind": 1}
 

@@ -73,7 +73,7 @@ async def test_leasing_from_a_full_pool_raises_an_error(world, tmp_path):
     for peer in peers[:2]:
         await host_of(peer, tmp_path).lease(POOL)
     await peers[2].until(lambda: len(host_of(peers[2], tmp_path).leases(POOL)) == 2)
-    with pytest.raises(NetworkError, match=r"all 2 addresses of 10.1.0.0/30 are taken"):
+    with pytest.raises(NetworkError, match=r"all 2 addresses of the VPN subnet 10.1.0.0/30 are taken"):
         await host_of(peers[2], tmp_path).lease(POOL)
 
 
@@ -88,7 +88,7 @@ async def test_a_static_address_held_by_another_node_is_refused(world, tmp_path)
 
 async def test_an_address_outside_the_pool_is_refused_immediately(world, tmp_path):
     peer = await world.peer("one")
-    with pytest.raises(NetworkError, match=r"10.9.9.9 is not in 10.1.0.0/30"):
+    with pytest.raises(NetworkError, match=r"10.9.9.9 is not in the VPN subnet 10.1.0.0/30"):
         await host_of(peer, tmp_path).lease(POOL, IPv4Address("10.9.9.9"))
 
 
@@ -226,7 +226,7 @@ async def test_dht_datagrams_on_the_shared_socket_go_to_the_discovery_plugin(wor
         two.transport.send(b"\x01 a datagram of the gossip, cut off", one.address)
         await world.until(lambda: heard and one.drops)
         assert (heard, one.drops) == ([(b"d1:y1:qe", two.address)], {"unknown_key": 1})
-        with pytest.raises(NetworkError, match="another discovery"), discovery_host.lane(print):
+        with pytest.raises(NetworkError, match="two discovery plugins"), discovery_host.lane(print):
             pass
         send(b"d1:y1:re", two.address)
         await world.until(lambda: two.drops == {"truncated": 1})
@@ -269,7 +269,7 @@ async def test_a_discovery_plugin_can_report_addresses_even_without_a_shared_soc
     discovery_host = NodeDiscoveryHost(KEYRING, one.driver, 1, found.append)
     discovery_host.knock(one.address)
     assert (found, discovery_host.state_directory) == ([one.address], None)
-    with pytest.raises(NetworkError, match="no shared socket is available"):
+    with pytest.raises(NetworkError, match="cannot use the node's UDP socket"):
         discovery_host.lane(print)
 
 

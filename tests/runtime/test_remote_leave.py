@@ -26,7 +26,7 @@ def view_of(me: PeerId) -> View:
 @pytest.mark.parametrize(
     ("me", "peer", "reason"),
     [
-        (OTHER, WORKER, "only a master or a bridge"),
+        (OTHER, WORKER, "only a master or `kairos bridge`"),
         (BRIDGE, MASTER, "no other master is ready"),
         (BRIDGE, SILENT, "does not answer"),
         (MASTER, BRIDGE, "is not a machine"),

@@ -95,7 +95,7 @@ async def test_a_followed_log_yields_new_lines_until_the_reader_stops(disk: Disk
 
 
 async def test_a_missing_log_is_an_error(service: SupervisedService) -> None:
-    with pytest.raises(EngineError, match=r"the log cannot be read: .*No such file"):
+    with pytest.raises(EngineError, match=r"log cannot be read: .*No such file"):
         [line async for line in service.log(3)]
 
 

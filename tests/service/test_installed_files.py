@@ -57,7 +57,7 @@ def test_the_error_for_a_damaged_service_state_file_says_what_to_do(tmp_path: Pa
     record.parent.mkdir(parents=True)
     for text in ("{", "[]", '{"files": 1}', '{"files": [], "unknown": 1}'):
         record.write_text(text)
-        with pytest.raises(EngineError, match="Remove the file"):
+        with pytest.raises(EngineError, match="Remove the record"):
             Disk(HOME, tmp_path).state()
 
 

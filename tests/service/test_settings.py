@@ -33,7 +33,7 @@ def test_yaml_numbers_and_booleans_in_env_become_strings() -> None:
         ({"env": {"A\n": "hidden"}}, "not a valid variable name"),
         ({"env": {"A": "hidden\0"}}, "the value of A contains a NUL byte"),
         ({"env": {"A": ["hidden"]}}, "env"),
-        ({"args": ["--token='hidden"]}, "cannot be split into words: no closing quotation"),
+        ({"args": ["--token='hidden"]}, "cannot be split into command-line arguments: no closing quotation"),
         ({"arguments": ["hidden"]}, "arguments"),
     ],
 )

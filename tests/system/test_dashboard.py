@@ -131,7 +131,7 @@ async def test_the_dashboard_shows_five_machines_forming_a_cluster_and_manages_t
     await cut_the_power(operator, dark)
     await take_out(operator, idle, leaver)
     await operator.laptop.link.down()
-    await operator.sees("^This machine is cut off$")
+    await operator.sees("^This machine is cut off from the network$")
     await operator.inspect("10-cut-off", "dark")
 
 
@@ -139,7 +139,7 @@ async def watch_it_form(operator: Operator, network: Network, nodes: list[Machin
     requests: list[str] = []
     operator.page.on("request", lambda request: requests.append(request.url))
     await operator.page.goto(f"{URL}#token={operator.token}")
-    await operator.sees("^No machine has joined yet$")
+    await operator.sees("^No machine has joined the network yet$")
     assert operator.page.url == URL, "the token does not stay in the address bar"
     assert await operator.page.locator("#todo button").all_inner_texts() == ["kairos start"]
     await operator.inspect("01-empty")
@@ -242,7 +242,7 @@ async def test_the_dashboard_renders_300_malicious_machine_names_safely(operator
     await page.get_by_label("Find a machine").fill("")
 
     os.kill(await crowd.pid(), signal.SIGUSR1)
-    await operator.sees("First check what they share", "#todo")
+    await operator.sees("First check what the unreachable machines share", "#todo")
     await operator.inspect("13-300-rack-off", "dark")
     await stays_flat(operator, crowd)
 

@@ -73,9 +73,9 @@ async def test_a_machine_behind_nat_routes_through_a_node_that_allows_exit_traff
     await prints(shop, "No route" if relay else "src fd", "ip", "route", "get", "2001:db8:2::1")
     chosen = await routing(shop)
     await shop.run("ip", "route", "add", "203.0.0.0/8", "dev", "eth0")
-    await prints(shop, "does not use 'gate': it leaves through eth0", "kairos", "doctor")
+    await prints(shop, "does not use the exit node 'gate': the traffic leaves through eth0", "kairos", "doctor")
     await shop.run("ip", "route", "delete", "203.0.0.0/8")
-    await prints(shop, "reaches the internet through 'gate'", "kairos", "doctor")
+    await prints(shop, "reaches the internet through the exit node 'gate'", "kairos", "doctor")
 
     if relay:  # the agent's new relay connection must not be routed into the tunnel
         await relay.kill()

@@ -151,7 +151,7 @@ async def test_without_nft_the_cluster_forms_with_a_firewall_warning(lab: Lab) -
     await shell(machine, "touch /run/nothing", f"mount --bind /run/nothing {nft}")  # no longer executable
     agents = await launch([machine], Network.new(1), vpn=ON)
     (status,) = await until(agents, lambda seen: all_ready(seen) and bool(seen[0]["warnings"]), FORMED, "a warning")
-    assert "Kubernetes' ports are open: nft is missing" in status["warnings"][0]
+    assert "Kubernetes' ports are open: the nft command is missing" in status["warnings"][0]
     finding = (await doctor(agents[0]))["VPN firewall"]
     assert (finding["verdict"], "install the package nftables" in finding["remedy"]) == ("wrong", True)
     await shell(machine, f"umount {nft}")

@@ -197,7 +197,7 @@ async def check_power_cut(cluster, worker):
 
 
 async def check_leave(cluster, node):
-    assert "This machine has left." in await kairos(node.machine, "leave")
+    assert "This machine has left the network." in await kairos(node.machine, "leave")
     assert node.name not in await cluster.kubectl.nodes()
     for name in ("/etc/kubernetes", "/etc/cni/net.d", "/var/lib/kubelet", "/var/lib/etcd"):
         assert [path for path in node.machine.path(name).rglob("*") if path.is_file()] == []

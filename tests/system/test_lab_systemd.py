@@ -27,7 +27,7 @@ async def test_an_installed_agent_returns_after_a_reboot_and_after_a_power_cut()
             [status] = await until([agent], lambda seen: seen[0]["me"]["engine"] == "ready", 60, "a ready engine")
             return str(status["me"]["peer"])
 
-        assert "under systemd" in (await machine.run("kairos", "install")).stdout
+        assert "as a service of systemd" in (await machine.run("kairos", "install")).stdout
         first = await identity()
         await machine.reboot()
         assert await identity() == first

@@ -93,7 +93,7 @@ async def leaves_and_comes_back(agents: list[Agent], leaving: Agent, master: Age
     """
     await eventually(master, [agent.name for agent in agents])
     told = await leaving.machine.run("kairos", "leave")
-    assert "This machine has left." in told.stdout
+    assert "This machine has left the network." in told.stdout
     rest = others_of(agents, leaving)
     await eventually(master, [agent.name for agent in rest])
     await leaves_no_trace(leaving)

@@ -72,7 +72,7 @@ async def test_machine_names_and_dns_records_resolve_on_every_node_until_uninsta
         "add node-2 ::1": "a machine has",
         "add a_b ::1": "letters",
         "add a b": "not a valid IP address",
-        "remove a": "no record",
+        "remove a": "no DNS record",
     }
     for words, why in refusals.items():
         assert why in (await one.run("kairos", "name", *words.split(), check=False)).stderr

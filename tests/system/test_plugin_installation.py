@@ -127,7 +127,7 @@ def test_the_core_without_plugins_reports_what_is_missing(outside_venv: Path) ->
         str(outside_venv / "run"),
     )
     assert started.returncode == 1
-    assert "no transport is installed" in started.stderr
+    assert "no transport plugin is installed" in started.stderr
     assert "Traceback" not in started.stderr
     advice = f"In a clone of this version of Kairos, run: {outside_venv}/bin/python -m pip install ./testing"
     demo = run(outside_venv, "kairos", "demo")

@@ -320,7 +320,7 @@ async def test_a_lost_operator_key_can_be_replaced_in_a_running_cluster(lab: Lab
     renewal = await master.machine.run("kairos", "create-config", "--renew", CONFIG, env=key, check=False)
     assert "kairos operator adopt" in renewal.stderr
     await master.machine.run(*adopt, env=key, timeout=STEP)
-    assert "no orders of a former key" in (await master.machine.run(*adopt, env=key)).stdout
+    assert "no orders signed with a previous operator key" in (await master.machine.run(*adopt, env=key)).stdout
 
     bridge = Agent(laptop)
     bridge.configure(file)

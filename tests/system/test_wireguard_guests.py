@@ -229,7 +229,7 @@ async def test_a_restricted_guest_reaches_only_its_allowed_destinations(lab: Lab
     await node.run("nft", "delete table inet kairos_guests_kairos0")
     await expect(set())
     assert (await members(agent))["phone"]["blocked"]
-    assert "restricted guests are blocked" in (await node.run("kairos", "doctor", check=False)).stdout
+    assert "with access rules are blocked" in (await node.run("kairos", "doctor", check=False)).stdout
     await node.run("rmdir", "/var/lib/kairos/kairos_guests_kairos0")
     await expect({pod})
 

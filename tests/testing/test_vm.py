@@ -79,7 +79,7 @@ async def test_connecting_to_the_qemu_guest_agent_skips_truncated_and_stale_resp
 
 async def test_a_request_without_a_response_times_out(tmp_path: Path) -> None:
     async with served(tmp_path / "guest", lambda _: b"") as channel:
-        with pytest.raises(LabError, match=r"query: no answer within 0\.05 s"):
+        with pytest.raises(LabError, match=r"no answer to the command query within 0\.05 s"):
             await channel.ask("query", timeout=0.05)
         with pytest.raises(LabError, match=r"does not answer within 0\.05 s"):
             await channel.synchronise(0.05)
@@ -87,7 +87,7 @@ async def test_a_request_without_a_response_times_out(tmp_path: Path) -> None:
 
 async def test_the_error_for_a_powered_off_machine_names_the_machine(tmp_path: Path) -> None:
     channel = Channel(tmp_path / "guest")
-    with pytest.raises(LabError, match="no connection with guest"):
+    with pytest.raises(LabError, match="cannot connect to the socket guest"):
         await channel.open()
     with pytest.raises(LabError, match=f"{tmp_path.name} is switched off"):
         await channel.ask("query")

@@ -120,7 +120,7 @@ async def test_the_journal_is_readable_and_contains_no_secret(agents: list[Virtu
         config = (await agent.machine.run("cat", "/etc/kairos/kairos.yaml")).stdout
         [token] = re.findall(r"network_token: (\S+)", config)
         journal = (await agent.machine.run("journalctl", "--no-pager", "--boot")).stdout
-        assert f"is running as {status['me']['peer']}" in journal
+        assert f"is running with the peer id {status['me']['peer']}" in journal
         for secret in (token, token[:40], "K10"):
             assert secret not in journal
         logs = await agent.machine.run("kairos", "engine", "logs", timeout=120.0)

@@ -53,12 +53,14 @@ def find_machine(name: str, members: Sequence[Member]) -> PeerId:
     if any(each.alive for each in named):
         raise TransportError(_REFUSALS[Reason.NO_VPN])
     if named:
-        raise TransportError("the machine does not answer. Check its power, its network and its agent")
+        raise TransportError("the target machine does not answer. Check its power, its network and its agent")
     known = sorted(ascii(each.name) for each in members if each.is_in_vpn)
     if known:
         more = ", …" if len(known) > MAX_LISTED else ""
         raise TransportError(f"no machine has this name. Choose one of {', '.join(known[:MAX_LISTED])}{more}")
-    raise TransportError("no machine of this token's VPN was found. Check the token, or name a node with --peer")
+    raise TransportError(
+        "no machine was found in the network that this token belongs to. Check the token, or name a node with --peer"
+    )
 
 
 class ForwardClient:
@@ -117,7 +119,7 @@ class ForwardClient:
             return find_machine(self._remote.host, members)
         if not any(each.peer == self._peer and each.alive for each in members):
             raise TransportError(
-                f"the machine {self._peer.short} does not answer. If it was reinstalled, restart this forward"
+                f"the machine {self._peer.short} does not answer. If it was reinstalled, restart `kairos forward`"
             )
         return find_machine(str(self._peer), members)
 
@@ -171,8 +173,8 @@ async def _read_answer(stream: Stream) -> None:
         answer = await stream.receive()
     except TransportError:
         raise TransportError(
-            "the machine closed the stream instead of forwarding, as older versions of Kairos do. Upgrade it, or use "
-            "the VPN: kairos bridge"
+            "the target machine closed the connection, probably because its Kairos is too old for port forwarding. "
+            "Upgrade that machine, or use the VPN: kairos bridge"
         ) from None
     if answer != DIAL:
         raise TransportError(_REFUSALS.get(decode_frame(answer).number, "the machine refuses to forward"))

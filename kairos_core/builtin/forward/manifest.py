@@ -34,8 +34,8 @@ class ForwardingPod:
             )
         if not re.fullmatch(r"[!-~]+", self.image):
             raise ConfigError(
-                "--manifest needs the name of a container image that contains kairos; none is published. Build one "
-                "from deploy/Containerfile, and name it with --image"
+                "--manifest needs the name of a container image that contains kairos; no such image is published. "
+                "Build one from deploy/Containerfile, and name it with --image"
             )
 
     def manifest(self, config: str) -> str:

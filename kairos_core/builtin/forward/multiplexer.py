@@ -106,4 +106,4 @@ class Multiplexer:
             elif time.monotonic() - alive_at > DEAD_GRACE:
                 raise TransportError(f"{self.peer.short} does not answer")
             await asyncio.sleep(WATCH_INTERVAL)
-        raise TransportError(f"{self.peer.short} is no longer a member")
+        raise TransportError(f"the peer {self.peer.short} is no longer a member of the network")

@@ -88,8 +88,8 @@ def compose(name: str, text: str, order: int = 0) -> Composed:
     if not isinstance(root.value, dict):
         kind = "a list" if isinstance(root.value, list) else "a single value"
         raise ConfigError(
-            f"{root.mark}: the file holds {kind}, expected a cloud-config: keys and values, such as "
-            '`p2p:` and under it `network_token: "…"`.'
+            f"{root.mark}: the file holds {kind}, expected a cloud-config: a YAML mapping such as `p2p:` with "
+            '`network_token: "…"` below it.'
         )
     return Composed(root, suspects)
 

@@ -39,7 +39,10 @@ async def find_archive(arch: str, release: Path | None, scratch: Path) -> Archiv
     elif (_CLONE / "scripts/release").is_dir() and (_CLONE / "run").is_file():
         built = await run([str(_CLONE / "run"), "dist", "--archive", arch])
         if built.code:
-            raise DeployError(f"cannot build Kairos for {arch}: {built.reason} Or name release files with --release.")
+            raise DeployError(
+                f"cannot build Kairos for {arch}: {built.reason} Alternatively, give a directory of release files "
+                "with --release."
+            )
         path = Path(built.stdout.strip())
     else:
         path = await asyncio.to_thread(_repack, Path(sys.prefix), arch, scratch)
@@ -63,8 +66,8 @@ def _from_release(directory: Path, arch: str) -> Path:
 def _repack(tree: Path, arch: str, scratch: Path) -> Path:
     if not (tree / "BUILD").is_file() or ARCHITECTURES.get(platform.machine()) != arch:
         raise DeployError(
-            f"this installation contains no Kairos for {arch} machines. Download kairos-{__version__}-linux-{arch}"
-            ".tar.gz and SHA256SUMS, and name their directory with --release."
+            f"this installation contains no Kairos for {arch} machines. Download "
+            f"kairos-{__version__}-linux-{arch}.tar.gz and SHA256SUMS, and give their directory with --release."
         )
     path = scratch / f"kairos-{arch}.tar.gz"
     with tarfile.open(path, "w:gz", compresslevel=3) as archive:
@@ -80,4 +83,4 @@ def _describe(path: Path) -> Archive:
             assert stream is not None
             return Archive(path, sha256_of(path), stream.read(200).decode().strip())
     except (OSError, EOFError, StopIteration, tarfile.TarError, zlib.error):
-        raise DeployError(f"{path} is not an archive of Kairos. Download or build it again.") from None
+        raise DeployError(f"{path} is not a release archive of Kairos. Download or build it again.") from None

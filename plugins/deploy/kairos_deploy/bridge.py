@@ -128,7 +128,7 @@ class Bridge:
         while not await self.get("status"):
             if process.poll() is not None or time.monotonic() > deadline:
                 reason = " ".join(log.read_text(errors="replace").splitlines()[-1:])
-                raise DeployError(f"the bridge did not start: {printable(reason)} See {log}")
+                raise DeployError(f"`kairos bridge` did not start: {printable(reason)} See {log}")
             await asyncio.sleep(POLL)
 
     async def stop(self) -> None:
@@ -155,7 +155,7 @@ class Bridge:
         """Replace the background process with a service that starts at login, or for root at boot."""
         await self.stop()
         if await self.get("status"):
-            raise DeployError("a bridge that you started is running. Stop it, and run the command again.")
+            raise DeployError("`kairos bridge` is already running on this machine. Stop it, and run the command again.")
         variables = (f"{name}={os.environ[name]}" for name in _INHERITED if name in os.environ)
         text = _UNIT.format(
             environment="".join(f"Environment={_quoted(variable)}\n" for variable in variables),
@@ -218,13 +218,13 @@ class Bridge:
                 )
             (self._directory / "bridge.pid").write_text(f"{process.pid}\n")
         except OSError as error:
-            raise DeployError(f"cannot start the bridge in {self._directory}: {error.strerror}.") from None
+            raise DeployError(f"cannot start `kairos bridge` in {self._directory}: {error.strerror}.") from None
         return process
 
     async def _systemctl(self, *arguments: str) -> None:
         output = await run([*self.systemctl, *arguments], timeout=2 * START_TIMEOUT)
         if output.code:
-            raise DeployError(f"cannot run the bridge as the service {self.unit}: {output.reason}")
+            raise DeployError(f"cannot run `kairos bridge` as the service {self.unit}: {output.reason}")
 
 
 def _quoted(word: str) -> str:

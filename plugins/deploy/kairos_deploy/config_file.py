@@ -86,4 +86,6 @@ class ConfigFile:
                     return ConfigFile.parse(self.path, text)
             except (yaml.YAMLError, AttributeError, ConfigError):
                 continue
-        raise ConfigError(f"cannot add the k3s version to {self.path}. Set k3s.install.version to {version} there.")
+        raise ConfigError(
+            f"cannot add the k3s version to {self.path}. Set k3s.install.version to {version} in that file."
+        )

@@ -88,7 +88,10 @@ class Deployment:
     async def _deploy(self, config: ConfigFile, bridge: Bridge, *, is_new: bool) -> None:
         try:
             if self._options.bridge == "service" and not await bridge.can_be_service():
-                raise DeployError("no systemd runs for this user, so the bridge cannot be a service. Omit --bridge.")
+                raise DeployError(
+                    "systemd is not running for this user, so `kairos bridge` cannot be installed as a service. Omit "
+                    "--bridge."
+                )
             await bridge.start()
             has_cluster = not is_new and await self._has_cluster(bridge)
             config = await self._pin_k3s(config, has_cluster=has_cluster) if not is_new else config
@@ -123,7 +126,7 @@ class Deployment:
         routes = [route for machine in self._machines for route in machine.facts.routes]
         config = new_config(self._options.path, choices, await find_seeds(self._machines), routes)
         config.save()
-        click.echo(f"Wrote {config.path}. You need it to reach the cluster and to add machines.")
+        click.echo(f"Wrote {config.path}. You need this file to reach the cluster and to add machines.")
         return config
 
     async def _has_cluster(self, bridge: Bridge) -> bool:
@@ -192,7 +195,10 @@ class Deployment:
                 machine.say(f"warning: {machine.status.problem}")
         clusters = {machine.status.cluster_id for machine in self._machines}
         if len(clusters) > 1:
-            raise DeployError(f"the machines are in {len(clusters)} clusters. Run on one of them: kairos doctor")
+            raise DeployError(
+                f"the machines are in {len(clusters)} clusters instead of one. Run on one of the machines: kairos "
+                "doctor"
+            )
         return clusters.pop()
 
 

@@ -38,8 +38,8 @@ async def choose_version(
         return None
     if config and has_cluster:
         raise DeployError(
-            f"{config.path} pins no k3s version, so a new machine could get a newer one than the masters. Name the "
-            "masters' version (see kubectl get nodes) with --k3s-version."
+            f"{config.path} pins no k3s version, so a new machine could get a newer version than the masters. Give "
+            "the masters' version (see kubectl get nodes) with --k3s-version."
         )
     return await resolve_k3s_version((config and config.install_setting("channel")) or "stable", channel_url)
 
@@ -64,7 +64,7 @@ class K3sSupply:
         if facts.get("k3s") != version and facts.get("program.k3s") not in ("", REPLACEABLE):
             raise DeployError(
                 f"{facts.get('program.k3s')} is k3s {facts.get('k3s')}, not {version}, and Kairos does not replace "
-                "it. Remove it."
+                "this binary. Remove the file."
             )
         if not self._always_bring and not facts.has("brought-k3s"):
             if await machine.can_download_k3s(version, self._their_url):

@@ -59,7 +59,9 @@ class Choices:
         """Raise ConfigError if the choices for a new cluster contradict each other."""
         masters = self.masters or 1
         if masters % 2 == 0:
-            raise ConfigError(f"{masters} masters survive no more failures than {masters - 1}. Choose an odd number.")
+            raise ConfigError(
+                f"{masters} masters tolerate no more failures than {masters - 1} masters do. Choose an odd number."
+            )
         if masters > (self.nodes or masters):
             raise ConfigError(f"{masters} masters need at least {masters} machines, not {self.nodes}.")
         if self.name is not None and not re.fullmatch(r"[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?", self.name):
@@ -67,7 +69,10 @@ class Choices:
                 f"{self.name!a} is not a valid name. Use at most 32 lowercase letters, digits and hyphens."
             )
         if self.k3s_version and self.engine not in (None, "k3s"):
-            raise ConfigError(f"--k3s-version does not apply to {self.engine}, which runs the installed version.")
+            raise ConfigError(
+                f"--k3s-version does not apply to the {self.engine} engine, which uses the version that is installed "
+                "on each machine."
+            )
 
     def check_against(self, config: ConfigFile) -> None:
         """Raise ConfigError if a choice differs from an existing file, which options never change."""
@@ -95,7 +100,9 @@ async def resolve_k3s_version(wanted: str, channel_url: str | None) -> str:
     try:
         return (await run_kairos("k3s", "resolve", f"--channel-url={channel_url or ''}", "--", wanted)).stdout.strip()
     except DeployError as error:
-        raise DeployError(f"{error} Or name a version, such as: --k3s-version v1.36.3+k3s1") from None
+        raise DeployError(
+            f"{error} Alternatively, give an exact version, such as: --k3s-version v1.36.3+k3s1"
+        ) from None
 
 
 def new_config(

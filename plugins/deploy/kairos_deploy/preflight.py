@@ -33,7 +33,7 @@ async def check_machines(machines: Sequence[Machine], engine: str, config: Confi
             continue
         first = first_names.setdefault(machine.facts.get("boot") or machine.name, machine.name)
         if first != machine.name:
-            errors[machine] = DeployError(f"it is the same machine as {first}. Name each machine once.")
+            errors[machine] = DeployError(f"this host is the same machine as {first}. Name each machine once.")
         elif problems := list(find_problems(machine.facts, engine, config)):
             errors[machine] = DeployError(" Also, ".join(problems))
     raise_for({machine: errors[machine] for machine in machines if machine in errors}, UNCHANGED)

@@ -59,8 +59,9 @@ async def wait_for_other_machines(machines: Sequence[Machine], needed: int) -> N
             return
         if time.monotonic() > deadline:
             raise DeployError(
-                f"Kairos is installed, but has found no cluster, and a new one needs {needed} machines. Deploy the "
-                "others. If the cluster exists, allow TCP and UDP port 7373 between its nodes and these machines."
+                f"Kairos is installed, but has found no cluster, and a new cluster needs {needed} machines. Deploy "
+                "the other machines. If the cluster exists, allow TCP and UDP port 7373 between its nodes and these "
+                "machines."
             )
         await asyncio.sleep(POLL)
 

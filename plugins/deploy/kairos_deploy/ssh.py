@@ -80,7 +80,9 @@ class Connection:
                         return
                 raise _login_error(self.destination, Output(await master.wait(), "", await errors))
         except (TimeoutError, ValueError):  # ValueError: an endless line
-            raise DeployError(f"the login gave no shell. Check that this works: ssh {self.destination} id") from None
+            raise DeployError(
+                f"the SSH login did not start a shell. Check that this works: ssh {self.destination} id"
+            ) from None
 
     async def close(self) -> None:
         await self._stack.aclose()
@@ -149,11 +151,15 @@ def _chunks(file: Path) -> Iterator[bytes]:
 def _login_error(destination: str, output: Output) -> DeployError:
     text = output.stderr
     if "IDENTIFICATION HAS CHANGED" in text:
-        return DeployError(f"its host key has changed. For the details, run: ssh {destination}")
+        return DeployError(f"the machine's SSH host key has changed. For the details, run: ssh {destination}")
     if "Host key verification failed" in text:
-        return PromptNeededError(f"its host key is unknown. Check and accept it once: ssh {destination}")
+        return PromptNeededError(f"the machine's SSH host key is unknown. Check and accept it once: ssh {destination}")
     if re.search(r"Permission denied \(.*(password|keyboard-interactive)", text):
-        return PromptNeededError(f"it asks for a password. Install your SSH key there: ssh-copy-id {destination}")
+        return PromptNeededError(
+            f"the machine asks for a password. Install your SSH key on it: ssh-copy-id {destination}"
+        )
     if "Permission denied (" in text:
-        return PromptNeededError("it accepts none of your SSH keys. Check the user name, and load the key: ssh-add")
+        return PromptNeededError(
+            "the machine accepts none of your SSH keys. Check the user name, and load the key: ssh-add"
+        )
     return DeployError(f"cannot log in: {output.reason.rstrip('.')}. Check that this works: ssh {destination} id")

@@ -79,9 +79,9 @@ def test_a_single_node_does_not_wait_for_a_second_one() -> None:
     [
         (["--masters=2"], "Choose an odd number"),
         (["--nodes=2", "--masters=3"], "need at least 3 machines"),
-        (["--engine=k0s", "--k3s-version=stable"], "does not apply to k0s"),
+        (["--engine=k0s", "--k3s-version=stable"], "does not apply to the k0s engine"),
         (["--engine=k3z"], "k3z"),
-        (["--k3s-version=nightly"], "Or name a version"),
+        (["--k3s-version=nightly"], "give an exact version"),
         (["--engine=kubeadm", "--name=a\nb: c"], "not a valid name"),
         (["--release-url=https://mirror.example"], "needs --cloud-init"),
     ],

@@ -45,6 +45,6 @@ async def test_a_failed_master_ends_the_wait_with_its_escaped_message(capsys: py
 
 
 async def test_too_few_machines_for_a_new_cluster_are_reported() -> None:
-    with pytest.raises(DeployError, match="a new one needs 2 machines"):
+    with pytest.raises(DeployError, match="a new cluster needs 2 machines"):
         await readiness.wait_for_other_machines([Reporting("alone", phase="discovering")], 2)
     await readiness.wait_for_other_machines([Reporting("added", cluster_id="one")], 2)

@@ -36,7 +36,7 @@ def decode(data: bytes) -> Value:
     """Decode exactly one value, in linear time. Raises ValueError for any other input."""
     value, end = _read(data, 0, 0)
     if end != len(data):
-        raise ValueError(f"{len(data) - end} bytes follow the value")
+        raise ValueError(f"{len(data) - end} unexpected bytes follow the bencoded value")
     return value
 
 
@@ -44,17 +44,17 @@ def _read(data: bytes, at: int, depth: int) -> tuple[Value, int]:
     kind = data[at : at + 1]
     if kind in (b"l", b"d"):
         if depth >= MAX_DEPTH:
-            raise ValueError(f"nested deeper than {MAX_DEPTH} levels")
+            raise ValueError(f"the bencoded value is nested deeper than {MAX_DEPTH} levels")
         items, end = _read_items(data, at + 1, depth + 1)
         return (items if kind == b"l" else _paired(items)), end
     if kind == b"i":
         number = _INTEGER.match(data, at)
         if number is None:
-            raise ValueError(f"invalid integer at byte {at}")
+            raise ValueError(f"invalid bencoded integer at byte {at}")
         return int(number[1]), number.end()
     length = _LENGTH.match(data, at)
     if length is None or (end := length.end() + int(length[1])) > len(data):
-        raise ValueError(f"invalid value at byte {at}")
+        raise ValueError(f"invalid bencoded value at byte {at}")
     return data[length.end() : end], end
 
 
@@ -70,5 +70,5 @@ def _paired(items: list[Value]) -> dict[bytes, Value]:
     """Make a dictionary from a list of alternating keys and values. Raises ValueError unless the keys ascend."""
     keys = [key for key in items[::2] if isinstance(key, bytes)]
     if len(keys) * 2 != len(items) or any(one >= other for one, other in pairwise(keys)):
-        raise ValueError("invalid dictionary: its keys must be strings in ascending order")
+        raise ValueError("invalid bencoded dictionary: its keys must be strings in ascending order")
     return dict(zip(keys, items[1::2], strict=True))

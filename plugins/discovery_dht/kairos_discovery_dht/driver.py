@@ -91,7 +91,12 @@ class DhtDriver:
             return [nat]
         message = f"no reply from {', '.join(self._bootstrap)}, so peers in other networks cannot be found"
         return [
-            Finding("DHT", Severity.NOTE, message, "run a relay or an agent at that address, and allow UDP to its port")
+            Finding(
+                "DHT",
+                Severity.NOTE,
+                message,
+                "run a Kairos relay or agent at the DHT bootstrap address, and allow UDP to its port",
+            )
         ]
 
     @property

@@ -106,7 +106,7 @@ def decode_message(data: bytes) -> Message:
             found = read(transaction, message) if read is not None else None
             if found is not None:
                 return found
-    raise ProtocolError(DhtDrop.MALFORMED, "the message is not a query, reply or error")
+    raise ProtocolError(DhtDrop.MALFORMED, "the DHT message is not a query, reply or error")
 
 
 def _query(transaction: bytes, message: Mapping[bytes, Value]) -> Query | None:

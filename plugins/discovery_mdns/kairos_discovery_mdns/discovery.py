@@ -100,10 +100,14 @@ class MdnsDiscovery(Discovery):
     def _read_and_log_lan(self) -> Lan:
         lan = self._read_lan()
         if lan.names:
-            log.info("announcing by mDNS on %s", ", ".join(lan.names))
+            log.info("announcing this node by mDNS on %s", ", ".join(lan.names))
         else:
             wanted = ", ".join(self._interfaces) or "a local network"
-            log.warning("no interface for mDNS yet (wanted: %s); waiting for one that is up with an address", wanted)
+            log.warning(
+                "no network interface is usable for mDNS yet (wanted: %s); waiting for one that is up and has an "
+                "address",
+                wanted,
+            )
         return lan
 
     async def _rotate(self, beacon: DiscoveryHost, responder: Responder) -> None:

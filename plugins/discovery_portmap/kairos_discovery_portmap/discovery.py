@@ -36,7 +36,7 @@ class PortmapDiscovery(Discovery):
         """
         if not is_allowed(os.environ):
             self._objection = f"disabled by {VARIABLE}"
-            log.info("not requesting port forwarding: %s", self._objection)
+            log.info("not requesting port forwarding from the router: %s", self._objection)
             await asyncio.Event().wait()
         from kairos_discovery_portmap.session import Session  # noqa: PLC0415 - not loaded if port mapping is disabled
 
@@ -63,7 +63,9 @@ class PortmapDiscovery(Discovery):
 
     def examine(self) -> Sequence[Finding]:
         if self._objection:
-            return [Finding("router", Severity.OK, f"port forwarding is not requested: {self._objection}")]
+            return [
+                Finding("router", Severity.OK, f"port forwarding is not requested from the router: {self._objection}")
+            ]
         return [_finding(self._session)] if self._session is not None else []
 
 
@@ -78,7 +80,7 @@ def _finding(session: Session) -> Finding:
         message = f"{router} forwards {listed} to this machine, by {client.protocol}"
         if any(is_private(external.host) for external in ports):
             remedy = "disable NAT on one of the two routers, or also forward the ports on the outer router"
-            return Finding("router", Severity.NOTE, f"{message}; but it is behind another NAT itself", remedy)
+            return Finding("router", Severity.NOTE, f"{message}; but the router is behind another NAT itself", remedy)
         return Finding("router", Severity.OK, message)
     if client.refusal:
         remedy = "allow port mapping on the router, or forward the ports manually"

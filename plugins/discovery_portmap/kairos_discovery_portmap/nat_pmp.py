@@ -49,5 +49,7 @@ def decode_response(data: bytes) -> Response:
     if refusal:
         return Response(epoch, refusal)
     if opcode != _RESPONSE | _ADDRESS or len(body) < 4:
-        raise ProtocolError(PortmapDrop.MALFORMED, "the response has neither an address nor a mapping")
+        raise ProtocolError(
+            PortmapDrop.MALFORMED, "the router's NAT-PMP response has neither an address nor a port mapping"
+        )
     return Response(epoch, host=str(IPv4Address(body[:4])))

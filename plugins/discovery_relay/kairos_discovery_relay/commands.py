@@ -117,7 +117,9 @@ def relay(
     bounds = Limits(connections=connections, rate=rate, memory=memory, **limits)
     dht = None if no_dht else load_dht_node()
     if dht is None and not no_dht:
-        log.warning("no DHT: kairos-discovery-dht is missing or too old. Install it, or use --no-dht")
+        log.warning(
+            "the relay cannot run a DHT node: kairos-discovery-dht is missing or too old. Install it, or use --no-dht"
+        )
     asyncio.run(run_relay(Listen(PORT, listen, tls, dht), bounds, metrics))
 
 

@@ -172,8 +172,8 @@ class K0sEngine(Engine):
             return
         if program is None:
             raise EngineError(
-                f"the k0s binary is missing, and only it can clean up {data}. Put k0s back "
-                "into /usr/local/bin; or delete that directory after a reboot, when nothing is mounted there."
+                f"the k0s binary is missing, and is needed to clean up {data}. Put k0s back into /usr/local/bin; or "
+                "delete that directory after a reboot, when nothing is mounted in it."
             )
         try:
             await reset(program, str(data))
@@ -249,7 +249,7 @@ class K0sEngine(Engine):
         """Move a former master's etcd data aside. With that data, k0s could not join as a master again."""
         self._disk.remove(TOKENS)
         if retired := self._disk.retire(f"{data_directory}/etcd"):
-            _log.warning("this machine is a worker now; the data of its etcd is kept in %s", retired)
+            _log.warning("this machine is a worker now; its old etcd data is kept in %s", retired)
 
     def _remove_files(self, state: DiskState) -> None:
         """Remove the remaining files that Kairos created: binary, tokens, log and saved state."""

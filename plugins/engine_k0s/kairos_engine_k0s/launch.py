@@ -236,7 +236,7 @@ def _check_join(plan: NodePlan, *, joins: bool) -> None:
     # If the plan has a join, the token is missing only with replace_args, which is deliberate.
     if plan.role in (Role.WORKER, Role.HA) and plan.join is None and not joins:
         raise EngineError(
-            f"{plan.role} needs a join token; none was received or configured. Wait for a "
+            f"a node with the role {plan.role} needs a join token; none was received or configured. Wait for a "
             f"master, or set --token-file in the args of {'k0s-worker' if plan.role is Role.WORKER else 'k0s'}."
         )
 
@@ -266,12 +266,12 @@ def _manifests(plan: NodePlan, launch: Launch) -> tuple[File, ...]:
     for manifest in plan.attachment.manifests if plan.role.is_master else ():
         if "/" in manifest.name or not manifest.name.endswith(".yaml"):
             raise EngineError(
-                f"{manifest.name!r} is not a valid manifest name: k0s reads *.yaml of one directory. Rename it in the "
-                "network plugin that provides it."
+                f"{manifest.name!r} is not a valid manifest name: k0s reads only *.yaml files, without "
+                "subdirectories. Rename it in the network plugin that provides it."
             )
         if manifest.static_pod and not (launch.runs_pods and static_pods):
             raise EngineError(
-                f"{manifest.name} is a static pod, and with these k0s.args no kubelet reads it. Set "
+                f"the manifest {manifest.name} is a static pod, and with the current k0s.args no kubelet runs it. Set "
                 "kubevip.static_pod: false; kube-vip then runs as a DaemonSet."
             )
         directory = static_pods if manifest.static_pod else f"{data}/manifests/{STACK}"

@@ -38,8 +38,9 @@ def check_data(disk: Disk, launch: Launch, plan: NodePlan) -> None:
     data = launch.data_directory
     if has_joined:
         raise EngineError(
-            f"{data}/{_CA_KEY} is gone, and k0s would create another certificate authority. Restore {data}/pki from a "
-            f"backup. If other masters are running, you can delete {data} instead, and this master rejoins them."
+            f"the CA key {data}/{_CA_KEY} is missing, so k0s would create a new certificate authority. Restore "
+            f"{data}/pki from a backup. If other masters are running, you can delete {data} instead, and this master "
+            "rejoins them."
         )
     if launch.is_first and plan.rejoin is None:
         raise EngineError(

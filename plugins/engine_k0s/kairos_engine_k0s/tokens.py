@@ -108,7 +108,7 @@ def _kubeconfig(token: str) -> str:
     except zlib.error:
         raise ValueError("it is not gzipped") from None
     if not unpacking.eof:
-        raise ValueError(f"it is cut off, or larger than {MAX_TOKEN} bytes")
+        raise ValueError(f"the k0s join token is cut off, or larger than {MAX_TOKEN} bytes")
     return text.decode()
 
 

@@ -38,9 +38,14 @@ def examine_users(disk: Disk, launch: Launch) -> Finding:
     """Check that a controller's users exist. Raises EngineError."""
     missing = " ".join(_missing(disk, launch))
     if not missing:
-        return Finding("k0s users", Severity.OK, "k0s has its system users")
+        return Finding("k0s users", Severity.OK, "the system users that k0s needs exist")
     remedy = f"with k0s 1.34 or later: for u in {missing}; do useradd --system $u; done; kairos engine restart"
-    return Finding("k0s users", Severity.NOTE, f"parts of k0s run as root, since users are missing: {missing}", remedy)
+    return Finding(
+        "k0s users",
+        Severity.NOTE,
+        f"parts of k0s run as root, because these system users are missing: {missing}",
+        remedy,
+    )
 
 
 def _missing(disk: Disk, launch: Launch) -> list[str]:

@@ -14,7 +14,7 @@ Make = Callable[..., str]
 
 @pytest.mark.parametrize(
     ("role", "reason"),
-    [(Role.NONE, "nothing to apply"), (Role.WORKER, "Wait for a master"), (Role.HA, "Wait for a master")],
+    [(Role.NONE, "runs no Kubernetes"), (Role.WORKER, "Wait for a master"), (Role.HA, "Wait for a master")],
 )
 def test_an_invalid_engine_plan_is_refused_with_the_reason(role: Role, reason: str) -> None:
     with pytest.raises(EngineError, match=reason):

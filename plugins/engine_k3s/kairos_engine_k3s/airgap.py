@@ -44,8 +44,8 @@ def copy_verified(file: Path, draft: Path, assets: Assets, stopped: threading.Ev
     except OSError as error:
         _discard(draft)
         raise EngineError(
-            f"cannot copy {file} to {draft.parent}: {error.strerror}. "
-            "Set k3s.install.source to a k3s binary, or to a directory that holds one, or its images."
+            f"cannot copy {file} to {draft.parent}: {error.strerror}. Set k3s.install.source to a k3s binary, or to a "
+            "directory that holds the binary or the k3s images."
         ) from None
     except EngineError:
         _discard(draft)
@@ -53,8 +53,8 @@ def copy_verified(file: Path, draft: Path, assets: Assets, stopped: threading.Ev
     if expected not in (None, found):
         _discard(draft)
         raise InvalidReleaseError(
-            f"{file} is damaged: its SHA-256 is {found}, {assets.sums} beside it says {expected}. "
-            "Copy both files again."
+            f"{file} is damaged: its SHA-256 is {found}, but the checksum file {assets.sums} says {expected}. Copy "
+            "both files again."
         )
 
 
@@ -76,7 +76,9 @@ def copy_images(archive: Path, data_directory: str, disk: Disk, assets: Assets, 
         draft.replace(path)
     except OSError as error:
         _discard(draft)
-        raise EngineError(f"cannot put {archive} into {path.parent}: {error.strerror}. Is it read-only?") from None
+        raise EngineError(
+            f"cannot put {archive} into {path.parent}: {error.strerror}. Is the directory read-only?"
+        ) from None
     if ours and ours != target:
         disk.remove(ours)
 
@@ -103,7 +105,7 @@ def _copy(file: Path, draft: Path, stopped: threading.Event) -> str:
     with open(descriptor, "wb") as output, file.open("rb") as original:
         while chunk := original.read(1 << 20):
             if stopped.is_set():
-                raise EngineError("the copy was cancelled because the agent is stopping.")
+                raise EngineError("copying the k3s files was cancelled because the agent is stopping.")
             digest.update(chunk)
             output.write(chunk)
         output.flush()

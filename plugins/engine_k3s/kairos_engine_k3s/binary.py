@@ -77,7 +77,7 @@ def put_program(draft: Path, disk: Disk) -> str:
         draft.replace(target)
         _sync(target.parent)
     except OSError as error:
-        raise EngineError(f"cannot put k3s into {target}: {error.strerror}. Is it read-only?") from None
+        raise EngineError(f"cannot put k3s into {target}: {error.strerror}. Is the file system read-only?") from None
     return str(target)
 
 

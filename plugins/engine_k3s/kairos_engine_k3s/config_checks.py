@@ -43,7 +43,12 @@ def _replaced(launches: Sequence[Launch]) -> Iterator[Finding]:
     names = [name for name in _OURS if name in configured]
     if names:
         message = f"config.yaml sets {', '.join(names)}, which overrides the values from Kairos"
-        yield Finding("k3s' own file", Severity.NOTE, message, "remove these keys unless this is intended")
+        yield Finding(
+            "k3s' own file",
+            Severity.NOTE,
+            message,
+            "remove these keys from k3s' config.yaml, unless you want to override Kairos",
+        )
 
 
 def _removed(launches: Sequence[Launch]) -> Iterator[Finding]:
@@ -51,7 +56,7 @@ def _removed(launches: Sequence[Launch]) -> Iterator[Finding]:
     given |= {"cluster-secret" for launch in launches if "K3S_CLUSTER_SECRET" in launch.environment}
     for name, remedy in REMOVED.items():
         if name in given:
-            yield Finding("k3s flags", Severity.NOTE, f"current k3s releases no longer have --{name}", remedy)
+            yield Finding("k3s flags", Severity.NOTE, f"current k3s releases no longer have the flag --{name}", remedy)
 
 
 def _ranges(launches: Sequence[Launch]) -> Iterator[Finding]:
@@ -71,7 +76,12 @@ def _families(launches: Sequence[Launch]) -> Iterator[Finding]:
         is_default = not all(map(launch.of_cluster, _RANGES))  # a default range has one family, that of the node
         if len(pods) != len(services) or (pods != services and not is_default):
             message = "--cluster-cidr and --service-cidr have different IP families: k3s will not start"
-            yield Finding("dual stack", Severity.WRONG, message, "give both flags an IPv4 and an IPv6 network")
+            yield Finding(
+                "dual stack",
+                Severity.WRONG,
+                message,
+                "give both --cluster-cidr and --service-cidr an IPv4 and an IPv6 network",
+            )
             return
 
 
@@ -100,7 +110,7 @@ def _critical(launches: Sequence[Launch]) -> Iterator[Finding]:
     names = [*given, *(["--agent-token"] if own else [])]
     if names:
         message = f"all masters must have the same {' '.join(names)}: k3s refuses one that differs"
-        yield Finding("k3s flags", Severity.NOTE, message, "compare k3s.args of the masters")
+        yield Finding("k3s flags", Severity.NOTE, message, "check that k3s.args is the same on all masters")
 
 
 def _registry(root: Path, launches: Sequence[Launch]) -> Iterator[Finding]:

@@ -151,7 +151,7 @@ class Downloader:
                 _log.info("fetching %s again in %.0f s: %s", url, pause, error)
                 self._stopped.wait(pause)
                 self._check_cancelled()
-        raise AssertionError("the last pause is None")
+        raise AssertionError("the download retry loop ended without a result; this is a bug")
 
     @contextmanager
     def _opened(
@@ -180,7 +180,9 @@ class Downloader:
         for chunk in self._chunks(response, deadline):
             data += chunk
             if len(data) > LARGEST_TEXT:
-                raise EngineError(f"{url} has more than {LARGEST_TEXT >> 10} kB: it is not a k3s release file.")
+                raise EngineError(
+                    f"the file at {url} has more than {LARGEST_TEXT >> 10} kB: it is not a k3s release file."
+                )
         return data.decode(errors="replace")
 
     def _chunks(self, response: Any, deadline: float) -> Iterator[bytes]:
@@ -189,7 +191,7 @@ class Downloader:
         while True:
             self._check_cancelled()
             if time.monotonic() > deadline:
-                raise _TransientError(f"it took too long; {received} bytes were received in the last attempt")
+                raise _TransientError(f"the download took too long; {received} bytes were received in the last attempt")
             with _reading():
                 chunk = response.read1(1 << 16)
             if not chunk:
@@ -227,7 +229,9 @@ class _Redirects(HTTPRedirectHandler):
         fp.close()  # otherwise urllib reads the whole body, which may be endless
         scheme = urlsplit(newurl).scheme
         if scheme not in ("https", req.type):
-            raise _PermanentError(f"it redirects from {req.type} to {scheme}, which is not followed")
+            raise _PermanentError(
+                f"the server redirects from {req.type} to {scheme}, and Kairos does not follow such redirects"
+            )
         return super().redirect_request(req, fp, code, msg, headers, newurl)
 
 

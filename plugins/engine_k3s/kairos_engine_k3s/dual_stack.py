@@ -42,6 +42,7 @@ def node_addresses(node_ip: str, ipv6: str | None, cluster_cidr: str) -> str:
     if ipv6 is None:
         raise EngineError(
             "--cluster-cidr has an IPv6 network, but the node's interface has no global IPv6 address. Set "
-            "p2p.vpn.ipv6: true, or without the VPN give the interface an IPv6 address, or remove the IPv6 networks."
+            "p2p.vpn.ipv6: true, or remove the IPv6 networks. If you do not use the VPN, give the interface an IPv6 "
+            "address."
         )
     return ",".join(ipv6 if family == 6 else node_ip for family in families)

@@ -35,7 +35,7 @@ def _selinux(root: Path, program: str | None) -> Finding:
         return Finding(
             "SELinux", Severity.NOTE, message, f"chcon -t {_LABEL} {shlex.quote(program)}; kairos engine restart"
         )
-    return Finding("SELinux", Severity.OK, "enforcing, with the policy for k3s")
+    return Finding("SELinux", Severity.OK, "SELinux is enforcing, and the policy for k3s is installed")
 
 
 def _is_enforcing(root: Path) -> bool:

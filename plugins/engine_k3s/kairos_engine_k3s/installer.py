@@ -63,7 +63,7 @@ class Installer:
         if install.is_download:
             return await self._downloaded()
         raise EngineError(
-            f"{install.source} holds no k3s (neither {self._assets.program} nor k3s). Put it there, or set "
+            f"{install.source} holds no k3s binary (neither {self._assets.program} nor k3s). Add the binary, or set "
             "k3s.install.version or k3s.install.channel to download it."
         )
 
@@ -82,7 +82,7 @@ class Installer:
             return True
         if found != str(self._disk.path(PROGRAM)):
             raise EngineError(
-                f"{found} is k3s {reported}, and k3s.install.version is {self._install.version}. Kairos did not "
+                f"{found} is k3s {reported}, but k3s.install.version is {self._install.version}. Kairos did not "
                 "install it and will not change it. Remove or replace that file, or remove the setting."
             )
         return False

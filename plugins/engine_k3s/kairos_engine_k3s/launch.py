@@ -314,12 +314,12 @@ def _check_join(plan: NodePlan, launch: Launch) -> None:
     if needs_server and not server:
         alternative = " or an external database" if plan.role is Role.HA else ""
         raise EngineError(
-            f"{plan.role} needs a server to join{alternative}; none is elected or configured. "
+            f"a node with the role {plan.role} needs a server to join{alternative}; none is elected or configured. "
             "Wait for a master, or set K3S_URL in k3s-agent.env (a worker) or --server in k3s.args (a master)."
         )
     if (needs_server or (plan.role is Role.HA and plan.cluster_token is None)) and not token:
         raise EngineError(
-            f"{plan.role} needs the cluster's token; none was received or configured. Wait for a "
+            f"a node with the role {plan.role} needs the cluster's token; none was received or configured. Wait for a "
             "master, or set K3S_TOKEN in the env of k3s-agent (a worker) or k3s (a master)."
         )
 

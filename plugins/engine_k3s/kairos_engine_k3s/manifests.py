@@ -27,8 +27,8 @@ def manifest_files(
     for manifest in plan.attachment.manifests if plan.role.is_master else ():
         if "/" in manifest.name or not manifest.name.endswith((".yaml", ".yml", ".json")):
             raise EngineError(
-                f"{manifest.name!r} is not a valid manifest name: k3s reads *.yaml, *.yml and *.json of one "
-                "directory. Rename it in the network plugin that provides it."
+                f"{manifest.name!r} is not a valid manifest name: k3s reads only *.yaml, *.yml and *.json files, "
+                "without subdirectories. Rename it in the network plugin that provides it."
             )
         directory = _STATIC if manifest.static_pod else _DEPLOYED
         content = manifest.content_for(api_port, kubeconfig=kubeconfig)

@@ -103,7 +103,9 @@ def checked_channel(value: str) -> str:
 def checked_mirror_url(value: str) -> str:
     """Validate and return a mirror URL. The ValueError omits the URL, which may contain credentials."""
     if "@" in value:  # anywhere: a password may hold a slash, too
-        raise ValueError("a URL with a login in it would show in logs; use a mirror that needs none")
+        raise ValueError(
+            "the URL contains a user name or password, which would show in logs; use a mirror that needs no login"
+        )
     if value and not _PLACE.match(value):
         raise ValueError("expected an https, http or file URL without ? and #, like https://mirror.example/k3s")
     return value

@@ -39,9 +39,9 @@ class Install(Settings):
 
     def __post_init__(self) -> None:
         if self.version and self.channel:
-            raise ValueError(f"version {self.version} and channel {self.channel} exclude each other; set one of them")
+            raise ValueError(f"version {self.version} and channel {self.channel} cannot both be set; set one of them")
         if self.channel_url and not self.is_download:
-            raise ValueError("channel_url has no effect alone; set channel too, for example stable")
+            raise ValueError("channel_url has no effect without channel; set channel too, for example stable")
 
     @property
     def is_download(self) -> bool:

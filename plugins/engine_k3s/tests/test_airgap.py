@@ -83,7 +83,7 @@ def test_a_file_without_a_checksum_is_copied_unverified(release: Path, draft: Pa
 
 def test_a_copy_with_a_wrong_checksum_is_deleted(release: Path, draft: Path) -> None:
     add_sum(release, "k3s", "0" * 64)
-    with pytest.raises(InvalidReleaseError, match=r"k3s is damaged: .*sha256sum-amd64\.txt beside it says 000"):
+    with pytest.raises(InvalidReleaseError, match=r"k3s is damaged: .*sha256sum-amd64\.txt says 000"):
         copy(release / "k3s", draft)
     assert not draft.exists()
 

@@ -227,7 +227,7 @@ def test_a_download_from_a_slow_server_succeeds(releases: Releases, part: Path) 
 
 def test_a_download_that_times_out_keeps_the_partial_file(releases: Releases, part: Path) -> None:
     releases.wait = 0.05
-    with pytest.raises(EngineError, match="it took too long"):
+    with pytest.raises(EngineError, match="the download took too long"):
         downloader(total=0.2).file(f"{releases.url}/k3s", part, DIGEST, ADVICE)
     assert CONTENT.startswith(part.read_bytes())
     assert part.stat().st_size >= 1000
@@ -284,7 +284,7 @@ def test_a_redirect_from_https_to_http_is_not_followed(tmp_path: Path, monkeypat
         plain.files["/text"] = releases.files["/text"] = b"hello"
         releases.redirects |= {"/away": f"{plain.url}/text", "/here": f"{releases.url}/text"}
         assert downloader().text(f"{releases.url}/here", ADVICE) == "hello"
-        with pytest.raises(EngineError, match="redirects from https to http, which is not followed"):
+        with pytest.raises(EngineError, match="redirects from https to http, and Kairos does not follow"):
             downloader().text(f"{releases.url}/away", ADVICE)
         assert plain.asked == []
 

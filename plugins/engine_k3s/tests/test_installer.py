@@ -203,7 +203,7 @@ async def test_k3s_is_downloaded_if_only_its_images_are_local(disk: Disk, releas
     source = tmp_path / "source"
     source.mkdir()
     (source / "k3s-airgap-images-amd64.tar.zst").write_bytes(b"images")
-    with pytest.raises(EngineError, match=r"holds no k3s .*Put it there"):
+    with pytest.raises(EngineError, match=r"holds no k3s .*Add the binary"):
         await made(disk, source=source).provide_program()
     engine = made(disk, releases, source=source, version=NEW)
     await engine.provide_program()

@@ -12,7 +12,7 @@ from kairos_core import Attachment, EngineError, Home, Join, Manifest, NodePlan,
 @pytest.mark.parametrize(
     ("role", "reason"),
     [
-        (Role.NONE, "nothing to apply"),
+        (Role.NONE, "runs no Kubernetes"),
         (Role.WORKER, "Wait for a master"),
         (Role.HA, "Wait for a master"),
     ],

@@ -123,7 +123,7 @@ def test_a_mirror_url_with_credentials_is_refused_without_showing_them() -> None
 @pytest.mark.parametrize(
     ("values", "message"),
     [
-        ({"version": "v1.31.4+k3s1", "channel": "stable"}, "exclude each other; set one"),
+        ({"version": "v1.31.4+k3s1", "channel": "stable"}, "cannot both be set; set one"),
         ({"channel_url": "https://mirror.example"}, "set channel too"),
         ({"version": "latest"}, "is not a valid k3s version"),
         ({"url": "ftp://mirror.example"}, "expected an https, http or file URL"),

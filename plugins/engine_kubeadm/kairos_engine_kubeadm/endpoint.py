@@ -61,7 +61,7 @@ class ApiEndpoint:
         self._kernel.want("endpoint", DesiredState(tables={TABLE: rules(server)}))
         await self._kernel.load_tables()
         if reason := self._kernel.table_failures.get(TABLE):
-            raise EngineError(f"cannot redirect the control plane endpoint: {reason}")
+            raise EngineError(f"cannot redirect the control plane endpoint to an API server: {reason}")
         if server != self.current:
             _log.info("this node uses the API server at %s", server or "localhost")
             self._disk.write(File(_CURRENT, str(server or "")))

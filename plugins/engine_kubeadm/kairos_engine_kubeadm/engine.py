@@ -158,7 +158,10 @@ class KubeadmEngine(Engine):
             return JoinSecrets.of_master(record.secret if record and record.secret else token_hex(32))
         secrets = JoinSecrets.of_plan(plan)
         if plan.role.is_master and not secrets.secret:
-            raise EngineError("this master has only the workers' join token. Wait until a master shares its own.")
+            raise EngineError(
+                "this new master cannot join yet: it has only the workers' join token. Wait until a running master "
+                "shares the masters' token."
+            )
         return secrets
 
     def _pods(self) -> PodNetworks | None:
@@ -178,7 +181,10 @@ def _check(plan: NodePlan) -> None:
     if plan.datastore is not None:
         raise EngineError("the kubeadm engine does not support an external database. Remove p2p.auto.ha.external_db.")
     if plan.join is None and plan.role in (Role.WORKER, Role.HA):
-        raise EngineError(f"{plan.role} needs a master to join. The kubeadm engine needs automatic roles to find one.")
+        raise EngineError(
+            f"a node with the role {plan.role} needs a master to join, but none is known. The kubeadm engine can find "
+            "a master only with automatic roles."
+        )
 
 
 def _identity(plan: NodePlan, secrets: JoinSecrets) -> tuple[object, ...]:

@@ -34,7 +34,9 @@ async def remove_member(disk: Disk, hosts: Sequence[str], name: str, addresses: 
             reason = f"{host}: {str(error) or 'no answer'}"
         else:
             return
-    raise EngineError(f"cannot remove {name} from etcd, which needs more than half of the masters ({reason})")
+    raise EngineError(
+        f"cannot remove {name} from etcd, which needs more than half of the masters to be running ({reason})"
+    )
 
 
 async def _call(disk: Disk, host: str, verb: str, body: dict[str, Any]) -> Any:

@@ -92,6 +92,6 @@ def _check_master(plan: NodePlan, record: Membership, found: FoundFiles) -> None
         raise EngineError(f"this master has lost its files in /etc/kubernetes. Restore them, or {rejoin}")
     if record.address != plan.attachment.node_ip:
         raise EngineError(
-            f"this master's address changed from {record.address} to {plan.attachment.node_ip}. "
-            f"Give it the old one again, or {rejoin}"
+            f"this master's address changed from {record.address} to {plan.attachment.node_ip}. Give the machine its "
+            f"old address again, or {rejoin}"
         )

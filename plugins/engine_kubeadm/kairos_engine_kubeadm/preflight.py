@@ -53,7 +53,12 @@ def _runtime(root: Path) -> Finding:
             if (root / name).is_socket():
                 return Finding("container runtime", Severity.OK, f"its socket is /{name}")
         except PermissionError:
-            return Finding("container runtime", Severity.NOTE, f"only root can check /{name}", "run this as root")
+            return Finding(
+                "container runtime",
+                Severity.NOTE,
+                f"only root can check the container runtime's socket /{name}",
+                "run this as root",
+            )
     remedy = "install containerd, and run: systemctl enable --now containerd"
     return Finding("container runtime", Severity.WRONG, "neither containerd nor CRI-O is running", remedy)
 

@@ -45,7 +45,7 @@ def require(name: str, root: Path = Path("/")) -> str:
     program = find(name, root)
     if program is None:
         raise EngineError(
-            f"{name} is not installed. Install {PROGRAMS[name]}; `kairos doctor` lists all that is missing."
+            f"{name} is not installed. Install {PROGRAMS[name]}; `kairos doctor` lists all missing programs."
         )
     return program
 

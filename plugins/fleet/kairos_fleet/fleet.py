@@ -56,7 +56,7 @@ class Fleet:
         """Answer the request of a peer. Raises KairosError."""
         handler = self.handlers.get(str(request.get("request")))
         if handler is None:
-            raise FleetError("this version of Kairos does not know the request. Upgrade it")
+            raise FleetError("the Kairos version on this machine does not know the request. Upgrade Kairos")
         return await handler(stream, request)
 
     async def poll(self, name: str, start: Callable[[], Coroutine[Any, Any, Any]]) -> Message:

@@ -60,7 +60,10 @@ async def fleet_of(node: JobHost | Control) -> Fleet:
     """Return the parts of this plugin on a node. Raises FleetError if the job `fleet` does not run there."""
     job = node.job(NAME)
     if not isinstance(job, FleetJob):
-        raise FleetError("this agent does not run the job 'fleet'. Add it to p2p.plugins.jobs, and restart the agent")
+        raise FleetError(
+            "this agent does not run the job 'fleet', which this command needs. Add the job to p2p.plugins.jobs, and "
+            "restart the agent"
+        )
     await asyncio.sleep(0)  # another job may have been started just before this one
     return job.open()
 

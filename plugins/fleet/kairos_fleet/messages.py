@@ -32,7 +32,7 @@ async def send(stream: Stream, data: bytes | Message) -> None:
         async with asyncio.timeout(TIMEOUT):
             await stream.send(data if isinstance(data, bytes) else json.dumps(data).encode())
     except TimeoutError:
-        raise TransportError(f"it accepted no data for {TIMEOUT:.0f} s") from None
+        raise TransportError(f"the peer accepted no data for {TIMEOUT:.0f} s") from None
 
 
 async def receive_bytes(stream: Stream, timeout: float | None = None) -> bytes:
@@ -41,7 +41,7 @@ async def receive_bytes(stream: Stream, timeout: float | None = None) -> bytes:
         async with asyncio.timeout(timeout or TIMEOUT):
             return await stream.receive()
     except TimeoutError:
-        raise TransportError(f"it sent nothing for {timeout or TIMEOUT:.0f} s") from None
+        raise TransportError(f"the peer sent nothing for {timeout or TIMEOUT:.0f} s") from None
 
 
 async def _receive(stream: Stream, timeout: float | None = None) -> Message:

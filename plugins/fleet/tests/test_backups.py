@@ -78,7 +78,7 @@ async def test_an_engine_without_a_datastore_causes_no_announcement_and_no_warni
     boss = await network.add("boss")
     boss.engine.datastore = lambda: None
     network.elect(boss)
-    with pytest.raises(FleetError, match="cannot back up its datastore"):
+    with pytest.raises(FleetError, match="cannot back up this cluster's datastore"):
         await boss.backups.request(0)
     assert (boss.published("fleet-backups"), boss.jobs["fleet"].examine(), boss.jobs["fleet"].metrics()) == ({}, (), ())
 

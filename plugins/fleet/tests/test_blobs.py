@@ -55,7 +55,7 @@ async def test_a_transfer_resumes_after_a_restart(network) -> None:
     [
         (lambda: lie, "does not match the hash"),
         (lambda: break_after(3, lie), "the stream has ended"),
-        (lambda: lambda message: message[:100], "a piece of the wrong size"),
+        (lambda: lambda message: message[:100], "with the wrong size"),
         (lambda: lambda message: b"[" * 100_000, "malformed"),
         (lambda: lambda message: b'{"error": "\\u001b[2J"}', r"liar: \?\[2J"),
     ],
@@ -92,7 +92,7 @@ async def test_the_error_names_each_absent_empty_or_silent_holder(network, monke
         await target.blobs.fetch(blob, [off.peer, empty.peer])
     monkeypatch.setattr(messages, "TIMEOUT", 0.05)
     silent.fleet.handlers["blob"] = lambda *_: asyncio.Future()
-    with pytest.raises(FleetError, match="silent: it sent nothing"):
+    with pytest.raises(FleetError, match="silent: the peer sent nothing"):
         await target.blobs.fetch(blob, [silent.peer])
 
 

@@ -77,7 +77,7 @@ def test_a_record_is_valid_only_with_its_masters_signature() -> None:
         (
             600,
             {"copies": (), "has_other_machines": False},
-            "note: the newest backup has no copy off the master, and no other machine can hold one",
+            "note: the newest backup has no copy off the master, and no other machine can store a copy",
         ),
         (600, {"error": "boss: full"}, "note: backups fail on boss: full"),
         (600, {"error": "boss: full", "newest": None}, "wrong: backups fail on boss: full"),

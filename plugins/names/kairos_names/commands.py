@@ -61,20 +61,23 @@ def add_name(name: str, addresses: tuple[str, ...], api: str | None) -> None:
         raise ControlError(f"cannot add {name!a}: {error}.") from None
     is_signed = name in Signer.signed_values(client, RECORDS)
     if not is_signed and any(member.name.lower() == name for member in _members(client)):
-        raise ControlError(f"cannot add {name!a}: a machine has this name. Choose another.")
+        raise ControlError(f"cannot add the DNS name {name!a}: a machine has this name. Choose another.")
     if not is_signed and len(_stored(client, RECORDS).keys() - {name}) >= MAX_RECORDS:
-        raise ControlError(f"cannot add {name!a}: there are {MAX_RECORDS} records. Remove one, or use a wildcard.")
+        raise ControlError(
+            f"cannot add {name!a}: the network already has the maximum of {MAX_RECORDS} DNS records. Remove one, or "
+            "use a wildcard."
+        )
     try:
         signer = Signer.find(client, f"change {name}.{DOMAIN}")
     except ControlError:
         if is_signed:
             raise
         signer = None
-        click.echo("Note: the operator's key is not on this machine, so any member can change this record.", err=True)
+        click.echo("Note: the operator key is not on this machine, so any member can change this DNS record.", err=True)
     if signer is not None:
         signer.set_value(RECORDS + name, addresses)
     client.put(addresses, "ledger", "values", RECORDS + name)  # older versions read only this
-    click.echo(f"{name}.{DOMAIN} is {', '.join(addresses)} on every machine with p2p.dns: true")
+    click.echo(f"{name}.{DOMAIN} resolves to {', '.join(addresses)} on every machine with p2p.dns: true")
 
 
 @group.command("remove")
@@ -87,7 +90,7 @@ def remove_name(name: str, api: str | None) -> None:
     stored = {*_stored(client, ""), *signed}
     key = next((key for key in (RECORDS + name, PATTERNS + name, RECORDS + _relative(name)) if key in stored), None)
     if key is None:
-        raise ControlError(f"there is no record named {name!a}. See: kairos name list")
+        raise ControlError(f"there is no DNS record named {name!a}. See: kairos name list")
     if key in signed:
         Signer.require(client, f"remove {name!a}").set_value(key, None)
     client.delete("ledger", "values", key)

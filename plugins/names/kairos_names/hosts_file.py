@@ -27,10 +27,12 @@ class HostsFile:
         """Write `lines` into Kairos' section of the hosts file, unless they are already there. Raises NetworkError."""
         try:
             if not self._acquire():
-                raise NetworkError(f"another agent or bridge of this machine keeps its names in {self.path}")
+                raise NetworkError(
+                    f"another Kairos agent or `kairos bridge` on this machine already writes host names to {self.path}"
+                )
             self._rewrite(lines)
         except OSError as error:
-            raise NetworkError(f"cannot write the names into {self.path}: {error.strerror}") from None
+            raise NetworkError(f"cannot write the machines' host names into {self.path}: {error.strerror}") from None
 
     def clear(self) -> bool:
         """Remove Kairos' lines from the hosts file unless it is locked. Return True on removal. Raises NetworkError."""
@@ -39,7 +41,8 @@ class HostsFile:
             return is_ours and self._rewrite(())
         except OSError as error:
             raise NetworkError(
-                f"cannot remove the names from {self.path}: {error.strerror}. Delete the lines that end with{MARK}"
+                f"cannot remove the machines' host names from {self.path}: {error.strerror}. Delete the lines that "
+                f"end with{MARK}"
             ) from None
         finally:
             self.release()

@@ -45,7 +45,10 @@ class PortRedirect:
         table = _PREFIX + re.sub(r"[^A-Za-z0-9]", "_", interface)
         await self._load({table: _commands(table, server)})
         if reason := self._kernel.table_failures.get(table):
-            raise NetworkError(f"phones get no DNS, because port {DNS_PORT} cannot be redirected to {server}: {reason}")
+            raise NetworkError(
+                f"WireGuard guests such as phones cannot use DNS, because port {DNS_PORT} cannot be redirected to "
+                f"{server}: {reason}"
+            )
 
     async def _load(self, tables: dict[str, str]) -> None:
         self._kernel.want("names", DesiredState(tables=tables))

@@ -29,7 +29,7 @@ async def routing_domain(root: Path, interface: str, server: Address) -> AsyncIt
         except KairosError:  # systemd accepts a port only since version 246; port 53 is redirected
             await _resolvectl("dns", interface, server.host)
     except KairosError as error:
-        logger.warning("wildcards do not resolve on this machine: %s", error)
+        logger.warning("wildcard DNS names do not resolve on this machine: %s", error)
     try:
         yield
     finally:

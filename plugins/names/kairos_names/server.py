@@ -44,7 +44,9 @@ class DnsServer:
                 udp.bind((address.host, address.port))
                 tcp = sockets.enter_context(socket.create_server((address.host, address.port)))
             except OSError as error:
-                raise NetworkError(f"cannot answer DNS at {address}: {os.strerror(error.errno or 0)}") from None
+                raise NetworkError(
+                    f"cannot start the DNS server at {address}: {os.strerror(error.errno or 0)}"
+                ) from None
             udp.setblocking(False)
             tcp.setblocking(False)
             self._start(self._receive(udp))

@@ -74,7 +74,7 @@ def _add_records(zone: Zone, records: Mapping[str, object]) -> None:
     for name in sorted(records)[:MAX_RECORDS]:
         try:
             if name in zone.names:
-                raise ValueError("a machine has this name")
+                raise ValueError("a machine already has this name")
             zone.names[name] = parse_record(name, records[name])
         except ValueError as error:
             zone.faults.append(f"the record {name!a} is ignored: {error}")
@@ -83,9 +83,11 @@ def _add_records(zone: Zone, records: Mapping[str, object]) -> None:
 def parse_record(name: str, addresses: object) -> tuple[str, ...]:
     """Validate a DNS record and return its addresses. Raises ValueError."""
     if not _is_host_name(name.removeprefix("*.")):
-        raise ValueError(f"a name has up to {MAX_NAME} letters, digits, hyphens and dots, like db or *.apps")
+        raise ValueError(
+            f"a DNS name must have at most {MAX_NAME} letters, digits, hyphens and dots, like db or *.apps"
+        )
     if not isinstance(addresses, list | tuple) or not 0 < len(addresses) <= MAX_ADDRESSES:
-        raise ValueError(f"a record has a list of 1 to {MAX_ADDRESSES} addresses")
+        raise ValueError(f"a DNS record must have a list of 1 to {MAX_ADDRESSES} addresses")
     return tuple(dict.fromkeys(map(_parse_address, addresses)))
 
 

@@ -63,7 +63,7 @@ def test_writing_the_hosts_file_preserves_its_symlink_and_mode(tmp_path: Path, h
     hosts.chmod(0o664)
     first, second = HostsFile(tmp_path), HostsFile(tmp_path)
     first.write(["10.1.0.1 a.kairos"])
-    with pytest.raises(NetworkError, match="another agent or bridge"):
+    with pytest.raises(NetworkError, match="another Kairos agent"):
         second.write(["10.9.0.1 a.kairos"])
     assert (second.clear(), first.clear()) == (False, True)
     assert (hosts.read_bytes(), hosts.is_symlink(), hosts.stat().st_mode & 0o777) == (ORIGINAL, True, 0o664)
@@ -93,7 +93,7 @@ async def test_an_unwritable_hosts_file_is_reported_until_it_is_writable(
 ) -> None:
     hosts.unlink()
     async with running(job := names(tmp_path), host):
-        await until(lambda: any("cannot write the names" in each.message for each in job.examine()))
+        await until(lambda: any("cannot write the machines' host names" in each.message for each in job.examine()))
         hosts.touch()
         host.stored["names/db"] = ["10.1.0.50"]
         host.wake()

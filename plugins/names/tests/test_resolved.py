@@ -71,7 +71,7 @@ async def test_no_dns_server_is_set_if_setting_the_routing_domain_fails(
 async def test_a_missing_resolvectl_is_a_warning(machine: Machine, caplog: pytest.LogCaptureFixture) -> None:
     (machine.root / "resolvectl").unlink()
     async with routing_domain(machine.root, "kairos0", SERVER):
-        assert "wildcards do not resolve on this machine" in caplog.text
+        assert "wildcard DNS names do not resolve on this machine" in caplog.text
 
 
 async def test_cancelling_the_job_reverts_the_dns_settings_of_the_interface(machine: Machine) -> None:

@@ -56,7 +56,7 @@ def _read(url: str) -> bytes:
                 if len(data) > MAX_SIZE:
                     raise NetworkError(f"the manifest at {url} has more than {MAX_SIZE >> 20} MB. {_ADVICE}")
                 if time.monotonic() > deadline:
-                    raise TimeoutError(f"not finished after {TIMEOUT:.0f} s")
+                    raise TimeoutError(f"the download was not finished after {TIMEOUT:.0f} s")
     except urllib.error.HTTPError as error:
         error.close()  # it holds the connection
         raise NetworkError(f"cannot fetch the manifest {url}: {error}. {_ADVICE}") from None

@@ -141,8 +141,8 @@ def environment_of(config: Mapping[str, Any]) -> dict[str, str]:
     for name in sorted(_ALWAYS_ON - (_OFF_WHEN_ROUTED if is_routed(variables) else set())):
         if variables.get(name, "true") != "true":
             raise ConfigError(
-                f"kubevip.config.{paths[name]} is {variables[name]}, but the elastic IP of the control plane needs it. "
-                "Remove it, or set kubevip.enable: false"
+                f"kubevip.config.{paths[name]} is {variables[name]}, but the elastic IP of the control plane needs "
+                "the value true. Remove the setting, or set kubevip.enable: false"
             )
     _check_mode(variables, paths)
     lease_of(variables)
@@ -205,7 +205,9 @@ def _leaves(config: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, 
 def _variable(path: str) -> str:
     wanted = path.lower()
     if wanted in _ELSEWHERE:
-        raise ConfigError(f"kubevip.config.{path} is set by Kairos: write {_ELSEWHERE[wanted]} instead")
+        raise ConfigError(
+            f"kubevip.config.{path} cannot be set, because Kairos sets it: use {_ELSEWHERE[wanted]} instead"
+        )
     known = _known()
     if wanted in known:
         return known[wanted]

@@ -44,8 +44,8 @@ def _configured_address(name: str, own: dict[str, Interface | None], eip: Ip) ->
     address = own[name]
     if address is None:
         raise NetworkError(
-            f"the interface {name!r} of kubevip.interface has no IPv{eip.version} address. "
-            "Wait for DHCP, or set an address: kube-vip adds the elastic IP beside it"
+            f"the interface {name!r} of kubevip.interface has no IPv{eip.version} address. Wait for DHCP, or set an "
+            "address: kube-vip adds the elastic IP only as a second address"
         )
     return address
 

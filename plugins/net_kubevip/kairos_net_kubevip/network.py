@@ -84,8 +84,8 @@ class KubeVip(Network):
         eip = self._settings.addresses[0]
         if own is not None and own.ip == eip:
             raise NetworkError(
-                f"kubevip.eip {eip} is the address of this machine's own {interface!r}. "
-                "Choose a free address of the LAN, outside the range of its DHCP server"
+                f"kubevip.eip {eip} is already the address of this machine's interface {interface!r}. Choose a free "
+                "address of the LAN, outside the range of its DHCP server"
             )
         # Once any node has claimed the address, the host that replies is one of our masters (after a restart, or when a
         # master joins). A routed address is never announced by ARP. Neither case needs a probe.

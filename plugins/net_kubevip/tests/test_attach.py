@@ -155,7 +155,9 @@ class TestOnALan:
         assert time.monotonic() - started < 2
 
     def test_the_machines_own_address_is_rejected_as_elastic_ip(self, lan, host) -> None:
-        with pytest.raises(NetworkError, match=r"10\.66\.0\.1 is the address of this machine's own 'eth0'"):
+        with pytest.raises(
+            NetworkError, match=r"10\.66\.0\.1 is already the address of this machine's interface 'eth0'"
+        ):
             lan[0].do(lambda: attach(host, eip="10.66.0.1"))
 
     def test_an_elastic_ip_held_by_this_master_is_not_used_as_the_node_ip(self, lan, host) -> None:

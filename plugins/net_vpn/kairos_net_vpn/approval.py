@@ -28,7 +28,7 @@ def approving(client: ApiClient, name: str, guest: dict[str, Any] | None) -> Ite
     if guest is not None:
         held = signer.book.get(GUEST, guest["key"])
         if held is not None and (other := held.body.get("name", name)) != name:
-            raise ConfigError(f"the public key is already used by the peer {other!r}. Generate a new key.")
+            raise ConfigError(f"the public key is already used by the WireGuard guest {other!r}. Generate a new key.")
         body = {"name": name, "routes": _networks(guest["routes"])}
         before = next((each.body for each in signer.book.of(GUEST).values() if each.body.get("name") == name), None)
         if before is None or "allow" in before:
@@ -58,7 +58,7 @@ def approve_routes(node: str, routes: tuple[str, ...], api: str | None) -> None:
     signer, networks = Signer.require(ApiClient(api), "approve routes"), _networks(routes)
     peer = signer.subject(node)["peer"]
     signer.send(signer.sign(ROUTES, peer, {"routes": networks}))
-    click.echo(f"{peer} may advertise {', '.join(networks) or 'no routes'}.")
+    click.echo(f"The node {peer} may advertise {', '.join(networks) or 'no routes'}.")
 
 
 def _networks(routes: Iterable[str]) -> list[str]:

@@ -75,7 +75,7 @@ def show_peers(api: str | None, as_json: bool) -> None:
     )
     for each in (each for each in state["members"] if "allow" in each):
         blocked = " (blocked on this node; see: kairos doctor)" if each["blocked"] else ""
-        click.echo(f"{each['name']} may reach: {' '.join(each['allow']) or 'nothing'}{blocked}")
+        click.echo(f"WireGuard guest {each['name']} may reach: {' '.join(each['allow']) or 'nothing'}{blocked}")
     click.echo(f"dropped: {_pairs(state['drops']) or 'nothing'}")
 
 

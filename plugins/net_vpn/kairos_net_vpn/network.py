@@ -268,7 +268,11 @@ class _AttachedNode:
             self._device.set_persistent(is_needed)
             await self._address_monitor.wait(UPKEEP_INTERVAL)
             if self._device.made != made and self._host.is_needed:
-                _log.warning("%s was recreated, so Kubernetes' routes and devices on it are lost", self._device.name)
+                _log.warning(
+                    "the VPN interface %s was recreated, so the routes and devices that Kubernetes added to it are "
+                    "lost",
+                    self._device.name,
+                )
                 self._host.renew()
             before, self._lan = self._lan, read_lan(self._device.name)
             if self._lan.hosts != before.hosts:
@@ -322,7 +326,7 @@ class _AttachedNode:
         roster = self._roster[1]
         unusable = roster.unusable | malformed
         for peer in sorted(unusable - self._unusable):
-            _log.warning("peer %s published an invalid VPN entry", peer)
+            _log.warning("peer %s published invalid VPN settings", peer)
             host.dropped(f"vpn_{VpnDrop.BAD_TOPIC}")
         self._unusable = unusable
         peers = configure_guests(roster.peers, self._admitted, self._node.secret)

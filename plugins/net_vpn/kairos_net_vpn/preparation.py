@@ -20,8 +20,8 @@ def require_free_address(settings: VpnSettings, address: IPv4Address) -> None:
     interface = interface_of(address, settings.interface)
     if interface is not None:
         raise NetworkError(
-            f"the VPN address {address} is already assigned to {interface} on this machine. "
-            "Remove it there, or set another one in p2p.vpn.env.ADDRESS."
+            f"the VPN address {address} is already assigned to {interface} on this machine. Remove it from that "
+            "interface, or set another address in p2p.vpn.env.ADDRESS."
         )
 
 

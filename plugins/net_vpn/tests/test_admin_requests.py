@@ -111,7 +111,7 @@ async def test_removing_a_guest_deletes_its_ledger_entry_and_address_lease(
     await requests.handle({"peer_remove": {"name": "phone"}})
     assert not ledger.topics[guests.GUESTS_TOPIC]
     assert IPv4Address("10.1.0.3") not in ledger.leases[POOL]
-    with pytest.raises(NetworkError, match="no peer is named 'phone'"):
+    with pytest.raises(NetworkError, match="no WireGuard guest is named 'phone'"):
         await requests.handle({"peer_remove": {"name": "phone"}})
 
 
@@ -151,10 +151,10 @@ async def test_a_node_cannot_remove_a_guest_added_by_another_online_node(
         ({"key": base64.b64encode(bytes([2]) * 32).decode()}, "belongs to the node"),
         ({"endpoint": "router.example:51820"}, "IP address"),
         ({"keepalive": 9999}, "keepalive 9999"),
-        ({"allow": ["nodes:0"]}, "invalid rule 'nodes:0'"),
+        ({"allow": ["nodes:0"]}, "invalid access rule 'nodes:0'"),
         ({"allow": "all"}, "must be a list"),
         ({"routes": ["0.0.0.0/0"]}, "Add --allow all"),
-        ({"psk": "mine"}, "unknown peer field 'psk'"),
+        ({"psk": "mine"}, "unknown WireGuard guest field 'psk'"),
     ],
 )
 async def test_an_invalid_guest_is_rejected_with_an_explanation(
@@ -167,7 +167,7 @@ async def test_an_invalid_guest_is_rejected_with_an_explanation(
 
 async def test_two_guests_cannot_use_the_same_public_key(requests: AdminRequests) -> None:
     await add(requests)
-    with pytest.raises(NetworkError, match="is already used by the peer 'phone'"):
+    with pytest.raises(NetworkError, match="is already used by the WireGuard guest 'phone'"):
         await add(requests, "tablet")
 
 
@@ -267,7 +267,7 @@ async def test_kairos_bridge_never_asks_an_outdated_node_to_add_a_restricted_gue
     bridge: AdminRequests, ledger: SharedLedger
 ) -> None:
     ledger.host(3).publish("vpn", {"key": bytes([3]) * 32})
-    with pytest.raises(NetworkError, match="cannot add a restricted peer"):
+    with pytest.raises(NetworkError, match="cannot add a WireGuard guest with access rules"):
         await bridge.handle({"via": "old", "peer_add": {"name": "phone", "key": KEY}})
     for rules in (["nodes:22"], ["all"]):
         answer = await bridge.handle({"via": "stays", "peer_add": {"name": "phone", "key": KEY, "allow": rules}})

@@ -43,7 +43,7 @@ def test_a_healthy_vpn_gives_only_ok_findings() -> None:
         "VPN tunnel": Severity.OK,
         "VPN peers": Severity.OK,
     }
-    assert "2 other live nodes" in findings["VPN peers"].message
+    assert "2 other online nodes" in findings["VPN peers"].message
 
 
 @pytest.mark.parametrize(
@@ -88,7 +88,9 @@ def test_a_new_or_dead_node_is_not_reported_as_unreachable() -> None:
 
 def test_the_health_check_reports_unanswered_traffic_but_not_an_idle_tunnel() -> None:
     asleep = condition(member("node-1", "idle"), member("node-2", "idle"))
-    assert found(asleep)["VPN peers"] == Finding("VPN peers", Severity.OK, "all 2 other live nodes are reachable")
+    assert found(asleep)["VPN peers"] == Finding(
+        "VPN peers", Severity.OK, "all 2 other online nodes are reachable through the VPN"
+    )
     unheard = replace(asleep, unanswered={KEYS["node-1"]: UNANSWERED + 1, KEYS["node-2"]: UNANSWERED - 1})
     assert found(unheard)["VPN peers"].message == "node-1 cannot be reached through the VPN, 1 others can"
 

@@ -99,7 +99,9 @@ class Interface:
                     device.set(self._settings.name, peer=peer_attributes(change))
                 except NetlinkError as error:
                     key = base64.b64encode(change.key).decode()
-                    raise NetworkError(f"the kernel rejected peer {key}: {os.strerror(error.code)}") from error
+                    raise NetworkError(
+                        f"the kernel rejected the WireGuard peer {key}: {os.strerror(error.code)}"
+                    ) from error
 
     def gateways(self) -> dict[Prefix, IPv4Address]:
         """Return the gateway of each IPv4 route through this interface. Other software, such as flannel, adds these."""

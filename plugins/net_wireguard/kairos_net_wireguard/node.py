@@ -137,7 +137,10 @@ class AttachedNode:
         """Apply the ledger's peers and routes to the kernel. Return the first route error, or an empty string."""
         state = await self._in_thread(self._interface.ensure_up)
         if state.index != self._state.index and self._host.is_needed:
-            _log.warning("%s was recreated, so Kubernetes' routes and devices on it are lost", self._settings.interface)
+            _log.warning(
+                "the VPN interface %s was recreated, so the routes and devices that Kubernetes added to it are lost",
+                self._settings.interface,
+            )
             self._host.renew()
         self._state, self._lan = state, read_lan(self._settings.interface)
         self._interface.configure(state.index)
@@ -252,4 +255,4 @@ def _log_changes(before: Roster, after: Roster) -> None:
         if before.refused.get((peer, prefix)) != reason:
             _log.info("the route %s of peer %s is not accepted: %s", prefix, peer, reason)
     for peer in after.malformed - before.malformed:
-        _log.warning("peer %s published an invalid VPN entry", peer)
+        _log.warning("peer %s published invalid VPN settings", peer)

@@ -39,7 +39,7 @@ def _module(root: Path) -> Finding:
         return Finding(
             "WireGuard", Severity.NOTE, message, f"run modprobe {_MODULE} on the host; if that fails, {remedy}"
         )
-    return Finding("WireGuard", Severity.WRONG, f"Linux {release} has no module {_MODULE}", remedy)
+    return Finding("WireGuard", Severity.WRONG, f"Linux {release} has no kernel module {_MODULE}", remedy)
 
 
 def _lines(file: Path) -> list[str]:

@@ -89,9 +89,18 @@ def diagnose(condition: Condition, unix_now: float) -> Iterator[Finding]:
     port = f"UDP port {state['port']}"
     if not condition.is_up:
         message = f"{condition.interface} is down or missing, or lacks the address {condition.address}"
-        yield Finding("VPN", Severity.WRONG, message, "the agent repairs this; if it stays, see the agent's log")
+        yield Finding(
+            "VPN",
+            Severity.WRONG,
+            message,
+            "the agent repairs the interface automatically; if the problem stays, see the agent's log",
+        )
         return
-    yield Finding("VPN", Severity.OK, f"{state['interface']} is up with {state['address']}, using kernel WireGuard")
+    yield Finding(
+        "VPN",
+        Severity.OK,
+        f"the interface {state['interface']} is up with the address {state['address']}, using kernel WireGuard",
+    )
     overdue = {base64.b64encode(key).decode() for key, age in condition.since.items() if age >= SESSION_GRACE}
     silent = [
         each["name"] or each["key"][:8]
@@ -102,7 +111,9 @@ def diagnose(condition: Condition, unix_now: float) -> Iterator[Finding]:
         message = f"no handshake with {', '.join(silent)}, although gossip reports them alive"
         yield Finding("VPN peers", Severity.WRONG, message, f"allow {port} in the firewalls between the nodes")
     else:
-        yield Finding("VPN peers", Severity.OK, f"{state['sessions']} of {state['peers']} have a session")
+        yield Finding(
+            "VPN peers", Severity.OK, f"{state['sessions']} of {state['peers']} peers have a WireGuard session"
+        )
     if condition.trouble:
         verdict = Severity.NOTE if condition.has_fallback else Severity.WRONG
         yield Finding("VPN", verdict, condition.trouble, "see the agent's log")

@@ -79,8 +79,8 @@ def _is_enabled(block: Mapping[str, Any]) -> bool:
 def _refuse_upstream_installation() -> None:
     if found := next(filter(Path.exists, image.UPSTREAM_FILES), None):
         raise ConfigError(
-            f"upstream's provider has already set up this machine ({found} exists), so nothing was changed. "
-            "The two cannot share a cluster. To switch, follow docs/how-to/migrate.md."
+            f"the upstream provider-kairos has already set up this machine ({found} exists), so nothing was changed. "
+            "The two providers cannot share a cluster. To switch, follow docs/how-to/migrate.md."
         )
 
 

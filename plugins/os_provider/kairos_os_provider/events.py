@@ -47,13 +47,17 @@ def _payload(request: bytes) -> Payload:
         data = Path(envelope["file"]).read_bytes() if envelope.get("file") else envelope["data"]
         return dict(json.loads(data or "null") or {})
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
-        raise ConfigError('the event is invalid: expected a JSON object with "name", "data" and "file".') from None
+        raise ConfigError(
+            'the event from kairos-agent is invalid: expected a JSON object with "name", "data" and "file".'
+        ) from None
 
 
 def _bootstrap(payload: Payload) -> Response:
     config = payload.get("config")
     if not isinstance(config, str):
-        raise ConfigError('the event is invalid: expected the cloud-config as the text "config".')
+        raise ConfigError(
+            'the event from kairos-agent is invalid: expected the cloud-config as a string in the field "config".'
+        )
     return {"state": bootstrap(config.encode(errors="replace").decode())}
 
 

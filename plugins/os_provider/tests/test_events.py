@@ -36,7 +36,7 @@ def test_bootstrap_changes_nothing_without_a_network_or_kubernetes(config):
 def test_bootstrap_refuses_a_machine_that_upstream_has_set_up(tmp_path):
     (tmp_path / "deployed").touch()
     error = send("agent.bootstrap", {"config": Network.new(1).cloud_config()})["error"]
-    assert "upstream's provider has already set up this machine" in error
+    assert "provider-kairos has already set up this machine" in error
     assert not paths.STATE.exists()
 
 

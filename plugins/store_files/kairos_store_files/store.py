@@ -76,8 +76,8 @@ class FilesStore(LedgerStore):
             self._file = JournalFile.open(self.path) if self.path.exists() else JournalFile.create(self.path, {})
             if self._file.torn:
                 logger.warning(
-                    "torn tail: the ledger %s ended in %d bytes of a batch that was not finished when the agent was "
-                    "killed. They were removed; no acknowledged data is lost.",
+                    "the ledger file %s ended in %d bytes of an incomplete write, because the agent was killed. "
+                    "These bytes were removed; no acknowledged data is lost.",
                     self.path,
                     self._file.torn,
                 )
@@ -97,7 +97,9 @@ class FilesStore(LedgerStore):
         try:
             self._replace(file)
         except OSError as error:
-            logger.warning("the ledger %s cannot be compacted and keeps growing: %s", self.path, self._cause(error))
+            logger.warning(
+                "the ledger file %s cannot be compacted and keeps growing: %s", self.path, self._cause(error)
+            )
             file.postpone()
 
     def _take_lock(self) -> int:
@@ -161,8 +163,8 @@ class FilesStore(LedgerStore):
         rescued = len(damage.entries)
         remaining = f"{rescued} intact entries" if rescued else "an empty ledger"
         return StoreError(
-            f"the ledger {self.path} is damaged ({damage}) and was set aside as {aside.name}. "
-            f"The agent continues with {remaining} and gets the rest from its peers. Check the disk."
+            f"the ledger {self.path} is damaged ({damage}) and was renamed to {aside.name}. The agent continues with "
+            f"{remaining} and gets the rest from its peers. Check the disk."
         )
 
     def _free_name(self, date: str) -> Path:
@@ -175,8 +177,8 @@ class FilesStore(LedgerStore):
 
     def _advise_restart(self, damage: Damage) -> StoreError:
         return StoreError(
-            f"the ledger {self.path} is damaged ({damage}). Restart the agent: it sets the file aside, keeps "
-            "the intact entries, and gets the rest from its peers."
+            f"the ledger {self.path} is damaged ({damage}). Restart the agent: it renames the damaged file, keeps the "
+            "intact entries, and gets the rest from its peers."
         )
 
 

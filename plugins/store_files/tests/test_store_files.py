@@ -101,7 +101,7 @@ def test_a_truncated_last_write_is_discarded_and_earlier_writes_are_kept(
         with caplog.at_level(logging.WARNING):
             assert loaded(tmp_path) == entries(1, 2)
         (note,) = caplog.messages
-        assert note.startswith("torn tail: ")
+        assert "of an incomplete write" in note
         assert f"ended in {length - len(whole)} bytes" in note
         assert path.read_bytes() == whole, "the tail is cut off"
 
@@ -243,7 +243,7 @@ def test_a_damaged_journal_is_backed_up_and_its_intact_entries_are_kept(
     harmed = filled.read_bytes()
     store = FilesStore(directory=tmp_path)
     remaining = f"{len(rescued)} intact entries" if rescued else "an empty ledger"
-    pattern = rf"is damaged \(.+\) and was set aside as ledger\.journal\.damaged-20.*continues with {remaining}"
+    pattern = rf"is damaged \(.+\) and was renamed to ledger\.journal\.damaged-20.*continues with {remaining}"
     with pytest.raises(StoreError, match=pattern):
         store.load()
     (aside,) = tmp_path.glob("ledger.journal.damaged-*Z")
@@ -274,7 +274,7 @@ def test_a_damaged_journal_is_copied_if_hard_links_are_unsupported(
     monkeypatch.setattr(os, "link", refuse)
     with_damage(filled, "a hole")
     harmed = filled.read_bytes()
-    with pytest.raises(StoreError, match="set aside"):
+    with pytest.raises(StoreError, match="was renamed to"):
         loaded(tmp_path)
     (aside,) = tmp_path.glob("ledger.journal.damaged-*")
     assert aside.read_bytes() == harmed
@@ -323,7 +323,7 @@ def test_a_corrupted_journal_returns_only_entries_that_were_saved(
     try:
         store.load()
     except StoreError as error:
-        assert "set aside" in str(error)
+        assert "was renamed to" in str(error)
     # The junk corrupts at most two adjacent records, or the header and so everything.
     assert set(store.load()) <= set(entries(*range(20)))
     store.close()
@@ -386,7 +386,7 @@ def test_recovery_of_a_damaged_journal_is_retried_until_the_disk_has_space(tmp_p
             for _ in range(2):
                 with pytest.raises(StoreError, match="full"):
                     store.load()
-        with pytest.raises(StoreError, match="set aside"):
+        with pytest.raises(StoreError, match="was renamed to"):
             store.load()
         assert len(store.load()) == 19
         assert len(list(disk.glob("*damaged*"))) == 1

@@ -177,8 +177,8 @@ class SqliteStore(LedgerStore):
             if side.exists():
                 side.rename(f"{aside}{suffix}")
         return StoreError(
-            f"the ledger {self.path} is damaged ({why}) and was set aside as {aside.name}. "
-            "The agent continues with an empty ledger and restores it from its peers. Check the disk."
+            f"the ledger {self.path} is damaged ({why}) and was renamed to {aside.name}. The agent continues with an "
+            "empty ledger and restores it from its peers. Check the disk."
         )
 
     def _free_name(self, date: str) -> Path:
@@ -192,8 +192,8 @@ class SqliteStore(LedgerStore):
     def _advise_restart(self, why: str) -> StoreError:
         self.close()
         return StoreError(
-            f"the ledger {self.path} is damaged ({why}). Restart the agent: it sets the file aside and "
-            "restores the ledger from its peers."
+            f"the ledger {self.path} is damaged ({why}). Restart the agent: it renames the damaged file and restores "
+            "the ledger from its peers."
         )
 
 

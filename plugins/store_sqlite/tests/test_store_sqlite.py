@@ -80,7 +80,7 @@ def test_a_damaged_database_is_backed_up_and_replaced_by_an_empty_one(tmp_path: 
     }[damage]
     path.write_bytes(harmed)
     store = SqliteStore(directory=tmp_path)
-    with pytest.raises(StoreError, match=r"is damaged \(.+\) and was set aside as ledger\.db\.damaged-20"):
+    with pytest.raises(StoreError, match=r"is damaged \(.+\) and was renamed to ledger\.db\.damaged-20"):
         store.load()
     (aside,) = tmp_path.glob("ledger.db.damaged-*Z")
     assert aside.read_bytes() == harmed

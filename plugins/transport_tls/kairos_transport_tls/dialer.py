@@ -48,7 +48,7 @@ class Dialer:
         except asyncio.CancelledError:
             caller = asyncio.current_task()
             if caller is not None and not caller.cancelling():
-                raise TransportError(f"cannot reach {address}: the transport was closed meanwhile") from None
+                raise TransportError(f"cannot reach {address}: the transport was closed while connecting") from None
             if dial.done() and not dial.cancelled() and dial.exception() is None:
                 # The stream was ready just when the caller was cancelled: no other task will close it.
                 await dial.result().close()
@@ -99,10 +99,12 @@ class Dialer:
             await stream.greeted()
         except TransportError as error:
             if stream.peer == self._host.identity.peer_id:
-                raise TransportError(f"{address} is this node itself, or a clone with the same identity") from error
+                raise TransportError(
+                    f"the peer at {address} is this node itself, or a clone with the same identity"
+                ) from error
             raise TransportError(
-                f"{address} refused this node: it closed the connection before its greeting. Compare the "
-                "tokens of both machines; `kairos status` on that machine shows the reason"
+                f"{address} refused this node: it closed the connection during the handshake. Compare the tokens of "
+                "both machines; `kairos status` on that machine shows the reason"
             ) from error
 
     async def _handshake(self, address: Address, key: NetworkKey) -> tuple[TlsConnection, Address]:
@@ -130,7 +132,8 @@ class Dialer:
 def _explain(error: OSError | OverflowError | ValueError, address: Address) -> TransportError:
     if isinstance(error, ssl.SSLCertVerificationError):
         return TransportError(
-            f"{address} is in another network: its certificate does not match our token. Use the same token on both"
+            f"{address} is in another network: its certificate does not match this machine's token. Use the same "
+            "token on both machines"
         )
     if isinstance(error, HANDSHAKE_ERRORS):
         return _Refused(f"{address} aborted the TLS handshake ({error}). It has another token, or is not Kairos")

@@ -40,7 +40,7 @@ class FrameDecoder:
             return None
         (length,) = _LENGTH.unpack_from(self._buffer)
         if length > self.limit:
-            raise ProtocolError(Drop.OVERSIZED, f"a message of {length} bytes, the limit is {self.limit}")
+            raise ProtocolError(Drop.OVERSIZED, f"received a message of {length} bytes, but the limit is {self.limit}")
         end = _LENGTH.size + length
         if len(self._buffer) < end:
             return None

@@ -56,9 +56,13 @@ class TlsStream(Stream):
         try:
             greeting = await self.receive()
         except ProtocolError:
-            raise ProtocolError(Drop.BAD_HELLO, f"the peer sent a greeting of more than {MAX_GREETING} bytes") from None
+            raise ProtocolError(
+                Drop.BAD_HELLO, f"the peer sent a handshake greeting of more than {MAX_GREETING} bytes"
+            ) from None
         if not greeting.startswith(GREETING):
-            raise ProtocolError(Drop.BAD_HELLO, f"the greeting does not start with {GREETING.decode()}")
+            raise ProtocolError(
+                Drop.BAD_HELLO, f"the peer's handshake greeting does not start with {GREETING.decode()}"
+            )
         self._decoder.limit = MAX_MESSAGE
 
     async def send(self, message: bytes) -> None:

@@ -296,7 +296,7 @@ async def test_closing_the_transport_cancels_a_pending_connect(friend):
         await asyncio.sleep(0)
         await asyncio.sleep(0)
         await within(friend.transport.close())
-        assert "closed meanwhile" in str(await refused(connecting))
+        assert "closed while connecting" in str(await refused(connecting))
 
 
 async def test_cancelling_a_connection_attempt_leaves_nothing_pending(friend, member):

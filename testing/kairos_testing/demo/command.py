@@ -140,7 +140,7 @@ def _choose(name: str, masters: int, workers: int) -> DemoEngine:
     finally:
         bar.clear()
     if reasons:
-        click.echo(f"Using a fake Kubernetes, because a real one cannot run: {reasons[0]}", err=True)
+        click.echo(f"Using a fake Kubernetes, because a real one cannot run on this machine: {reasons[0]}", err=True)
     else:
         click.echo(
             f"Starting {masters + workers} node{'s' if masters + workers > 1 else ''} with {engine.title}", err=True
@@ -274,6 +274,6 @@ async def _wait_for_enter() -> None:
     try:
         loop.add_reader(sys.stdin, pressed.set)
     except PermissionError:
-        click.echo("Standard input is a file: stop with Ctrl-C or SIGTERM.", err=True)
+        click.echo("Standard input is a file, not a terminal. Stop the demo with Ctrl-C or SIGTERM.", err=True)
     await pressed.wait()
     loop.remove_reader(sys.stdin)

@@ -183,7 +183,7 @@ class Demo:
             names = [machine.name for machine in self._machines]
             answers = await workload.until_answering(names, max(deadline - time.monotonic(), 0))
         except LabError as error:
-            raise LabError(f"the workload does not work {error}") from None
+            raise LabError(f"the demo's test workload does not work {error}") from None
         self._seconds["workload"] = round(time.time() - self._started, 3)
         self._report(Progress("workload", 1, 1, self._seconds["workload"]))
         return answers

@@ -79,7 +79,9 @@ class Distribution:
     def install_kubectl(self, machine: Machine) -> None:
         """Install only kubectl, for a machine that is not a node."""
         if not machine.has_cgroups:  # its /usr/local/bin is the host's
-            raise LabError(f"{machine.name} has no /usr/local/bin of its own. Create the lab with containers=True")
+            raise LabError(
+                f"the lab machine {machine.name} has no /usr/local/bin of its own. Create the lab with containers=True"
+            )
         _link(machine, "/usr/local/bin/kubectl", self.kubectl)
 
     def settings(self) -> dict[str, Any]:

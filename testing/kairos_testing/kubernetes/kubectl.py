@@ -61,7 +61,7 @@ class Kubectl:
         async def check() -> None:
             nodes = await self.nodes()
             if missing := [name for name in names if not nodes.get(name)]:
-                raise LabError(f"these nodes are not Ready: {', '.join(missing)}")
+                raise LabError(f"these Kubernetes nodes are not Ready: {', '.join(missing)}")
 
         await eventually(check, timeout)
 

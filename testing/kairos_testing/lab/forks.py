@@ -180,7 +180,9 @@ class ForkServer:
             socket.send_fds(self._orders, [json.dumps(asdict(order)).encode()], descriptors)
         except OSError as error:
             os.close(reading)
-            raise LabError(f"the fork server has exited ({self._server.poll()}): {error}") from error
+            raise LabError(
+                f"the test lab's process launcher (fork server) has exited ({self._server.poll()}): {error}"
+            ) from error
         finally:
             os.close(writing)
         return Fork(reading)

@@ -86,10 +86,10 @@ class Lab:
     async def add(self, name: str) -> Machine:
         """Start one more machine and return it. Raises LabError."""
         if self._hub is None:
-            raise LabError("the lab is not open: use it in an async with statement")
+            raise LabError("the test lab has not been started: use the lab in an async with statement")
         host = len(self.machines) + 1
         if host >= HUB_HOST:
-            raise LabError(f"the lab supports at most {HUB_HOST - 1} machines")
+            raise LabError(f"the test lab supports at most {HUB_HOST - 1} machines")
         link = Link(host, self._hub)
         machine = Machine(name, link, self.directory / name, self._environment(), self._forks, kind=self._kind)
         self.machines.append(machine)

@@ -63,11 +63,13 @@ def check_requirements(*, tunnel: bool) -> None:
     missing = {program: package for program, package in _PROGRAMS.items() if shutil.which(program) is None}
     if missing:
         packages = " ".join(sorted(set(missing.values())))
-        raise LabError(f"the lab needs the commands {', '.join(missing)}. Install them: apt-get install {packages}")
+        raise LabError(
+            f"the test lab needs the commands {', '.join(missing)}. Install them: apt-get install {packages}"
+        )
     if tunnel and not os.access(_TUN, os.R_OK | os.W_OK):
         reason = "is missing" if not os.path.exists(_TUN) else f"may not be opened by user {os.geteuid()}"
         raise LabError(
-            f"the lab needs {_TUN} for the VPN, which {reason}. Run as root, or as root once: "
+            f"the test lab needs {_TUN} for the VPN, but the device {reason}. Run as root, or run this once as root: "
             f"mkdir -p /dev/net; [ -e {_TUN} ] || mknod {_TUN} c 10 200; chmod 0666 {_TUN}"
         )
 
@@ -75,7 +77,7 @@ def check_requirements(*, tunnel: bool) -> None:
 def check_containers(*, rootless: bool) -> None:
     """Raise LabError with the reason if machines cannot run containers or systemd here."""
     if rootless:
-        raise LabError("machines with containers or systemd need root. Run the command with sudo")
+        raise LabError("simulated machines with containers or systemd need root. Run the command with sudo")
     root = Path("/sys/fs/cgroup")
     if not any(os.access(group / "cgroup.procs", os.W_OK) for group in (root, root / "memory")):
         raise LabError(NO_CGROUPS)

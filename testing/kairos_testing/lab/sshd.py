@@ -47,7 +47,7 @@ async def start_sshd(machine: Machine) -> str:
     """Start sshd now and at each boot, and return the machine's line for known_hosts. Raises LabError."""
     sshd = shutil.which("sshd", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
     if sshd is None:
-        raise LabError("the lab needs sshd. Install it: apt-get install openssh-server")
+        raise LabError("the test lab needs sshd. Install it: apt-get install openssh-server")
     await machine.run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "/etc/ssh/lab_key")
     machine.path("/etc/ssh/lab_config").write_text(_CONFIG)
     machine.path("/etc/systemd/system/sshd.service").write_text(_UNIT.format(sshd=sshd))

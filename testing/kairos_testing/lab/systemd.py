@@ -19,7 +19,7 @@ _JOURNALD = "[Journal]\nReadKMsg=no\nAudit=no\nRateLimitBurst=0\n"
 def check_systemd() -> None:
     """Raise LabError if systemd is not installed on the host. systemd does not have to be running."""
     if not os.path.exists("/lib/systemd/systemd") or shutil.which("setpriv") is None:
-        raise LabError("the lab needs systemd and setpriv. Install them: apt-get install systemd util-linux")
+        raise LabError("the test lab needs systemd and setpriv. Install them: apt-get install systemd util-linux")
 
 
 def configure(directory: Path, environment: Mapping[str, str]) -> None:

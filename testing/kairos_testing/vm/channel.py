@@ -32,7 +32,9 @@ class Channel:
         try:
             self._reader, self._writer = await asyncio.open_unix_connection(self._path, limit=MAX_LINE)
         except OSError as error:
-            raise LabError(f"no connection with {self._path.name} of {self._path.parent.name}: {error}") from None
+            raise LabError(
+                f"cannot connect to the socket {self._path.name} of the VM {self._path.parent.name}: {error}"
+            ) from None
 
     def close(self) -> None:
         if self._writer is not None:
@@ -52,7 +54,9 @@ class Channel:
                         if "return" in answer:  # else an event or a greeting
                             return answer["return"]
             except TimeoutError:
-                raise LabError(f"{self._path}: {command}: no answer within {timeout:g} s") from None
+                raise LabError(
+                    f"the QEMU socket {self._path} gave no answer to the command {command} within {timeout:g} s"
+                ) from None
 
     async def synchronise(self, timeout: float) -> None:
         """Wait until a guest agent answers, and skip answers to earlier requests. Raises LabError."""
@@ -66,7 +70,7 @@ class Channel:
                     while (await self._receive()).get("return") != number:
                         pass
             except TimeoutError:
-                raise LabError(f"{self._path.parent.name} does not answer within {timeout:g} s") from None
+                raise LabError(f"the VM {self._path.parent.name} does not answer within {timeout:g} s") from None
 
     async def _send(self, request: dict[str, Any], before: bytes = b"") -> None:
         if self._writer is None:

@@ -70,7 +70,7 @@ class VirtualLab:
     @property
     def _on(self) -> Namespaces:
         if self._hub is None:
-            raise LabError("the lab is not open: use it in an async with statement")
+            raise LabError("the test lab has not been started: use the lab in an async with statement")
         return self._hub
 
     async def _add(self, name: str, clock: float) -> VirtualMachine:

@@ -84,7 +84,7 @@ class VirtualMachine:
         try:
             await self.guest.wait(BOOTED)
         except LabError as error:
-            raise LabError(f"{error}. The end of its console:\n{self._console()}") from None
+            raise LabError(f"{error}. The end of the VM's console output:\n{self._console()}") from None
         await self.run("systemctl", "is-system-running", "--wait", check=False, timeout=BOOTED)
 
     async def run(
@@ -129,7 +129,7 @@ class VirtualMachine:
         while now == before:
             if time.monotonic() > deadline:
                 said = f"{self.name} did not boot again within {BOOTED:g} s"
-                raise LabError(f"{said}. The end of its console:\n{self._console()}")
+                raise LabError(f"{said}. The end of the VM's console output:\n{self._console()}")
             await asyncio.sleep(0.5)
             with suppress(LabError, TimeoutError):  # the machine is shutting down, so responses are lost
                 await self.guest.wait(BOOTED)

@@ -94,7 +94,10 @@ class Stream:
         while (arrived := await self.arrived()) < wanted:
             self._require_running()
             if time.monotonic() > deadline:
-                raise LabError(f"{self!r}: {arrived} of {wanted} blocks have arrived, and no more in {GOES_ON:g} s")
+                raise LabError(
+                    f"the test stream {self!r} has stalled: only {arrived} of {wanted} blocks arrived within "
+                    f"{GOES_ON:g} s"
+                )
             await asyncio.sleep(0.5)
         self._require_running()
 
@@ -102,7 +105,9 @@ class Stream:
         """Wait until the stream ends, and return the number of received blocks. Raises LabError if any was lost."""
         received, sent = await asyncio.gather(*self._ends)
         if sent != received * 2:
-            raise LabError(f"{self!r}: received {received}, but the sender reports {sent}")
+            raise LabError(
+                f"the test stream {self!r} lost data: the receiver reports {received}, but the sender reports {sent}"
+            )
         return int(received[0])
 
     async def end(self) -> int:
@@ -114,4 +119,4 @@ class Stream:
     def _require_running(self) -> None:
         for end in self._ends:
             if end.done():
-                raise LabError(f"{self!r} has ended too early: {end.result()}")
+                raise LabError(f"the test stream {self!r} has ended too early: {end.result()}")

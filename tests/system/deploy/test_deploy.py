@@ -147,7 +147,7 @@ async def test_each_unfit_machine_gets_one_message_and_no_machine_is_changed(sit
         "riscv": "Linux on riscv64",
         "noisy": r"\x1b]0;title\x07\x1b[2J",
         "sudo-password": "sudo needs a password",
-        "unknown": "its host key is unknown",
+        "unknown": "SSH host key is unknown",
         "pi@10.0.0.11": "the same machine as fit",
     }
     messages = lines_by_host(result.stderr)

@@ -45,7 +45,9 @@ class RelayClient:
     def __init__(self, relays: Sequence[str], beacon: DiscoveryHost, *, is_configured: bool = True) -> None:
         """Create the relay client. Raises NetworkError if the node provides no network secret or no peer ID."""
         if beacon.me is None:
-            raise NetworkError("the discovery host provides no peer ID; the relay client needs a running node")
+            raise NetworkError(
+                "the relay client cannot start: it has no peer ID, because no Kairos node is running in this process"
+            )
         self._host = beacon
         self._credentials = Credentials(beacon.secret, beacon.me)
         self._links = [
@@ -84,7 +86,7 @@ class RelayClient:
             opened.home = port
             return Address(self._hosts.host_of(member), opened.port)
         except OSError as error:
-            log.warning("cannot relay %s: cannot open a local socket: %s", service, error.strerror)
+            log.warning("cannot relay traffic for %s: cannot open a local socket: %s", service, error.strerror)
         except ProtocolError as error:
             self._host.dropped(error.drop)
         return None

@@ -149,8 +149,10 @@ class RelayLink:
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
         addresses = list(dict.fromkeys(str(name[0]) for *_, name in found))[:MAX_ADDRESSES]
         if not self._is_configured and any(map(is_local, addresses)):
-            raise PermissionError(errno.EACCES, "it resolves to a local address. To allow that, add it to p2p.relays")
-        failure: OSError = ConnectionRefusedError(errno.ECONNREFUSED, "its host name has no IP address")
+            raise PermissionError(
+                errno.EACCES, "the relay's name resolves to a local address. To allow that, add the relay to p2p.relays"
+            )
+        failure: OSError = ConnectionRefusedError(errno.ECONNREFUSED, "the relay's host name has no IP address")
         for address in addresses:
             try:
                 async with asyncio.timeout(CONNECT_TIMEOUT / 2 / len(addresses)):
@@ -172,7 +174,7 @@ class RelayLink:
                 challenge = await reader.readexactly(CHALLENGE_SIZE)
         except (TimeoutError, asyncio.IncompleteReadError) as error:
             self._tls = None if self._tls is not None else _any_certificate()
-            raise ConnectionResetError(errno.ECONNRESET, "it did not start the relay handshake") from error
+            raise ConnectionResetError(errno.ECONNRESET, "the server did not start the relay handshake") from error
         if not challenge.startswith(MAGIC):
             raise ProtocolError(RelayDrop.MALFORMED, "challenge")
         return challenge

@@ -135,7 +135,9 @@ def _extract(tar: tarfile.TarFile, directory: Path | None) -> dict[str, Any]:
         raise FleetError("a newer version of Kairos wrote this backup. Upgrade Kairos")
     left, names = manifest["size"], set[str]()
     if directory is not None and left > shutil.disk_usage(directory).free:
-        raise FleetError(f"the backup needs {left // 1_000_000 + 1} MB in {directory.parent}. Free some space there")
+        raise FleetError(
+            f"the backup needs {left // 1000000 + 1} MB in {directory.parent}. Free some space in that directory"
+        )
     while (member := tar.next()) is not None:
         name, left = _MEMBER.fullmatch(member.name), left - member.size
         if name is None or name[1] in names or not member.isreg() or left < 0 or len(names) >= MAX_FILES:

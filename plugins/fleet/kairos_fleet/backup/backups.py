@@ -125,7 +125,7 @@ class Backups:
                 if peer != self.host.me.peer:
                     await self.blobs.check_copy(record.blob, peer)
                 elif not await self.blobs.store.is_intact(record.blob):
-                    raise FleetError("its copy is missing or does not match the hash")
+                    raise FleetError("the machine's copy of the backup is missing or does not match the hash")
                 problems.append("")
             except KairosError as error:
                 problems.append(str(error))
@@ -181,12 +181,12 @@ class Backups:
         seen = self.announcements
         seen.update()
         if not seen.is_master(stream.peer):
-            raise FleetError("only a master can store a backup here")
+            raise FleetError("the request was refused: only a master can store a backup on this machine")
         if not self.settings.hold:
             raise FleetError("p2p.backup.hold is false there")
         record = seen.valid(request.get("record"))
         if record is None or record.master != stream.peer:
-            raise FleetError("the record of the backup is not valid")
+            raise FleetError("the metadata of the backup is not valid")
         self.catalogue.make_room(record)
         await self.blobs.fetch(record.blob, (record.master, *record.holders), is_temporary=False)
         await self.holdings.save(record)
@@ -205,7 +205,8 @@ class Backups:
                 signature = bytes.fromhex(request.get("signature", ""))
             if not is_signed_by(operator, request_to_sign(self.holdings.scope, after), signature):
                 raise FleetError(
-                    "the request needs the operator key. Run the command where that key is, or on a master"
+                    "the request needs the operator key. Run the command on the machine that has that key, or on a "
+                    "master"
                 )
         duties = self._master_duties()
         record, _ = await duties.create(after=after)

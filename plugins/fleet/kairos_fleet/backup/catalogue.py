@@ -34,7 +34,7 @@ class Catalogue:
                 record = Record.from_json(json.loads(file.read_bytes()))
                 self._records[record.blob.digest] = record
             except (OSError, ValueError, ProtocolError):
-                logger.warning("ignoring the damaged backup record %s", file)
+                logger.warning("ignoring the damaged backup metadata file %s", file)
         store.pins.append(self._records.keys)
 
     def __bool__(self) -> bool:

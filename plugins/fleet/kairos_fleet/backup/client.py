@@ -108,7 +108,7 @@ class BackupClient:
                 if (offset := answer["offset"]) >= blob.size:
                     return PeerId.parse(answer["peer"])
                 if not (data := os.pread(file.fileno(), PIECE, offset)):
-                    raise FleetError(f"{path} has changed during the upload. Try again")
+                    raise FleetError(f"the file {path} has changed during the upload. Try again")
 
     def key(self, record: Record) -> str:
         """Return the age key that opens only this backup. Raises MissingKeyError without the operator key."""
@@ -132,7 +132,7 @@ class BackupClient:
         snapshot, time = Snapshot.from_json(manifest.get("snapshot")), min(max(manifest["time"], 0), 1 << 35)
         own_key = manifest.get("key")
         if not (isinstance(own_key, str) and own_key.startswith("AGE-SECRET-KEY-") and own_key.isprintable()):
-            raise FleetError(f"{path} does not contain its own key, so Kairos did not write it")
+            raise FleetError(f"the file {path} is not a Kairos backup: it does not contain its own encryption key")
         return BackupFile(blob=blob, key=own_key, time=time, snapshot=snapshot)
 
     def _identities(self) -> Iterator[Identity]:

@@ -54,9 +54,12 @@ def create(api: str | None) -> None:
     """Take a backup now. Needs the operator key, except on a master."""
     listed = BackupClient(ApiClient(api)).create()
     record = listed.record
-    click.echo(f"Backup {record.id}: {format_size(record.blob.size)}, on {', '.join(listed.names)}. {VOLUMES}")
+    click.echo(f"Backup {record.id}: {format_size(record.blob.size)}, stored on {', '.join(listed.names)}. {VOLUMES}")
     if not set(listed.copies) - {record.master}:
-        click.echo("Warning: it has no copy off the master yet. Save one with: kairos backup download", err=True)
+        click.echo(
+            "Warning: the backup is stored only on the master so far. Save a copy with: kairos backup download",
+            err=True,
+        )
 
 
 @group.command("verify")
@@ -83,7 +86,7 @@ def _decrypt(backups: BackupClient, record: Record) -> None:
     try:
         key = backups.key(record)
     except MissingKeyError as error:
-        click.echo(f"Note: the content was not checked, because {error}", err=True)
+        click.echo(f"Note: the content of the backup was not checked, because {error}", err=True)
         return
     with tempfile.TemporaryDirectory(prefix="kairos-backup-") as directory:
         backups.download(record, Path(directory, "backup.age"))

@@ -111,7 +111,7 @@ class Copier:
                 await self._blobs.check_sample(record.blob, peer)
                 self._unreliable.discard(peer)
             except KairosError as error:
-                logger.warning("backup %s: the holder %s failed a check: %s", record.id, peer.short, error)
+                logger.warning("backup %s: the copy on the machine %s failed a check: %s", record.id, peer.short, error)
                 self._unreliable.add(peer)
                 if not isinstance(error, TransportError):
                     lost.add(peer)

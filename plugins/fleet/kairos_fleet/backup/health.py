@@ -67,7 +67,12 @@ class Health:
         newest = self.newest
         if self.error:
             severity = Severity.WRONG if newest is None or self.is_old else Severity.NOTE
-            yield Finding(CHECK, severity, f"backups fail on {self.error}", "fix that, then run: kairos backup create")
+            yield Finding(
+                CHECK,
+                severity,
+                f"backups fail on {self.error}",
+                "fix the cause of the failed backups, then run: kairos backup create",
+            )
         if newest is None:
             return
         if self.is_old and not self.is_starting:
@@ -78,11 +83,15 @@ class Health:
         message = "the newest backup has no copy off the master"
         if not self.has_other_machines:
             remedy = "add a machine, or regularly save a copy elsewhere: kairos backup download"
-            yield Finding(CHECK, Severity.NOTE, f"{message}, and no other machine can hold one", remedy)
+            yield Finding(CHECK, Severity.NOTE, f"{message}, and no other machine can store a copy", remedy)
         else:
             message += f": {self.copy_error}" if self.copy_error else ""
             yield Finding(
-                CHECK, Severity.WRONG, message, "check the other machines. Until then: kairos backup download"
+                CHECK,
+                Severity.WRONG,
+                message,
+                "check why the other machines store no copy of the backup. Until then, save a copy with: kairos "
+                "backup download",
             )
 
     def _age(self, record: Record) -> str:

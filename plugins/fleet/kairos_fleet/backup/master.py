@@ -117,7 +117,9 @@ class MasterDuties:
         async with self._lock:
             datastore, cluster = self._datastore(), self._host.cluster
             if datastore is None:
-                raise FleetError("the Kubernetes engine cannot back up its datastore. Use the datastore's own tools")
+                raise FleetError(
+                    "the Kubernetes engine cannot back up this cluster's datastore. Use the datastore's own tools"
+                )
             if cluster is None or self._host.me.peer not in cluster.masters:
                 raise FleetError("this machine is not a master. See: kairos status")
             if not final and self._host.engine_state is not EngineState.READY:

@@ -39,7 +39,7 @@ class Blob:
     def __post_init__(self) -> None:
         is_digest = isinstance(self.digest, str) and _DIGEST.fullmatch(self.digest)
         if not (is_digest and type(self.size) is int and 0 < self.size < 1 << 40):
-            raise ProtocolError(Drop.MALFORMED, "hash or size of a file")
+            raise ProtocolError(Drop.MALFORMED, "the hash or size of a file is invalid")
 
 
 def spare_space(directory: Path) -> int:

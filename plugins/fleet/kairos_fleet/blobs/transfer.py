@@ -227,5 +227,5 @@ class Blobs:
             for offset in part[::CHUNK]:
                 data = await receive_bytes(stream)
                 if len(data) != min(CHUNK, part.stop - offset):  # so a peer cannot keep us waiting with single bytes
-                    raise TransportError("it sent a piece of the wrong size")
+                    raise TransportError("the peer sent a piece of the file with the wrong size")
                 await consume(data)

@@ -109,7 +109,7 @@ class ControlChannel:
             lines = self._lines.feed(received or b"")
         configure = messages.decode(lines[0])
         if not isinstance(configure, Configure):
-            raise ValueError("the first message to the data plane was not a Configure message")
+            raise ValueError("the first message to the VPN's data plane was not a Configure message")
         self.early_messages = [message for line in lines[1:] if (message := self._read(line)) is not None]
         return configure
 

@@ -215,7 +215,7 @@ def _plain(value: object) -> Any:
 def _typed(kind: type[Any], document: Mapping[str, Any]) -> Any:
     made = kind(**{name: _field(name, value) for name, value in document.items()})
     if not all(_fits(getattr(made, name), hint) for name, hint in _HINTS[kind].items()):
-        raise ValueError(f"a field of {kind.__name__} has a wrong type")
+        raise ValueError(f"a field of the message {kind.__name__} has a wrong type")
     return made
 
 

@@ -77,8 +77,8 @@ class AdminRequests:
                     asked["allow"] = peer.access.texts
                 elif peer.access.is_restricted:
                     raise NetworkError(
-                        f"{node.short} cannot add a restricted peer: it runs an older Kairos or another VPN plugin. "
-                        "Choose another node, or use --allow all"
+                        f"the node {node.short} cannot add a WireGuard guest with access rules: the node runs an "
+                        "older Kairos or another VPN plugin. Choose another node, or use --allow all"
                     )
 
                 def is_done() -> bool:
@@ -92,7 +92,9 @@ class AdminRequests:
             case {"peer_remove": {"name": str(name)}}:
                 await self.delegation.ask(node, request, lambda: name not in admitted())
                 return {"name": name}
-        raise NetworkError('"via" requires "peer_add", "peer_show" or "peer_remove", each with a "name"')
+        raise NetworkError(
+            'invalid request: "via" requires "peer_add", "peer_show" or "peer_remove", each with a "name"'
+        )
 
     def own_peers(self) -> dict[str, Guest]:
         """Return the guests that this node has added, by name."""
@@ -128,10 +130,12 @@ class AdminRequests:
             raise NetworkError(f"the name {name!r} must have up to 63 lower-case letters, digits, dots and hyphens")
         unknown = sorted(fields.keys() - _FIELDS)
         if unknown:
-            raise NetworkError(f"unknown peer field {unknown[0]!r}; valid fields: {', '.join(sorted(_FIELDS))}")
+            raise NetworkError(
+                f"unknown WireGuard guest field {unknown[0]!r}; valid fields: {', '.join(sorted(_FIELDS))}"
+            )
         if name not in own and len(own) >= MAX_GUESTS:
             raise NetworkError(
-                f"this node already has the maximum of {MAX_GUESTS} guests. Add this one on another node"
+                f"this node already has the maximum of {MAX_GUESTS} WireGuard guests. Add the new guest on another node"
             )
 
     def _wanted(self, text: object) -> IPv4Address | None:
@@ -169,10 +173,13 @@ class AdminRequests:
         for node, admitted in self._admitted().items():
             for other, peer in admitted.items():
                 if peer.key == key and (node, other) != (me, name):
-                    raise NetworkError(f"the public key is already used by the peer {other!r}, added on node {node}")
+                    raise NetworkError(
+                        f"the public key is already used by the WireGuard guest {other!r}, added on node {node}"
+                    )
         if me.public_key + key in guests.dismissed(self._host.published(GUESTS_TOPIC)):
             raise NetworkError(
-                "the public key was removed on another node while this node was offline. Generate a new key"
+                "a WireGuard guest with this public key was removed on another node while this node was offline. "
+                "Generate a new key"
             )
 
     def _remove(self, name: str) -> dict[str, Any]:
@@ -207,8 +214,12 @@ class AdminRequests:
             return own[name]
         for node, admitted in self._admitted().items():
             if name in admitted:
-                raise NetworkError(f"the peer {name!r} was added on node {node}. Run this command there")
-        raise NetworkError(f"no peer is named {name!r}; added on this node: {', '.join(sorted(own)) or 'none'}")
+                raise NetworkError(
+                    f"the WireGuard guest {name!r} was added on node {node}. Run this command on that node"
+                )
+        raise NetworkError(
+            f"no WireGuard guest is named {name!r}; guests added on this node: {', '.join(sorted(own)) or 'none'}"
+        )
 
     def _answer(self, name: str, peer: Guest) -> dict[str, Any]:
         """Return the data for a guest's wg-quick file. It includes the pre-shared key, so treat it as a secret."""

@@ -93,7 +93,7 @@ def _tunnel(condition: Condition) -> Finding:
     if condition.age is not None and condition.age > STATISTICS_OVERDUE:
         message = f"the data plane has not responded for {condition.age:.0f} s"
         return Finding("VPN tunnel", Severity.WRONG, message, "see the agent's log, and restart the agent")
-    return Finding("VPN tunnel", Severity.OK, f"{interface} is up with {address}")
+    return Finding("VPN tunnel", Severity.OK, f"the interface {interface} is up with the address {address}")
 
 
 def _peers(condition: Condition) -> Finding:
@@ -106,7 +106,7 @@ def _peers(condition: Condition) -> Finding:
         message = f"{len(awaited) - unused} other nodes are reachable; tunnels to {unused} more open on demand"
         return Finding("VPN peers", Severity.OK, message)
     if not missing:
-        return Finding("VPN peers", Severity.OK, f"all {len(awaited)} other live nodes are reachable")
+        return Finding("VPN peers", Severity.OK, f"all {len(awaited)} other online nodes are reachable through the VPN")
     names = "no other node" if len(missing) == len(awaited) > 1 else ", ".join(missing)
     message = f"{names} can be reached through the VPN; {len(awaited)} are online"
     if len(missing) == len(awaited) == 1:
@@ -132,10 +132,15 @@ def _pods(condition: Condition) -> Iterator[Finding]:
     if condition.pods_trouble and condition.has_fallback:
         yield Finding("VPN pods", Severity.NOTE, condition.pods_trouble)
     elif condition.pods_trouble:
-        yield Finding("VPN pods", Severity.WRONG, condition.pods_trouble, "give the cluster another pod range")
+        yield Finding("VPN pods", Severity.WRONG, condition.pods_trouble, "give the cluster another pod CIDR")
     elif lost:
         message = f"the pods on {', '.join(lost)} are unreachable: no matching pod network was announced"
-        yield Finding("VPN pods", Severity.WRONG, message, "check the engine and the version there: kairos status")
+        yield Finding(
+            "VPN pods",
+            Severity.WRONG,
+            message,
+            "check the Kubernetes engine and the Kairos version on those nodes: kairos status",
+        )
     elif slow and "vpn" in paths.values():
         message = f"the pods on {', '.join(slow)} are reached through flannel, which is slower"
         yield Finding("VPN pods", Severity.NOTE, message, "run the same version of Kairos on all nodes")

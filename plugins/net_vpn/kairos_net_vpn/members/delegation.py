@@ -40,7 +40,9 @@ class Delegation:
     def find_node(self, text: str) -> PeerId:
         """Return the live node with this name, peer id or short peer id. Raises NetworkError."""
         if not self._is_bridge(self._me):
-            raise NetworkError("--via works only on a bridge. Run the command on that node, without --via")
+            raise NetworkError(
+                "--via works only through `kairos bridge`. Run the command on the target node itself, without --via"
+            )
         entries = self._host.published("peers")
         alive = (link.peer for link in self._host.links() if link.alive)
         found = [peer for peer in alive if text in (str(peer), peer.short, entries.get(peer, {}).get("name"))]
@@ -59,13 +61,15 @@ class Delegation:
                     async for _ in self._host.changes():
                         refusal = self._host.published(ANSWERS_TOPIC).get(node, {}).get(name)
                         if refusal:
-                            raise NetworkError(f"{node.short} rejected the request: {str(refusal)[:MAX_REFUSAL]}")
+                            raise NetworkError(
+                                f"the node {node.short} rejected the request: {str(refusal)[:MAX_REFUSAL]}"
+                            )
                         if refusal == "" and is_done():
                             return
             except TimeoutError:
                 raise NetworkError(
-                    f"{node.short} has not answered within {ANSWER_TIMEOUT:g} s: it may run an older Kairos or "
-                    "another VPN plugin. Choose another node, or run the command there"
+                    f"the node {node.short} has not answered within {ANSWER_TIMEOUT:g} s: it may run an older Kairos "
+                    "or another VPN plugin. Choose another node, or run the command on that node"
                 ) from None
             finally:
                 self._host.publish(REQUESTS_TOPIC, None)

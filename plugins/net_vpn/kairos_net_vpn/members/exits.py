@@ -167,11 +167,16 @@ class Exits:
         elif self._is_routed:
             route = netlink.route_to(_INTERNET)
             if route is not None and route.interface == self._node.interface:
-                yield Finding(_CHECK, Severity.OK, f"this machine reaches the internet through {name}")
+                yield Finding(_CHECK, Severity.OK, f"this machine reaches the internet through the exit node {name}")
             else:
                 way = f"leaves through {route.interface}" if route else "has no route"
                 remedy = "stop the other VPN, or delete the rule or route that comes first: see ip rule and ip route"
-                yield Finding(_CHECK, Severity.WRONG, f"internet traffic does not use {name}: it {way}", remedy)
+                yield Finding(
+                    _CHECK,
+                    Severity.WRONG,
+                    f"internet traffic does not use the exit node {name}: the traffic {way}",
+                    remedy,
+                )
 
     def _unroute(self) -> None:
         self._kernel.want("exit", DesiredState())

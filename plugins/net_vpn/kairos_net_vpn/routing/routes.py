@@ -32,9 +32,9 @@ class Routes:
         carriers = {prefix: peer for peer, prefixes in subnets.routes.items() for prefix in prefixes}
         for prefix, peer in carriers.items():
             if self._carriers.get(prefix) != peer:
-                _log.info("%s is reached through peer %s", prefix, peer)
+                _log.info("the subnet %s is reached through peer %s", prefix, peer)
         for prefix in self._carriers.keys() - carriers.keys():
-            _log.info("%s is no longer reached through the VPN", prefix)
+            _log.info("the subnet %s is no longer reached through the VPN", prefix)
         for (peer, prefix), reason in subnets.refused.items():
             if self._refused.get((peer, prefix)) != reason:
                 _log.info("the route %s of peer %s is not accepted: %s", prefix, peer, reason)

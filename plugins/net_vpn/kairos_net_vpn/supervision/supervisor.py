@@ -225,7 +225,7 @@ class DataPlaneSupervisor:
         control = running.control
         self._reader, self._writer = await asyncio.open_connection(sock=control, limit=messages.MAX_LINE)
         if running.code != name_of_program():
-            _log.info("the VPN's data plane runs another version; restarting it")
+            _log.info("the VPN's data plane runs a different Kairos version than the agent; restarting it")
             await self._stop()
             await self._launch()
             return

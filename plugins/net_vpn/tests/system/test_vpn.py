@@ -243,7 +243,7 @@ def test_the_error_for_an_address_already_on_this_machine_suggests_a_fix(lab: An
     alice.run("ip", "addr", "add", f"{alice.address}/32", "dev", "lo")
     with pytest.raises(AssertionError) as failed:
         alice.start()
-    assert f"{alice.address} is already assigned to lo on this machine. Remove it there" in str(failed.value)
+    assert f"{alice.address} is already assigned to lo on this machine. Remove it" in str(failed.value)
     assert not alice.has_interface()
 
 

@@ -112,7 +112,7 @@ class UdpEndpoint:
     def _take_answer(self, name: bytes, source: Address) -> None:
         answer = self._opening.get(name[:NONCE])
         if answer is None or answer.done():
-            raise ProtocolError(Drop.REPLAYED, "received an unsolicited connection ID")
+            raise ProtocolError(Drop.REPLAYED, "received a connection ID that this node did not request")
         answer.set_result((name, source))
 
     def _begin(self, name: bytes, address: Address, *, is_opener: bool) -> UdpConnectionDriver:

@@ -100,7 +100,7 @@ def decode_head(datagram: bytes) -> tuple[Head, bytes]:
     try:
         return Head(Type(flags & ~_BY_OPENER), name, bool(flags & _BY_OPENER)), datagram[_HEAD.size :]
     except ValueError:
-        raise ProtocolError(Drop.UNKNOWN_KIND, f"reliable UDP datagram type {flags}") from None
+        raise ProtocolError(Drop.UNKNOWN_KIND, f"unknown reliable UDP datagram type {flags}") from None
 
 
 def decode_body(kind: Type, body: bytes) -> Segment | Acknowledgement | int:
