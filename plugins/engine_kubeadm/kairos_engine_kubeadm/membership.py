@@ -71,7 +71,7 @@ def next_action(plan: NodePlan, secrets: JoinSecrets, record: Membership | None,
     if secrets.ca_hash or (known is not None and known.ca_hash):
         raise EngineError(
             f"this master has lost its etcd data in {found.etcd_directory}, and no other master is up. It will not "
-            "create a second cluster. Restore the data, start another master, or run: kairos cluster new-generation"
+            "create a second cluster. Start another master, or run: kairos restore"
         )
     return Action.INIT
 
@@ -92,6 +92,6 @@ def _check_master(plan: NodePlan, record: Membership, found: FoundFiles) -> None
         raise EngineError(f"this master has lost its files in /etc/kubernetes. Restore them, or {rejoin}")
     if record.address != plan.attachment.node_ip:
         raise EngineError(
-            f"this master's address changed from {record.address} to {plan.attachment.node_ip}. "
-            f"Give it the old one again, or {rejoin}"
+            f"this master's address changed from {record.address} to {plan.attachment.node_ip}. Give the machine its "
+            f"old address again, or {rejoin}"
         )
