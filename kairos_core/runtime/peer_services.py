@@ -63,16 +63,17 @@ async def request_service(stream: Stream, name: str) -> None:
     if name == FORWARD_SERVICE:
         await stream.send(DIAL)
         return
-    problem = f"cannot open the service {name!r} of {stream.peer.short}"
+    service = f"{name!r} of {stream.peer.short}"
     await stream.send(pack([_SERVICE, name]))
     try:
         status = _decode(await stream.receive())
     except TransportError:
         raise TransportError(
-            f"{problem}: the node closed the connection, probably because it runs an older Kairos. Upgrade that node"
+            f"cannot open the service {service}: the node closed the connection, "
+            "probably because it runs an older Kairos. Upgrade that node"
         ) from None
     if status != "ok":
-        raise TransportError(f"{problem}: {_REFUSALS.get(status, 'it refused the request')}")
+        raise TransportError(f"cannot open the service {service}: {_REFUSALS.get(status, 'the node refused it')}")
 
 
 def _decode(message: bytes) -> str:

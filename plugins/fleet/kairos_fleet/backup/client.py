@@ -63,9 +63,10 @@ class BackupClient:
                 raise FleetError("there is no backup. If a master is ready, take one: kairos backup create")
             return next((each for each in listing if each.copies), listing[0])
         found = [each for each in listing if name and each.record.blob.digest.startswith(name)]
-        if len(found) != 1:
-            problem = "several backups start with" if found else "there is no backup or file"
-            raise FleetError(f"{problem} {name!a}. See: kairos backup list")
+        if not found:
+            raise FleetError(f"there is no backup or file {name!a}. See: kairos backup list")
+        if len(found) > 1:
+            raise FleetError(f"several backups start with {name!a}. Use a longer ID from: kairos backup list")
         return found[0]
 
     def create(self) -> Listed:
@@ -116,8 +117,10 @@ class BackupClient:
             if identity.peer_id == record.recipient:
                 with suppress(ProtocolError):
                     return unseal(identity, record.sealed_key, KEY_CONTEXT).decode()
-        problem = f"the backup {record.id} is encrypted for the operator key {record.recipient.short}"
-        raise MissingKeyError(f"{problem}, which is not on this machine. {_FIND_KEY}")
+        raise MissingKeyError(
+            f"the backup {record.id} is encrypted for the operator key {record.recipient.short}, "
+            f"which is not on this machine. {_FIND_KEY}"
+        )
 
     def inspect(self, path: Path, key: str | None = None) -> BackupFile:
         """Decrypt and check a whole file, with its own key or the keys on this machine. Needs no running cluster."""

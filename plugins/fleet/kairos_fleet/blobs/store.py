@@ -100,10 +100,14 @@ class BlobStore:
         """Make room for a blob. Raises FleetError with advice if there is not enough."""
         if not self.shortage(blob, is_temporary=is_temporary):
             return
-        problem, missing = f"there is no room for {format_size(blob.size)}", self._excess(blob)[1]
+        size, missing = format_size(blob.size), self._excess(blob)[1]
         if missing > 0:
-            raise FleetError(f"{problem} in {self.directory}: the disk is almost full. Free {format_size(missing)}")
-        raise FleetError(f"{problem} within the quota of {format_size(self.quota)}. Raise p2p.fleet.quota_mb")
+            raise FleetError(
+                f"there is no room for {size} in {self.directory}: the disk is almost full. Free {format_size(missing)}"
+            )
+        raise FleetError(
+            f"there is no room for {size} within the quota of {format_size(self.quota)}. Raise p2p.fleet.quota_mb"
+        )
 
     @contextmanager
     def reserve(self, blob: Blob, *, is_temporary: bool = False) -> Iterator[None]:

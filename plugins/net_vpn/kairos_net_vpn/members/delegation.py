@@ -46,9 +46,10 @@ class Delegation:
         entries = self._host.published("peers")
         alive = (link.peer for link in self._host.links() if link.alive)
         found = [peer for peer in alive if text in (str(peer), peer.short, entries.get(peer, {}).get("name"))]
-        if len(found) != 1:
-            subject = f"{len(found)} nodes are" if found else "no live node is"
-            raise NetworkError(f"{subject} named {text!r}. Use a peer id instead; see: kairos status")
+        if not found:
+            raise NetworkError(f"no live node is named {text!r}. Use a peer id instead; see: kairos status")
+        if len(found) > 1:
+            raise NetworkError(f"{len(found)} nodes are named {text!r}. Use a peer id instead; see: kairos status")
         return found[0]
 
     async def ask(self, node: PeerId, request: Request, is_done: Callable[[], bool]) -> None:
