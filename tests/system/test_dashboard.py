@@ -392,3 +392,26 @@ async def test_the_dashboard_loads_after_one_of_its_files_fails_to_download(file
     await operator.page.goto(URL)
     await operator.page.locator("html[data-link=live]").wait_for()
     assert await operator.page.evaluate("document.styleSheets[0].cssRules.length") > 0
+
+
+async def test_the_dashboard_shows_a_rollout_until_it_has_ended(operator: Operator) -> None:
+    page, steps = operator.page, ["done"] * 14 + ["applying"] + ["prepared"] * 15
+    rows = [{"name": f"node-{number}", "step": step, "reason": ""} for number, step in enumerate(steps, 1)]
+    progress = {"status": "running", "message": "changing node-15", "machines": rows}
+    rollout = {"kind": "kubernetes", "title": "Upgrade Kubernetes to 1.34.3", **progress}
+    await operator.start("kairos", "bridge", "--dht=false", KAIROS_TOKEN=Network.new(1).token)
+    async with page.expect_response("**/api/v1/rollouts"):
+        await page.goto(URL)
+    assert not await page.locator("#rollout").is_visible()
+
+    await page.route("**/api/v1/rollouts", lambda route: route.fulfill(json={"rollouts": [rollout]}))
+    await operator.sees("running · 14 of 30 done", "#rollout")
+    await operator.sees("node-15 applying", "#rollout li")
+    rows[14]["step"] = "failed"
+    rollout |= {"status": "halted", "message": "node-15: Kubernetes is not ready after 120 s: <b>bad flag</b>"}
+    await operator.sees("<b>bad flag</b>", "#rollout-message")
+    await operator.sees("kairos rollout resume", "#rollout-commands")
+    await operator.inspect("18-rollout-phone", "dark", PHONE)
+    await operator.inspect("18-rollout")
+    rollout["status"] = "aborted"
+    await page.locator("#rollout").wait_for(state="hidden")

@@ -5,6 +5,7 @@ import { showDetails } from "./details.js";
 import { $, clock } from "./dom.js";
 import { showLayers, showVerdict } from "./hero.js";
 import { openGuest, openPhone } from "./phone.js";
+import { refreshRollout } from "./rollout.js";
 import { askToken } from "./sheet.js";
 import { Sky } from "./sky.js";
 import { showMachines } from "./table.js";
@@ -16,6 +17,7 @@ const sky = new Sky($("sky"), $("sky-says"), open);
 /** Applies an event of the stream: the first is the whole overview, and each later one has only the changes. */
 function take(changed, isFirst) {
   seenAt = Date.now() / 1000;
+  refreshRollout();
   if (!Object.keys(changed).length) return;
   const machines = isFirst ? new Map() : seen.machines, voters = [];
   for (const [peer, machine] of Object.entries(changed.machines ?? {})) {
