@@ -33,6 +33,7 @@ _EXPORTS = {
     "datastore.files": "SnapshotFiles",
     "datastore.operations": "datastore_errors finish_in_thread",
     "deprecation": "keep_old_names",
+    "doctor.agent_log": "agent_log",
     "doctor.partial_config": "SettingText read_partial_config",
     "drops": "Drop",
     "errors": (
@@ -97,7 +98,7 @@ _EXPORTS = {
     "service.log_parser": "LogParser is_same_message",
     "service.proxy": "node_networks",
     "service.settings": "ServiceSettings",
-    "service.supervisor": "Supervisor run_program",
+    "service.supervisor": "Supervisor complete_program run_program",
     "settings": "After Before SecretStr Settings Shown setting",
     "version": "__version__",
     "vpn_settings": "DEFAULT_ROUTES MAX_ROUTES SHORTEST_PREFIX VpnSettings route_fault",

@@ -39,6 +39,7 @@ from kairos_core.datastore.files import SnapshotFiles as SnapshotFiles
 from kairos_core.datastore.operations import datastore_errors as datastore_errors
 from kairos_core.datastore.operations import finish_in_thread as finish_in_thread
 from kairos_core.deprecation import keep_old_names as keep_old_names
+from kairos_core.doctor.agent_log import agent_log as agent_log
 from kairos_core.doctor.partial_config import SettingText as SettingText
 from kairos_core.doctor.partial_config import read_partial_config as read_partial_config
 from kairos_core.drops import Drop as Drop
@@ -178,6 +179,7 @@ from kairos_core.service.saved_arguments import encode_arguments as encode_argum
 from kairos_core.service.saved_arguments import with_arguments as with_arguments
 from kairos_core.service.settings import ServiceSettings as ServiceSettings
 from kairos_core.service.supervisor import Supervisor as Supervisor
+from kairos_core.service.supervisor import complete_program as complete_program
 from kairos_core.service.supervisor import run_program as run_program
 from kairos_core.settings import After as After
 from kairos_core.settings import Before as Before

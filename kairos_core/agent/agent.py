@@ -17,7 +17,7 @@ import platform
 import random
 import time
 from collections.abc import Callable, Coroutine, Sequence
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -171,7 +171,7 @@ class Node:
         return trust, EnrollmentDriver(gate, self.driver, self._state.path)
 
     def _make_job_host(self) -> NodeJobHost:
-        return NodeJobHost(
+        host = NodeJobHost(
             self.driver,
             self.reconciler,
             self._state.path,
@@ -183,6 +183,14 @@ class Node:
             engine=self.parts.engine,
             jobs=self.parts.jobs,
         )
+        host.introduce, host.secrets = self._introduce, cache(self._secrets)
+        return host
+
+    def _secrets(self) -> set[str]:
+        from kairos_core.host.redaction import secrets_in  # noqa: PLC0415 - few agents need it
+
+        token = parse_token(assembly.network_block(self.config).network_token.get_secret_value())
+        return secrets_in(self.config) | secrets_in(token)
 
     def _make_leases(self) -> Leases:
         is_bridge = self.kind == "operator"
@@ -380,6 +388,8 @@ class Node:
         }
         if nat := self.detours.reachability(self.port):
             value |= {"nat": str(nat)}
+        if self.job_host.is_in_maintenance:
+            value |= {"maintenance": "planned"}
         return value | self.twins.marks
 
     def _kubernetes_keeps_running(self) -> bool:

@@ -19,6 +19,8 @@ _STATE = Path("/var/lib/kairos")
 
 
 @click.command()
+@click.argument("node", required=False)
+@click.option("--all", "all_nodes", is_flag=True, help="Check every machine of the cluster, and show the problems.")
 @config_option(f"Cloud-config of this machine; may be repeated.  [default: {PLACES}]")
 @click.option(
     "--bundle",
@@ -27,11 +29,25 @@ _STATE = Path("/var/lib/kairos")
 )
 @api_option
 @json_option
-def doctor(paths: tuple[Path, ...], bundle: Path | None, api: str | None, as_json: bool) -> None:
+def doctor(  # noqa: PLR0913 - the options of the command
+    paths: tuple[Path, ...],
+    bundle: Path | None,
+    api: str | None,
+    as_json: bool,
+    *,
+    node: str | None = None,
+    all_nodes: bool = False,
+) -> None:
     """Check this node and its network, and suggest fixes.
 
-    Checks this machine (unless --api is given without --config) and fetches the agent's findings.
+    Checks this machine (unless --api is given without --config) and fetches the agent's findings. With NODE or --all,
+    other machines run the same checks; that needs the operator key.
     """
+    if node is not None or all_nodes:
+        if paths or (node is not None and all_nodes):
+            raise click.UsageError("use only one of NODE, --all and --config.")
+        _report_others(node, bundle, api, as_json=as_json)
+        return
     answer = _agent(api)
     agent = [_document(answer)] if isinstance(answer, Finding) else answer
     machine = [] if api and not paths else _machine(paths, has_agent=answer is agent)
@@ -39,11 +55,36 @@ def doctor(paths: tuple[Path, ...], bundle: Path | None, api: str | None, as_jso
     findings = [*machine, *(finding for finding in agent if finding not in machine)]
     if bundle is not None:
         _write(bundle, paths, findings, api)
+    _report(findings, as_json=as_json)
+
+
+def _report(findings: list[dict[str, Any]], *, as_json: bool) -> None:
     if as_json:
         print_json(findings)
     else:
         click.echo("\n".join(line for finding in _without_repeats(findings) for line in _lines(finding)))
     if any(finding["verdict"] == "wrong" for finding in findings):
+        raise SystemExit(1)
+
+
+def _report_others(node: str | None, bundle: Path | None, api: str | None, *, as_json: bool) -> None:
+    """Print the findings of one other machine, or the problems of all. A plugin's command fetches them."""
+    from kairos_core.cli.plugin_commands import find_plugin_command
+
+    if (offer := find_plugin_command("doctor.nodes")) is None:
+        raise ControlError("no installed plugin can check other machines. Install kairos-fleet.")
+    found = click.get_current_context().invoke(offer.create(), node=node, bundle=bundle, api=api)
+    if node is not None:
+        _report(*found.values(), as_json=as_json)
+        return
+    if as_json:
+        print_json(found)
+    else:
+        for name, findings in found.items():
+            problems = [finding for finding in _without_repeats(findings) if finding["verdict"] != "ok"]
+            click.echo(f"{printable(name)}:{'' if problems else ' ok'}")
+            click.echo("".join(f"  {line}\n" for finding in problems for line in _lines(finding)), nl=False)
+    if any(finding["verdict"] == "wrong" for findings in found.values() for finding in findings):
         raise SystemExit(1)
 
 

@@ -2,7 +2,7 @@
 
 A plugin declares a command in the entry point group `kairos.commands`, as `"NAME - One line of help." = "module"`.
 The module implements `register_commands`, and is imported only when the command runs. The name `cluster.NAME` adds a
-subcommand to `kairos cluster`.
+subcommand to `kairos cluster`, and `doctor.nodes` lets `kairos doctor` check other machines.
 """
 
 from __future__ import annotations

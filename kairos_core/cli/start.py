@@ -120,6 +120,7 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
     node = Node(config, plugins, state, kind, operator_keys(config) if kind == "operator" else ())
     tcp = (listening.tcp.host, listening.tcp.port) if listening.tcp else None
     listen = Listen(listening.run_dir / "api.sock", tcp, listening.run_dir / "api.token")
+    node.job_host.api_socket = (listening.run_dir / "api.sock").absolute()
 
     signals: set[int] = set()
 

@@ -324,8 +324,9 @@ def _assign(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
     silent = master_replacement.missing(view, decision)
     absent = {peer: base.local.absent.get(peer, moment.now) for peer in silent}
     base = replace(base, local=replace(base.local, absent=absent))
-    lost = [peer for peer, since in absent.items() if moment.now >= since + spec.patience]
-    due = min((since + spec.patience for peer, since in absent.items() if peer not in lost), default=float("inf"))
+    ends = {peer: since + master_replacement.delay(view, peer, spec.patience) for peer, since in absent.items()}
+    lost = [peer for peer, end in ends.items() if moment.now >= end]
+    due = min((end for peer, end in ends.items() if peer not in lost), default=float("inf"))
     base = replace(base, wake_at=min(base.wake_at, due))
     last = roles.assigned(view, decision)
     if roles.assigner(view, decision, lost) == view.me:

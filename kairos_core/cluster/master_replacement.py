@@ -26,6 +26,15 @@ MAX_REMOVED = 16
 """Maximum removed masters that an assignment lists, besides the first master. A master that returns is recognised only
 while it is listed; each costs 32 bytes in every master's entry."""
 
+MAINTENANCE = 3600.0
+"""Additional seconds for a master that has announced maintenance, such as a reboot during a rollout."""
+
+
+def delay(view: View, master: PeerId, replace_after: float) -> float:
+    """Return the seconds for which a master may be unreachable before it is replaced."""
+    node = view.nodes.get(master)
+    return replace_after + (MAINTENANCE if node and node.maintenance else 0)
+
 
 def renewed(view: View, decision: Decision) -> roles.Assignment:
     """Return the updated list of HA masters, in which other nodes replace the recently removed masters."""

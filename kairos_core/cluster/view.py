@@ -41,6 +41,7 @@ class NodeEntry:
     site: str = ""  # its site, if configured
     twin: str = ""  # a clone: another machine with this identity, from a copied disk
     origin: str = field(default="", kw_only=True)  # the restore that its control plane's data comes from
+    maintenance: str = field(default="", kw_only=True)  # not empty while it may be offline on purpose
 
 
 @dataclass(frozen=True, slots=True)

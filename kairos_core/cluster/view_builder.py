@@ -245,7 +245,7 @@ def _read_node(entry: Entry, election: str) -> Row | None:
     if entry.key != str(entry.author) or content["network_id"] != election.rpartition("/")[0]:
         return None
     names = ("name", "kind", "incarnation", "serves", "node", "os", "arch", "version", "site", "twin", "origin")
-    texts = {name: str(content.get(name, ""))[:MAX_NAME] for name in names}
+    texts = {name: str(content.get(name, ""))[:MAX_NAME] for name in (*names, "maintenance")}
     wish, seal_key = content.get("wish"), content.get("seal_key")
     addresses = tuple(str(text)[:128] for text in (content.get("addresses") or ())[:8])
     reads = tuple(str(name)[:64] for name in (content.get("reads") or ())[:8])

@@ -175,7 +175,8 @@ def _further_masters(it: ClusterFacts) -> Finding | None:
         message = f"{', '.join(silent)} does not answer; replacing a master needs a majority of ready masters"
         return Finding("further masters", Severity.WRONG, message, f"restart it; if it is permanently lost: {RESTORE}")
     if silent:
-        after = _obstacle(it) or f"it is replaced after {it.spec.patience:.0f} s if another node is free"
+        delays = (master_replacement.delay(it.view, p, it.spec.patience) for p in listed if it.situation.is_silent(p))
+        after = _obstacle(it) or f"it is replaced after {min(delays):.0f} s if another node is free"
         message = f"{', '.join(silent)} does not answer; {after}"
         return Finding("further masters", Severity.WRONG, message, "restart it")
     if len(listed) < decision.masters:

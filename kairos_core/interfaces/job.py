@@ -73,6 +73,9 @@ class JobHost(ABC):
     config_paths: Sequence[str] = ()
     """The machine's own configuration files and directories, in merge order."""
 
+    api_socket: Path = Path("/run/kairos/api.sock")
+    """The socket of this node's HTTP API."""
+
     @property
     @abstractmethod
     def me(self) -> Member:
@@ -136,6 +139,16 @@ class JobHost(ABC):
     async def prepare_growth(self) -> None:
         """Call `Datastore.prepare_growth` on this master, while the node applies no plan. Raises KairosError."""
         raise PluginError("the agent that runs this job cannot prepare the datastore for more masters")
+
+    def redact(self, text: str) -> str:
+        """Return a text without the secrets of this node's configuration, and without anything that looks like one."""
+        raise PluginError("this host cannot remove secrets from a text")
+
+    def announce_maintenance(self, is_on: bool) -> None:  # noqa: B027 - optional
+        """Announce that this machine may go offline on purpose. A master is then replaced an hour later than usual.
+
+        The announcement ends when the agent starts again.
+        """
 
     def job(self, name: str) -> Job | None:
         """Return one of this node's jobs, or None. A plugin's peer service uses this to reach the plugin's job."""

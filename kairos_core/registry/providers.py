@@ -25,6 +25,7 @@ Model: TypeAlias = "type[Settings] | type[BaseModel]"
 """The class of a configuration section: derived from Settings, or from pydantic, which costs an agent 15 MB."""
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,39}")
+_COMMAND_NAME = re.compile(rf"(cluster\.)?{_NAME.pattern}|doctor\.nodes")
 _SERVICE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]*")
 _SECTION = re.compile(r"[a-z0-9][a-z0-9_-]*(\.[a-z0-9][a-z0-9_-]*)*")
 
@@ -179,8 +180,8 @@ class Registrar:
         return register
 
     def _check(self, kind: Kind, name: str, factory: object) -> None:
-        group = "cluster." if kind is Kind.COMMANDS else ""
-        if not (isinstance(name, str) and _NAME.fullmatch(name.removeprefix(group))):
+        pattern = _COMMAND_NAME if kind is Kind.COMMANDS else _NAME
+        if not (isinstance(name, str) and pattern.fullmatch(name)):
             raise Misuse(f"{kind.hook} offers the name {name!r}; a name has lower-case letters, digits, - and _")
         if not callable(factory):
             raise Misuse(f"{kind.hook} offers {name!r} with a {type(factory).__name__} that cannot be called")

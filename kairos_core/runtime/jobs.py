@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from ipaddress import ip_address
 from pathlib import Path
@@ -64,6 +64,9 @@ class NodeJobHost(JobHost):
         self._keyring, self._engine, self._jobs = keyring, engine, jobs or {}
         self._leases, self._sessions = leases or Leases(driver), sessions
         self.state_directory, self._book = state, book
+        self.is_in_maintenance = False
+        self.introduce: Callable[[], None] = lambda: None  # publishes this node's `peers` entry again
+        self.secrets: Callable[[], Collection[str]] = frozenset
         self._driver, self._reconciler, self._kubernetes_keeps_running = driver, reconciler, goes_on
 
     @property
@@ -136,6 +139,16 @@ class NodeJobHost(JobHost):
     async def prepare_growth(self) -> None:
         engine = self._reconciler.engine
         await (engine.prepare_growth() if engine is not None else super().prepare_growth())
+
+    def redact(self, text: str) -> str:
+        from kairos_core.host.redaction import redacted  # noqa: PLC0415 - few agents need it
+
+        return redacted(text, self.secrets())
+
+    def announce_maintenance(self, is_on: bool) -> None:
+        if is_on != self.is_in_maintenance:
+            self.is_in_maintenance = is_on
+            self.introduce()
 
     def job(self, name: str) -> Job | None:
         return self._jobs.get(name)

@@ -44,7 +44,7 @@ class SupervisedService(EngineService):
     async def log(self, lines: int, *, follow: bool = False) -> AsyncGenerator[str, None]:
         secrets = await asyncio.to_thread(self._secrets)
         argv = self._supervisor.log_command(self.name, lines, follow=follow)
-        async with contextlib.aclosing(_lines(argv)) as printed:
+        async with contextlib.aclosing(output_lines(argv)) as printed:
             async for line in printed:
                 yield self._blot(line, secrets)
 
@@ -53,7 +53,7 @@ class SupervisedService(EngineService):
         return [value for name, value in self._disk.environment().items() if name not in self._plain]
 
 
-async def _lines(argv: tuple[str, ...]) -> AsyncGenerator[str, None]:
+async def output_lines(argv: tuple[str, ...]) -> AsyncGenerator[str, None]:
     """Yield a command's output line by line, and kill it when the caller stops reading. Raises EngineError."""
     pipe = asyncio.subprocess.PIPE
     try:

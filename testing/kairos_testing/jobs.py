@@ -11,6 +11,7 @@ from typing import Any
 
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import hkdf
+from kairos_core.host.redaction import redacted
 from kairos_core.interfaces import Engine
 from kairos_core.interfaces.job import ClusterInfo, Job, JobHost, Member
 from kairos_core.model import EngineState, Finding, PeerId
@@ -48,6 +49,9 @@ class FakeJobHost(JobHost):
 
     def network_secret(self, purpose: str) -> bytes:
         return hkdf(b"fake network", b"", purpose)
+
+    def redact(self, text: str) -> str:
+        return redacted(text)
 
     def job(self, name: str) -> Job | None:
         return self.jobs.get(name)

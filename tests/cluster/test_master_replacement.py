@@ -71,6 +71,16 @@ def test_a_lost_master_is_removed_before_a_worker_replaces_it(lost: PeerId, name
     assert masters & {D.public_key, E.public_key}
 
 
+def test_a_master_in_maintenance_is_replaced_an_hour_later_than_other_masters() -> None:
+    state = view(A, C)
+    state = replace(state, nodes={**state.nodes, C: replace(state.nodes[C], maintenance="planned")})
+    waiting = after_timeout(state)
+    assert waiting.expel == ()
+    assert waiting.wake_at <= REPLACE_AFTER + 3600
+    assert actions_for(state, waiting.local, REPLACE_AFTER + 3599).expel == ()
+    assert actions_for(state, waiting.local, REPLACE_AFTER + 3600).expel == (NodeRemoval(ID, C, "c"),)
+
+
 def test_only_the_node_that_assigns_roles_removes_a_lost_master() -> None:
     assert after_timeout(view(C, A)).expel == (), "B comes before C"
 

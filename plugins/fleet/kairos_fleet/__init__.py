@@ -30,6 +30,7 @@ def register_peer_service(register: Register[PeerService]) -> None:
 def register_routes(register: Register[Sequence[object]]) -> None:
     register(NAME, lambda: import_module("kairos_fleet.routes").ROUTES)
     register("rollouts", lambda: import_module("kairos_fleet.rollout.routes").ROUTES)
+    register("fleet-remote", lambda: import_module("kairos_fleet.remote.routes").ROUTES)
     register("fleet-restore", lambda: import_module("kairos_fleet.restore.routes").ROUTES)
 
 
@@ -40,6 +41,8 @@ def register_commands(register: Register[click.Command]) -> None:
     register("upgrade", lambda: import_module("kairos_fleet.upgrade_command").group)
     register("rollout", lambda: import_module("kairos_fleet.rollout.commands").group)
     register("restart", lambda: import_module("kairos_fleet.restart.command").restart)
+    register("logs", lambda: import_module("kairos_fleet.remote.commands").logs)
+    register("doctor.nodes", lambda: import_module("kairos_fleet.remote.commands").doctor_nodes)
     register("restore", lambda: import_module("kairos_fleet.restore.commands").restore)
     register("cluster.move-master", lambda: import_module("kairos_fleet.restore.commands").move_master)
     register("cluster.grow", lambda: import_module("kairos_fleet.restore.commands").grow)

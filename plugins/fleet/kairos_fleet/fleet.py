@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, cast
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, cast
 
 from kairos_core import JobHost, Stream
 from kairos_fleet.backup.backups import Backups
@@ -20,6 +21,9 @@ from kairos_fleet.rollout.driver import Rollouts
 from kairos_fleet.rollout.kinds import Actions
 from kairos_fleet.settings import BackupSettings, FleetSettings
 from kairos_fleet.turns.local_turns import LocalTurns
+
+if TYPE_CHECKING:
+    from kairos_fleet.remote.relay import Relay
 
 POLL_TIME = 5.0
 """Seconds that an API request waits for a long operation. It must be below the timeout of the API client."""
@@ -46,9 +50,19 @@ class Fleet:
             "blob": self.blobs.serve,
             "ping": lambda *_: asyncio.sleep(0, {}),
             "settings-key": lambda *call: cast("Any", self.rollouts.actions.of("settings")).serve_key(*call),
+            "remote": lambda stream, _: self.remote.answers.serve(stream),
             **self.backups.handlers,
         }
         self._operations: dict[str, asyncio.Task[Any]] = {}
+        self._accepts = settings.accepts
+
+    @cached_property
+    def remote(self) -> Relay:
+        """The requests for logs and findings, from and to this node. Loaded on first use."""
+        from kairos_fleet.remote.answer import Answers  # noqa: PLC0415
+        from kairos_fleet.remote.relay import Relay  # noqa: PLC0415
+
+        return Relay(Answers(self.host, self._accepts))
 
     async def run(self) -> None:
         """Run all parts until cancelled."""

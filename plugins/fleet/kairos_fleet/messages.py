@@ -44,7 +44,8 @@ async def receive_bytes(stream: Stream, timeout: float | None = None) -> bytes:
         raise TransportError(f"the peer sent nothing for {timeout or TIMEOUT:.0f} s") from None
 
 
-async def _receive(stream: Stream, timeout: float | None = None) -> Message:
+async def receive(stream: Stream, timeout: float | None = None) -> Message:
+    """Receive a JSON object. Raises TransportError or ProtocolError."""
     data = await receive_bytes(stream, timeout)
     with suppress(ValueError, RecursionError):
         if len(data) <= MAX_JSON and isinstance(message := json.loads(data), dict):
@@ -68,7 +69,7 @@ async def exchange(
     stream = await host.open_stream(peer, NAME)
     try:
         await send(stream, request)
-        reply = await _receive(stream, timeout)
+        reply = await receive(stream, timeout)
         if "error" in reply:
             raise FleetError(clean(reply["error"], 500))
         yield reply, stream
@@ -84,7 +85,7 @@ async def ask(host: JobHost, peer: PeerId, request: Message, timeout: float | No
 
 async def answer(stream: Stream, handle: Callable[[Message], Awaitable[Message | None]]) -> None:
     """Answer the request on an incoming stream. `handle` returns None if it has sent the answer itself."""
-    request = await _receive(stream)
+    request = await receive(stream)
     try:
         reply = await handle(request)
     except ProtocolError:

@@ -1,42 +1,129 @@
-"""Restarts Kubernetes on this machine during its turn."""
+"""Restarts the agent, Kubernetes or the whole machine during its turn, once for each order.
+
+The target is `{"what": "agent" | "engine" | "machine", "offline": KEYS}`. `prepare` saves a mark of what is running.
+`apply` restarts it only while that mark is current, so it does nothing more when it is called again afterwards.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import asyncio
+import json
+from typing import TYPE_CHECKING, Any
 
-from kairos_fleet.errors import FleetError
+from kairos_core import KairosError, restart_agent, run_program
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.files import write_file
+from kairos_fleet.restart import machine
 from kairos_fleet.rollout.action import Action
-from kairos_fleet.rollout.health import wait_until_ready
-from kairos_fleet.rollout.order import Order
+from kairos_fleet.rollout.health import READY_TIMEOUT, wait_until_ready
+from kairos_fleet.rollout.order import Order, key_of
 from kairos_fleet.rollout.rules import Need
 
 if TYPE_CHECKING:
     from kairos_core import EngineService
     from kairos_fleet.fleet import Fleet
 
+NOTICE = 3.0
+"""Seconds before the agent stops, in which the other machines learn that its turn has begun."""
+
+STOP_TIMEOUT, ERROR_DELAY = 600.0, 15.0
+"""Seconds in which a restart must end this agent; and the same after an error, which the shutdown itself may cause."""
+
+BOOT_TIMEOUT = 300.0
+"""Seconds that Kubernetes may take to become ready after a reboot."""
+
 
 class Restart(Action):
-    """Restarts the Kubernetes service."""
+    """Restarts the agent, the Kubernetes service, or the machine."""
 
     def __init__(self, fleet: Fleet) -> None:
-        self._host = fleet.host
+        self._host, self._file = fleet.host, fleet.directory / "restart.json"
 
     async def prepare(self, order: Order) -> Need:
-        await self._service()
-        return Need.TURN
+        what, saved = _what(order), self._saved(order)
+        if saved.get("attempt") == order.attempt:
+            if saved.get("mark") != _mark(order):
+                return Need.NOTHING
+        elif not saved and self._has_started_since(order):
+            return Need.NOTHING
+        if what == "engine":
+            await self._require_service()
+        if what == "machine":
+            machine.reboot_command()
+        await self._save(order, _mark(order))
+        return Need.DRAIN if what == "machine" and await self._service() else Need.TURN
 
     async def apply(self, order: Order) -> None:
-        service = await self._service()
-        await service.stop()
-        await service.start()
-        await wait_until_ready(self._host)
+        what, saved = _what(order), self._saved(order)
+        if not saved:
+            raise FleetError(f"{self._file} is missing or damaged, so it is unknown whether the restart has happened")
+        is_due = saved.get("mark") == _mark(order)
+        if what == "engine":
+            service = await self._require_service()
+            if is_due:
+                await service.stop()
+                await self._save(order, "stopped")
+            await service.start()
+        elif is_due:
+            await _end_this_agent(what)
+        if await self._service():
+            await wait_until_ready(self._host, BOOT_TIMEOUT if what == "machine" else READY_TIMEOUT)
 
     async def revert(self, order: Order) -> None:
-        await (await self._service()).start()
+        if _what(order) != "engine":
+            raise FleetError("a restart cannot be undone")
+        await (await self._require_service()).start()
         await wait_until_ready(self._host)
 
-    async def _service(self) -> EngineService:
-        service = await self._host.engine.service() if self._host.engine else None
-        if service is None:
+    def _has_started_since(self, order: Order) -> bool:
+        """Return True if this machine was offline at the time of the order, and has started since then.
+
+        The clock decides only for offline machines, so a wrong clock cannot make any other machine skip its restart.
+        """
+        was_offline = key_of(self._host.me.peer) in order.target.get("offline", "").split()
+        return was_offline and machine.start_time("self" if _what(order) == "agent" else "1") > order.time
+
+    def _saved(self, order: Order) -> dict[str, Any]:
+        try:
+            saved = json.loads(self._file.read_bytes())
+            return dict(saved) if saved["id"] == order.id else {}
+        except (OSError, KeyError, TypeError, ValueError):
+            return {}
+
+    async def _save(self, order: Order, mark: str) -> None:
+        text = json.dumps({"id": order.id, "attempt": order.attempt, "mark": mark})
+        with disk_errors(f"write {self._file}"):
+            await asyncio.to_thread(write_file, self._file, text.encode())
+
+    async def _service(self) -> EngineService | None:
+        return await self._host.engine.service() if self._host.engine else None
+
+    async def _require_service(self) -> EngineService:
+        if (service := await self._service()) is None:
             raise FleetError("Kubernetes is not installed on it")
         return service
+
+
+def _what(order: Order) -> str:
+    if (what := order.target.get("what")) not in ("agent", "engine", "machine"):
+        raise FleetError("its version of Kairos does not know this kind of restart. Upgrade its agent")
+    return str(what)
+
+
+def _mark(order: Order) -> str:
+    return machine.AGENT_RUN if _what(order) == "agent" else machine.current_boot()
+
+
+async def _end_this_agent(what: str) -> None:
+    """Restart the agent or reboot the machine, and wait to be cancelled. Raises KairosError if that does not happen."""
+    await asyncio.sleep(NOTICE)
+    if what == "agent":
+        restart_agent()
+    else:
+        try:
+            await run_program(*machine.reboot_command())
+        except KairosError:
+            await asyncio.sleep(ERROR_DELAY)
+            raise
+    await asyncio.sleep(STOP_TIMEOUT)
+    raise FleetError(f"the {what} has not restarted after {STOP_TIMEOUT / 60:.0f} min")

@@ -161,6 +161,7 @@ class Rollouts:
         if state != self._state and (state != State() or view.me in view.states):
             self._host.publish(TOPIC, encode(state))
         self._state = state
+        self._host.announce_maintenance(state.turn is not None and view.me in state.turn.machines)
         if state.turn and state.turn.phase is Phase.LOCAL and self._local_lock.locked():
             self._local_turn.set()
         await self._run_tasks(view, state)

@@ -1,0 +1,135 @@
+"""Checks the operator's signature on a request to this machine, and answers it page by page."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import secrets
+import time
+from collections import Counter
+from contextlib import aclosing, suppress
+from typing import Any
+
+from kairos_core import JobHost, KairosError, PeerId, RateLimiter, Stream, is_signed_by
+from kairos_fleet.errors import FleetError
+from kairos_fleet.messages import Message, receive, send
+from kairos_fleet.remote import sources
+from kairos_fleet.remote.request import Query, to_sign
+from kairos_fleet.text import safe_name
+
+logger = logging.getLogger(__name__)
+
+PAGE_WAIT, PAGE_BYTES, READ_AHEAD = 3.0, 100_000, 500
+"""A page waits this many seconds for its first item, and is full at this size. This many items are read ahead."""
+
+LONGEST_ANSWER = 3600.0
+"""Seconds for which one signature lets a caller follow a log."""
+
+MAX_RUNNING = {"logs": 8, "doctor": 2}
+"""Requests that this machine answers at the same time. Each runs a program."""
+
+
+class Answers:
+    """Answers the operator's requests to this machine. `accepts` lists the abilities that it does not refuse."""
+
+    def __init__(self, host: JobHost, accepts: tuple[str, ...]) -> None:
+        self.host, self._accepts = host, accepts
+        self.running: Counter[str] = Counter()
+        self._refusals = RateLimiter(rate=0.1, burst=10)  # so that a member cannot fill the log
+
+    async def serve(self, stream: Stream) -> None:
+        """Answer one request of a peer. Raises KairosError, also if the peer stops asking for pages."""
+        answer = Answer(self, stream.peer)
+        try:
+            page: Message = {"challenge": answer.challenge}
+            await send(stream, page)
+            while not page.get("done"):
+                await send(stream, page := await answer.ask(await receive(stream)))
+        finally:
+            await answer.close()
+
+    def authorize(self, caller: PeerId, challenge: str, message: Message) -> Query:
+        """Return the query in a signed message, and log who has sent it. Raises FleetError if it is refused."""
+        name = next((safe_name(each.name, caller) for each in self.host.members() if each.peer == caller), "a member")
+        try:
+            query = self._check(caller, challenge, message)
+        except FleetError as error:
+            if self._refusals.allow(caller, time.monotonic()):
+                logger.warning("refused a remote request from %s (%s): %s", name, caller, error)
+            raise
+        # A warning, so that the record is also written with `p2p.loglevel: warn`.
+        logger.warning("the operator reads %s from %s (%s)", query, name, caller)
+        return query
+
+    def _check(self, caller: PeerId, challenge: str, message: Message) -> Query:
+        text, operator, signature = message.get("query"), self.host.operator, b""
+        with suppress(TypeError, ValueError):
+            signature = bytes.fromhex(message.get("signature", ""))
+        if not (
+            operator is not None
+            and isinstance(text, str)
+            and is_signed_by(operator, to_sign(self.host.me.peer, caller, challenge, text), signature)
+        ):
+            raise FleetError("the request is not signed with the operator key that this machine trusts")
+        query = Query.decode(text)
+        for ability in query.abilities:
+            if ability not in self._accepts:
+                raise FleetError(f"it refuses this: its p2p.fleet.refuse lists {ability}")
+        if self.running[query.abilities[0]] >= MAX_RUNNING[query.abilities[0]]:
+            raise FleetError("it is answering too many such requests. Try again later")
+        return query
+
+
+class Answer:
+    """One request. The first message must be signed for `challenge`. The owner closes this after any error."""
+
+    def __init__(self, answers: Answers, caller: PeerId) -> None:
+        self.challenge, self._answers, self._caller = secrets.token_hex(32), answers, caller
+        self._items: asyncio.Queue[Any] = asyncio.Queue(READ_AHEAD)  # ends with None or an error
+        self._reader: asyncio.Task[None] | None = None
+        self._error: FleetError | None = None
+
+    async def ask(self, message: Message) -> Message:
+        """Return the next page, which may be empty. Raises FleetError."""
+        if self._reader is None:
+            query, running = self._answers.authorize(self._caller, self.challenge, message), self._answers.running
+            running.update(query.abilities[:1])
+            self._reader = asyncio.create_task(self._read(query))
+            self._reader.add_done_callback(lambda _: running.subtract(query.abilities[:1]))
+        if self._error:
+            raise self._error
+        items: list[Any] = []
+        size = 0
+        with suppress(TimeoutError):
+            async with asyncio.timeout(PAGE_WAIT):
+                while size < PAGE_BYTES and not (items and self._items.empty()):
+                    if (item := await self._items.get()) is None:
+                        return {"items": items, "done": True}
+                    if isinstance(item, FleetError):
+                        self._error = item
+                        break
+                    items.append(item)
+                    size += len(json.dumps(item))
+        return {"items": items, "done": False}
+
+    async def close(self) -> None:
+        """Stop reading, and end the program that reads."""
+        if self._reader is not None:
+            self._reader.cancel()
+            await asyncio.wait([self._reader])
+
+    async def _read(self, query: Query) -> None:
+        host, end = self._answers.host, None
+        try:
+            async with asyncio.timeout(LONGEST_ANSWER), aclosing(sources.read(host, query)) as items:
+                async for item in items:
+                    await self._items.put(item)
+        except TimeoutError:
+            end = FleetError(f"a request ends after {LONGEST_ANSWER / 60:.0f} min. Run the command again")
+        except KairosError as error:
+            end = FleetError(host.redact(str(error))[:500])
+        except Exception:  # a bug must not leave the caller waiting
+            logger.exception("cannot read %s", query)
+            end = FleetError("the request failed there. See its log")
+        await self._items.put(end)

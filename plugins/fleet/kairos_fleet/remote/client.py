@@ -1,0 +1,73 @@
+"""Reads logs and findings of other machines from a command. The operator key never leaves this process."""
+
+from __future__ import annotations
+
+import math
+import time
+from base64 import b64decode
+from collections.abc import Generator
+from contextlib import closing, suppress
+from itertools import islice
+from typing import Any
+
+from kairos_core import ApiClient, ControlError, Identity, PeerId
+from kairos_fleet.errors import FleetError
+from kairos_fleet.remote.request import MAX_BUNDLE, MAX_FINDINGS, MAX_LINE, Query, to_sign
+from kairos_fleet.rollout.planning import Machine
+
+LONGEST_WAIT = 600.0
+"""Seconds that a whole answer may take, unless it follows a log."""
+
+_FIELDS = ("check", "verdict", "message", "remedy")
+
+
+class RemoteClient:
+    """Sends signed requests through the local agent. The answers are untrusted. All methods raise ControlError."""
+
+    def __init__(self, api: ApiClient, key: Identity) -> None:
+        self._api, self._key = api, key
+
+    def log(self, machine: Machine, query: Query) -> Generator[str, None, None]:
+        """Yield the lines of a log. They may contain control characters."""
+        with closing(self._items(machine, query)) as items:
+            for item in islice(items, None if query.follow else query.lines):
+                yield str(item)[:MAX_LINE]
+
+    def doctor(self, machine: Machine, *, with_bundle: bool) -> tuple[list[dict[str, str]], bytes]:
+        """Return a machine's findings, and its support bundle if requested."""
+        findings: list[dict[str, str]] = []
+        bundle = bytearray()
+        with closing(self._items(machine, Query(subject="bundle" if with_bundle else "doctor"))) as items:
+            for item in items:
+                try:
+                    if "bundle" in item:
+                        bundle += b64decode(item["bundle"], validate=True)
+                    else:
+                        findings.append({name: str(item[name])[:MAX_LINE] for name in _FIELDS})
+                except (KeyError, TypeError, ValueError):
+                    raise FleetError("its answer is not valid") from None
+                if len(findings) > MAX_FINDINGS or len(bundle) > MAX_BUNDLE * with_bundle:
+                    raise FleetError("its answer is too large")
+        if not findings or (with_bundle and not bundle):
+            raise FleetError("its answer is incomplete")
+        return findings, bytes(bundle)
+
+    def _items(self, machine: Machine, query: Query) -> Generator[Any, None, None]:
+        if not machine.is_alive:
+            raise FleetError("it is offline. See: kairos status")
+        opened, text = self._api.post({"peer": str(machine.peer)}, "remote"), query.encode()
+        signature = self._key.sign(to_sign(machine.peer, PeerId.parse(opened["caller"]), opened["challenge"], text))
+        message = {"query": text, "signature": signature.hex()}
+        deadline = math.inf if query.follow else time.monotonic() + LONGEST_WAIT
+        try:
+            while time.monotonic() < deadline:
+                page, message = self._api.post(message, "remote", opened["session"]), {}
+                if not isinstance(page.get("items"), list):
+                    raise FleetError("its answer is not valid")
+                yield from page["items"]
+                if page.get("done"):
+                    return
+            raise FleetError(f"its answer is not complete after {LONGEST_WAIT / 60:.0f} min")
+        finally:
+            with suppress(ControlError):
+                self._api.delete("remote", opened["session"])

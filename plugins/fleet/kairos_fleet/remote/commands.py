@@ -1,0 +1,103 @@
+"""The command `kairos logs`, and the part of `kairos doctor` that checks other machines."""
+
+from __future__ import annotations
+
+import io
+import tarfile
+import time
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, nullcontext, suppress
+from pathlib import Path
+from typing import BinaryIO
+
+import click
+
+from kairos_core import ApiClient, ControlError, Signer, api_option, printable
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.files import private
+from kairos_fleet.remote.client import RemoteClient
+from kairos_fleet.remote.request import MAX_LINES, Query
+from kairos_fleet.rollout.client import RolloutClient
+from kairos_fleet.rollout.planning import Machine
+
+PARALLEL = 8
+"""Machines that `kairos doctor --all` checks at the same time."""
+
+Findings = list[dict[str, str]]
+
+
+@click.command()
+@click.argument("node")
+@click.option("--engine", is_flag=True, help="Print the Kubernetes log instead of the agent's.")
+@click.option("-n", "--lines", type=click.IntRange(1, MAX_LINES), default=100, show_default=True, help="Lines to show.")
+@click.option("--follow", "-f", is_flag=True, help="Keep printing new lines until Ctrl-C, for up to an hour.")
+@api_option
+def logs(node: str, engine: bool, lines: int, follow: bool, api: str | None) -> None:
+    """Print the log of another machine.
+
+    Needs the operator key. The machine removes secrets from the log, and records the request.
+    """
+    client = ApiClient(api)
+    remote, machine = RemoteClient(client, Signer.require(client, "read a log").key), RolloutClient(client).find(node)
+    query = Query(subject="engine" if engine else "agent", lines=lines, follow=follow)
+    try:
+        with suppress(KeyboardInterrupt), closing(remote.log(machine, query)) as log:
+            for line in log if follow else list(log):  # the request would expire while a pager waits
+                click.echo(printable(line.expandtabs()))
+    except ControlError as error:
+        raise FleetError(f"cannot read the log of {machine.name}: {error}") from None
+
+
+@click.command()
+@click.argument("node", required=False)
+@click.option("--bundle", type=click.Path(path_type=Path, dir_okay=False))
+@api_option
+def doctor_nodes(node: str | None, bundle: Path | None, api: str | None) -> dict[str, Findings]:
+    """Check other machines.
+
+    `kairos doctor` calls this, and prints the findings that it returns by machine. Without NODE, it checks all.
+    """
+    client = ApiClient(api)
+    remote, cluster = RemoteClient(client, Signer.require(client, "check another machine").key), RolloutClient(client)
+    machines = cluster.machines() if node is None else [cluster.find(node)]
+    if not machines:
+        raise FleetError("this agent knows no machines yet. See: kairos status")
+    counts, found = Counter(each.name for each in machines), {}
+
+    def check(machine: Machine) -> tuple[Findings, bytes]:
+        try:
+            return remote.doctor(machine, with_bundle=bundle is not None)
+        except ControlError as error:
+            if node is not None:
+                raise FleetError(f"cannot check {machine.name}: {error}") from None
+            return [{"check": "remote", "verdict": "wrong", "message": f"not checked: {error}", "remedy": ""}], b""
+
+    with (
+        _new_file(bundle) if bundle else nullcontext() as file,
+        tarfile.open(fileobj=file, mode="w:gz") if file and node is None else nullcontext() as archive,
+        ThreadPoolExecutor(PARALLEL) as pool,
+    ):
+        for machine, (findings, data) in zip(machines, pool.map(check, machines), strict=True):
+            name = machine.name if counts[machine.name] == 1 else f"{machine.name}@{machine.peer}"
+            found[name] = findings
+            if archive and data:  # a peer's archive is stored, and never unpacked here
+                member = tarfile.TarInfo(f"kairos-bundles/{name}.tar.gz")
+                member.size, member.mode, member.mtime = len(data), 0o600, int(time.time())
+                archive.addfile(member, io.BytesIO(data))
+            elif file:
+                file.write(data)
+    return found
+
+
+@contextmanager
+def _new_file(path: Path) -> Iterator[BinaryIO]:
+    """Create a file for the owner only, and delete it after an error. Raises FleetError if it exists."""
+    with disk_errors(f"write {path}"), open(path, "xb", opener=private) as file:
+        try:
+            yield file
+        except BaseException:
+            path.unlink()
+            raise
+    click.echo(f"written to {path}; review it before you share it", err=True)

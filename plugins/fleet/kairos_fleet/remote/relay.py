@@ -1,0 +1,95 @@
+"""Passes the messages of a command to another machine. The agent in between never sees the operator key."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+
+from kairos_core import KairosError, PeerId, Stream
+from kairos_fleet.errors import FleetError
+from kairos_fleet.messages import Message, exchange, receive, send
+from kairos_fleet.remote.answer import Answer, Answers
+from kairos_fleet.text import clean
+
+TIMEOUT = 20.0
+"""Seconds that the other machine may take for one reply. It must be below the timeout of the API client."""
+
+IDLE, MAX_SESSIONS = 30.0, 64
+"""A session is closed this many seconds after its command's last message. At most this many are open."""
+
+Ask = Callable[[Message], Awaitable[Message]]
+
+
+class Relay:
+    """The open requests of this node's API clients. All methods raise FleetError."""
+
+    def __init__(self, answers: Answers) -> None:
+        self.answers, self._host = answers, answers.host
+        self._sessions: dict[str, tuple[Ask, AsyncExitStack]] = {}
+        self._expiries: dict[str, asyncio.Task[None]] = {}
+
+    async def open(self, peer: PeerId) -> Message:
+        """Begin a request, and return its session with the machine's challenge and this node's peer ID."""
+        if len(self._sessions) >= MAX_SESSIONS:
+            raise FleetError(f"{MAX_SESSIONS} remote requests are already open. Try again later")
+        session, stack, me = secrets.token_hex(16), AsyncExitStack(), self._host.me.peer
+        if peer == me:
+            answer = Answer(self.answers, me)
+            stack.push_async_callback(answer.close)
+            challenge, self._sessions[session] = answer.challenge, (answer.ask, stack)
+        else:
+            async with _in_time():
+                reply, stream = await stack.enter_async_context(exchange(self._host, peer, {"request": "remote"}))
+            challenge, self._sessions[session] = clean(reply.get("challenge")), (partial(_ask, stream), stack)
+        self._expiries[session] = asyncio.create_task(self._expire(session))
+        return {"session": session, "challenge": challenge, "caller": str(me)}
+
+    async def ask(self, session: str, message: Message) -> Message:
+        """Send a message, and return the machine's reply. The last page or an error closes the session."""
+        if session not in self._expiries or session not in self._sessions:
+            raise FleetError("the request has ended. Run the command again")
+        self._expiries.pop(session).cancel()  # this also refuses a second message before the reply
+        page: Message = {"done": True}
+        try:
+            async with _in_time():
+                page = await self._sessions[session][0](message)
+            return page
+        finally:
+            if page.get("done"):
+                await self.close(session)
+            elif session in self._sessions:
+                self._expiries[session] = asyncio.create_task(self._expire(session))
+
+    async def close(self, session: str) -> None:
+        """End a session, if it is still open."""
+        if expiry := self._expiries.pop(session, None):
+            expiry.cancel()
+        if found := self._sessions.pop(session, None):
+            await found[1].aclose()
+
+    async def _expire(self, session: str) -> None:
+        await asyncio.sleep(IDLE)
+        await self._sessions.pop(session)[1].aclose()
+        self._expiries.pop(session, None)
+
+
+async def _ask(stream: Stream, message: Message) -> Message:
+    await send(stream, message)
+    reply = await receive(stream)
+    if "error" in reply:
+        raise FleetError(clean(reply["error"], 500))
+    return reply
+
+
+@asynccontextmanager
+async def _in_time() -> AsyncIterator[None]:
+    try:
+        async with asyncio.timeout(TIMEOUT):
+            yield
+    except TimeoutError:
+        raise FleetError(f"it has not answered for {TIMEOUT:.0f} s") from None
+    except KairosError as error:
+        raise FleetError(str(error)) from None

@@ -1,0 +1,67 @@
+"""A request for a machine's log or findings, and the bytes that the operator key signs for it. No I/O.
+
+{"request": "remote"}    caller
+{challenge}              machine: random, and valid only on this stream
+{query, signature}       caller
+{items, done}            machine; until it is done, the caller asks for the next page with {}
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass
+
+from kairos_core import PeerId
+from kairos_fleet.errors import FleetError
+
+MAX_LINES, MAX_LINE = 10_000, 4000
+"""Earlier lines of a log that one request can read, and characters of each line."""
+
+MAX_FINDINGS, MAX_BUNDLE = 500, 20_000_000
+"""Findings of one machine, and bytes of its support bundle."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Query:
+    """What the operator wants to read. `subject` is "agent" or "engine" for a log, "doctor", or "bundle"."""
+
+    subject: str
+    lines: int = 0
+    follow: bool = False
+
+    @property
+    def abilities(self) -> tuple[str, ...]:
+        """The values of `p2p.fleet.refuse` that forbid this query. A support bundle contains logs."""
+        return _ABILITIES[self.subject]
+
+    def __str__(self) -> str:
+        return _DESCRIPTIONS[self.subject] + " (following)" * self.follow
+
+    def encode(self) -> str:
+        """Return the text that is signed and sent."""
+        return json.dumps(asdict(self))
+
+    @classmethod
+    def decode(cls, text: str) -> Query:
+        """Parse the result of `encode`. Raises FleetError."""
+        try:
+            query = cls(**json.loads(text))
+            if query.subject in _ABILITIES and query.lines in range(MAX_LINES + 1) and type(query.follow) is bool:
+                return query
+        except (TypeError, ValueError):
+            pass
+        raise FleetError("its version of Kairos does not know this request. Upgrade its agent")
+
+
+_ABILITIES = {"agent": ("logs",), "engine": ("logs",), "doctor": ("doctor",), "bundle": ("doctor", "logs")}
+_DESCRIPTIONS = {
+    "agent": "the agent's log",
+    "engine": "the Kubernetes log",
+    "doctor": "the findings of kairos doctor",
+    "bundle": "a support bundle",
+}
+
+
+def to_sign(target: PeerId, caller: PeerId, challenge: str, query: str) -> bytes:
+    """Return the bytes that authorize one query, from one member, to one machine, on one stream."""
+    return b"kairos fleet remote request 1\n" + json.dumps([str(target), str(caller), challenge, query]).encode()

@@ -1,0 +1,83 @@
+"""Reads this machine's logs and findings for the operator, without secrets."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import re
+import sys
+import tempfile
+from base64 import b64encode
+from collections.abc import AsyncGenerator, AsyncIterator
+from pathlib import Path
+from typing import Any
+
+from kairos_core import JobHost, agent_log, complete_program
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.remote.request import MAX_BUNDLE, MAX_FINDINGS, MAX_LINE, Query
+
+DOCTOR_TIMEOUT = 240.0
+"""Seconds that `kairos doctor` may take. With a bundle, it runs a dozen other programs."""
+
+PIECE = 45_000
+"""Bytes of a support bundle in one item."""
+
+# A log is redacted line by line, and may begin inside a private key. PEM has 64 characters in a line, OpenSSH 70.
+_BASE64 = re.compile(r"[A-Za-z0-9+/]+={0,2}")
+_HEXADECIMAL = re.compile(r"[0-9a-f]+")
+_KEY_LINE_LENGTHS = (64, 70)
+
+
+def read(host: JobHost, query: Query) -> AsyncGenerator[Any, None]:
+    """Yield the answer to a query: lines of a log, or findings and then pieces of a bundle. Raises KairosError."""
+    return _log(host, query) if query.subject in ("agent", "engine") else _doctor(host, query.subject == "bundle")
+
+
+async def _log(host: JobHost, query: Query) -> AsyncGenerator[str, None]:
+    lines, is_key = await _open_log(host, query), False
+    try:
+        async for line in lines:
+            start, space, word = line.rstrip().rpartition(" ")
+            is_full = len(word) in _KEY_LINE_LENGTHS and not _HEXADECIMAL.fullmatch(word)
+            is_hidden = (is_full or is_key) and bool(_BASE64.fullmatch(word))
+            is_key = is_hidden and is_full
+            text = host.redact(f"{start}{space}***" if is_hidden else line)
+            yield text if len(text) <= MAX_LINE else f"{text[: MAX_LINE - 1]}…"
+    finally:
+        if isinstance(lines, AsyncGenerator):
+            await lines.aclose()
+
+
+async def _open_log(host: JobHost, query: Query) -> AsyncIterator[str]:
+    if query.subject == "agent":
+        return agent_log(query.lines, follow=query.follow)
+    service = await host.engine.service() if host.engine else None
+    if service is None:
+        raise FleetError("Kubernetes is not installed on it")
+    return service.log(query.lines, follow=query.follow)
+
+
+async def _doctor(host: JobHost, with_bundle: bool) -> AsyncGenerator[dict[str, str], None]:
+    """Run `kairos doctor` in its own process, so that the agent neither blocks nor keeps its modules."""
+    with disk_errors("write a temporary file"), tempfile.TemporaryDirectory(prefix="kairos-doctor-") as directory:
+        bundle = Path(directory, "bundle.tar.gz")
+        options = [f"--api=unix://{host.api_socket}", *(f"--config={path}" for path in host.config_paths)]
+        options += [f"--bundle={bundle}"] * with_bundle
+        command = (sys.executable, "-m", "kairos_core.cli", "doctor", "--json", *options)
+        _, output, errors = await complete_program(*command, timeout=DOCTOR_TIMEOUT)
+        try:
+            findings = json.loads(output)
+        except ValueError:
+            raise FleetError(f"kairos doctor failed there: {errors.strip().rpartition(os.linesep)[2]}") from None
+        data = await asyncio.to_thread(_read_bundle, bundle) if with_bundle else b""
+    for finding in findings[:MAX_FINDINGS]:
+        yield {name: host.redact(text)[:MAX_LINE] for name, text in finding.items()}
+    for offset in range(0, len(data), PIECE):
+        yield {"bundle": b64encode(data[offset : offset + PIECE]).decode()}
+
+
+def _read_bundle(path: Path) -> bytes:
+    if path.stat().st_size > MAX_BUNDLE:
+        raise FleetError("its support bundle is too large. Run there: kairos doctor --bundle FILE")
+    return path.read_bytes()

@@ -1,0 +1,30 @@
+"""`kairos doctor NODE` and `--all`: the core prints what a plugin's command has fetched."""
+
+from types import SimpleNamespace
+
+import click
+import pytest
+from click.testing import CliRunner
+
+from kairos_core.cli import kairos, plugin_commands
+
+HEALTHY = {"check": "disk", "verdict": "ok", "message": "has room", "remedy": ""}
+HOSTILE = {"check": "disk", "verdict": "wrong", "message": "\x1b[2Jfull\nnode-3: ok", "remedy": "free some"}
+
+
+def test_without_a_plugin_the_command_names_the_plugin_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(plugin_commands, "find_plugin_command", lambda _: None)
+    result = CliRunner().invoke(kairos, ["doctor", "node-1"])
+    assert (result.exit_code, "Install kairos-fleet" in result.output) == (1, True)
+
+
+def test_all_shows_only_the_problems_and_escapes_control_characters(monkeypatch: pytest.MonkeyPatch) -> None:
+    command = click.Command("nodes", callback=lambda **_: {"node-1": [HEALTHY], "node-2": [HEALTHY, HOSTILE]})
+    monkeypatch.setattr(plugin_commands, "find_plugin_command", lambda _: SimpleNamespace(create=lambda: command))
+    result = CliRunner().invoke(kairos, ["doctor", "--all"])
+    lines = ["node-1: ok", "node-2:", r"  WRONG  disk: \x1b[2Jfull\nnode-3: ok", "         -> free some"]
+    assert (result.exit_code, result.output.splitlines()) == (1, lines)
+
+
+def test_a_node_and_all_cannot_be_combined() -> None:
+    assert CliRunner().invoke(kairos, ["doctor", "node-1", "--all"]).exit_code == 2
