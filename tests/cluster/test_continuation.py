@@ -56,7 +56,7 @@ def restored(waiting: Actions, origin: str = "x1") -> Restore:
     return Restore(origin, replace(waiting.restore.plan, cluster_token=SecretStr("masters"), worker_token=WORKER_TOKEN))
 
 
-def test_the_new_master_starts_only_after_its_snapshot_is_restored_and_keeps_its_tokens() -> None:
+def test_a_new_master_starts_only_after_its_snapshot_is_restored() -> None:
     state = view(B, RESTORED)
     waiting = step(state, local(B))
     assert (waiting.plan, waiting.restore.origin, waiting.restore.plan.role) == (None, "x1", Role.MASTER)
@@ -68,7 +68,7 @@ def test_the_new_master_starts_only_after_its_snapshot_is_restored_and_keeps_its
     assert (after_restart.restore, after_restart.plan) == (None, running.plan)
 
 
-def test_a_master_that_was_interrupted_during_a_restore_does_not_trust_its_earlier_data() -> None:
+def test_a_master_does_not_start_on_its_old_data_after_an_interrupted_restore() -> None:
     own = replace(RESTORED, init=A)
     stopping = step(view(A, own), local(A))
     assert (stopping.stop, stopping.restore) == (True, None)
@@ -78,7 +78,7 @@ def test_a_master_that_was_interrupted_during_a_restore_does_not_trust_its_earli
     assert (rival.plan, rival.stop, rival.message) == (None, True, continuation.NO_DATA)
 
 
-def test_a_worker_moves_to_the_restored_master_and_is_never_stopped() -> None:
+def test_a_worker_switches_to_the_restored_master_without_being_stopped() -> None:
     joined = step(view(C), local(C))
     assert joined.plan.join.server == "https://10.1.0.1:6443"
     moved = step(view(C, RESTORED), joined.local)
@@ -86,7 +86,7 @@ def test_a_worker_moves_to_the_restored_master_and_is_never_stopped() -> None:
 
 
 @pytest.mark.parametrize("requested", [None, Role.MASTER])
-def test_the_old_master_stops_and_rejoins_as_a_worker_once_its_node_is_deleted(requested: Role | None) -> None:
+def test_after_a_restore_the_old_master_rejoins_as_a_worker_once_its_node_is_deleted(requested: Role | None) -> None:
     state = view(A, RESTORED, overrides={A: requested} if requested else {})
     stopping = step(state, local(A))
     assert (stopping.stop, stopping.dismiss, stopping.plan) == (True, False, None)
@@ -106,7 +106,7 @@ def test_the_restored_master_removes_a_machine_that_was_revoked_after_the_backup
     assert (ready.plan.revocations, ready.expel) == (1, (NodeRemoval(ID, D, "d", is_revoked=True),))
 
 
-def test_a_paused_master_stays_stopped_until_a_later_generation_ends_the_pause() -> None:
+def test_a_paused_master_stays_stopped_until_a_new_cluster_generation_resumes_it() -> None:
     paused = draft(view(A), FIRST, Change(pause=True), 1)
     stopped = step(view(A, paused), local(A))
     assert (stopped.stop, stopped.plan) == (True, None)
@@ -114,7 +114,7 @@ def test_a_paused_master_stays_stopped_until_a_later_generation_ends_the_pause()
     assert step(resumed, step(resumed, stopped.local).local, join_token=local(A).join_token).plan.role is Role.MASTER
 
 
-def test_growth_keeps_the_first_master_and_a_restore_leaves_no_vacancy() -> None:
+def test_adding_masters_keeps_the_first_master_but_a_restore_replaces_all_masters() -> None:
     grown = draft(view(A), FIRST, Change(add=(B, C, B, A)), 1)
     assert (grown.cluster_id, grown.init, grown.ha, grown.masters, grown.generation) == (ID, A, (B, C), 2, 2)
     restored = draft(view(D, grown), grown, Change(restore=(D, "x1")), 2)
@@ -122,7 +122,7 @@ def test_growth_keeps_the_first_master_and_a_restore_leaves_no_vacancy() -> None
     assert Decision.decode(restored.encode()) == restored
 
 
-def test_growth_overrides_a_configured_worker_role_but_not_one_that_was_set() -> None:
+def test_adding_masters_overrides_a_configured_worker_role_but_not_kairos_role_set() -> None:
     grown = draft(view(A), FIRST, Change(add=(B, C)), 1)
     state = view(A, grown)
     state = replace(state, nodes={**state.nodes, B: replace(state.nodes[B], wish=Role.WORKER)})
@@ -141,17 +141,17 @@ def test_growth_overrides_a_configured_worker_role_but_not_one_that_was_set() ->
         ({"overrides": {B: Role.NONE}}, "has the role none"),
     ],
 )
-def test_a_restore_is_refused_if_a_node_cannot_play_its_part(changes: dict[str, object], reason: str) -> None:
+def test_a_restore_is_refused_if_a_required_node_is_unsuitable(changes: dict[str, object], reason: str) -> None:
     with pytest.raises(ControlError, match=reason):
         draft(view(C, **changes), FIRST, Change(restore=(B, "x1")), 1)
 
 
-def test_old_workers_and_a_lost_old_master_do_not_prevent_a_signed_restore() -> None:
+def test_a_signed_restore_works_with_outdated_workers_and_an_outdated_lost_master() -> None:
     state = view(B, old=(A, C, D), alive=frozenset((B, C, D)))
     assert draft(state, FIRST, Change(restore=(B, "x1")), 1).init == B
 
 
-def test_without_an_operator_key_nodes_repeat_the_continuation_and_call_no_election() -> None:
+def test_without_an_operator_key_nodes_republish_a_restore_instead_of_holding_an_election() -> None:
     published = step(view(C, RESTORED, mandate=None, continued=RESTORED), local(C)).publish
     assert [each.value for each in published if each.bucket == "continuations"] == [RESTORED.encode()]
     assert "generations" not in {each.bucket for each in published}

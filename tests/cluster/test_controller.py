@@ -143,7 +143,7 @@ def joined_through(server: str, *servers: ApiServer) -> str:
     return reconcile(view(B, servers=servers), spec(), first.local, MOMENT).plan.join.server
 
 
-def test_a_worker_switches_to_the_new_address_of_its_only_api_server() -> None:
+def test_a_worker_follows_its_only_api_server_to_a_new_address() -> None:
     assert joined_through("10.1.0.5", ApiServer(A, "kairos-1", "10.1.0.9")) == "https://10.1.0.9:6443"
 
 
@@ -209,7 +209,7 @@ def test_a_second_forced_master_without_ha_does_not_create_a_second_cluster() ->
     assert "created with p2p.auto.ha" in actions.message
 
 
-def test_a_new_node_fills_a_vacant_ha_master_position() -> None:
+def test_a_new_node_becomes_a_master_if_an_ha_cluster_lacks_one() -> None:
     decision = Decision("kairos-1", A, "1", (B,), 2)
     reports = {C: Report(role="worker")}
     nodes = {**view(A).nodes, D: NodeEntry(D, "n3")}

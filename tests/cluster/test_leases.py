@@ -94,7 +94,7 @@ def test_an_address_leased_for_a_guest_is_not_the_nodes_own_address() -> None:
     assert without_guests({guest: PEERS[1]}, claims) == {guest: PEERS[1]}
 
 
-def test_a_master_has_priority_in_address_disputes_only_within_its_own_cluster() -> None:
+def test_a_master_wins_address_conflicts_only_within_its_own_cluster() -> None:
     address = IPv4Address("10.1.0.1")
     one, two, master, *others = (PeerId(bytes([number]) * 32) for number in range(5))
     rivals = [Claim(address, one, 0, 0), Claim(address, two, 0, 0)]

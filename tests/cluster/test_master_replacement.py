@@ -212,7 +212,7 @@ def test_a_replaced_master_is_promoted_again_if_no_other_node_is_eligible(again:
     assert assigned(back)["ha"] == value["ha"]
 
 
-def test_a_master_dropped_from_the_role_assignment_by_a_crash_is_added_again() -> None:
+def test_a_master_that_a_crash_dropped_from_the_role_assignment_is_added_again() -> None:
     """The first master crashed before its last assignment was saved, and restarted with a shorter list."""
     state = view(A, assignments={(ID, A): (B,)}, epochs={(ID, A): 1})
     state = replace(state, reports=state.reports | {C: Report(engine="ready")})
@@ -223,7 +223,7 @@ def test_a_master_dropped_from_the_role_assignment_by_a_crash_is_added_again() -
     ("engine", "author", "is_expelled"),
     [("starting", B, True), ("failed", B, True), ("ready", B, False), ("stopped", B, False), ("starting", D, False)],
 )
-def test_a_master_returning_during_its_failed_removal_stays_only_if_it_becomes_ready(
+def test_a_master_that_returns_during_a_failed_removal_stays_only_if_it_becomes_ready(
     engine: str, author: PeerId, is_expelled: bool
 ) -> None:
     state = view(

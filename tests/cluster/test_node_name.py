@@ -50,5 +50,5 @@ def test_a_new_machine_never_takes_a_node_name_that_is_in_use(holder: NodeEntry)
     assert own_name("pi", View(ME, nodes={OTHER: holder})) == f"pi-{ME.short.lower()}"
 
 
-def test_a_bridge_does_not_affect_a_node_name() -> None:
+def test_kairos_bridge_does_not_affect_the_choice_of_a_node_name() -> None:
     assert own_name("Pi", View(OTHER, nodes={ME: NodeEntry(ME, "Pi", kind="operator")})) == "pi"

@@ -236,7 +236,7 @@ def test_a_first_master_that_leaves_is_replaced_immediately() -> None:
     assert len(value["ha"]) == 3
 
 
-def test_every_master_republishes_the_role_assignment() -> None:
+def test_every_master_republishes_the_assignment_of_node_roles() -> None:
     state = view(C, assignments={(ID, A): (B, C, D)}, epochs={(ID, A): 4})
     [value] = published(actions_for(state, running(C)), "assignments").values()
     assert value == {"ha": [B.public_key, C.public_key, D.public_key], "generation": 1, "epoch": 4}

@@ -34,7 +34,7 @@ def view_of(ha=(), epoch=0, **ordered):
     return screen.view(replace(view, assignments={("kairos-1", A): ha}, epochs={("kairos-1", A): epoch}))
 
 
-def test_signed_orders_select_the_latest_cluster_generation_of_the_same_network_id():
+def test_the_latest_signed_cluster_generation_of_the_same_network_id_is_selected():
     second = replace(DECISION, generation=2)
     book = book_of(
         (GENERATION, "kairos/2", second.encode()),

@@ -21,7 +21,7 @@ VIEW = View(FIRST, nodes=NODES, alive=frozenset(NODES))
 
 
 @pytest.mark.parametrize("setter", [FIRST, SECOND, BRIDGE, GONE])
-def test_masters_kairos_bridge_and_former_members_may_set_any_role(setter: PeerId) -> None:
+def test_any_role_may_be_set_by_masters_kairos_bridge_or_former_members(setter: PeerId) -> None:
     assert may_set(VIEW, MASTERS, setter, WORKER, Role.HA)
     assert may_set(VIEW, MASTERS, setter, SECOND, Role.NONE)
 

@@ -150,7 +150,7 @@ def test_the_role_set_command_overrides_the_configured_role() -> None:
     assert (view.wish_of(PEERS[0]), view.candidates(), view.voters()) == (Role.NONE, (), frozenset())
 
 
-def test_a_master_or_a_quorum_can_start_a_new_cluster_generation() -> None:
+def test_a_new_cluster_generation_can_be_started_by_a_master_or_a_quorum() -> None:
     def asks(author: PeerId, number: int) -> Entry:
         return Entry(buckets.GENERATIONS, f"net/{author}", pack([number.to_bytes(4), None]), author, stamp(NOW))
 

@@ -38,7 +38,7 @@ def test_the_edgevpn_dht_variable_also_works_in_the_deprecated_vpn_block(token):
         ("EDGEVPNDHT: 'true'", "disable_dht: true", "because p2p.disable_dht is true. Remove one of them."),
     ],
 )
-def test_a_variable_without_effect_gives_one_warning_with_advice(token, variable, other, ending):
+def test_an_environment_variable_without_effect_gives_one_warning_with_advice(token, variable, other, ending):
     config = read(token, f"vpn: {{env: {{ADDRESS: 10.1.0.5/24, {variable}}}}}, {other}")
     [warning] = config.warnings
     assert warning.startswith("a.yaml, line 1: p2p.vpn.env.")
@@ -54,15 +54,15 @@ def test_a_variable_without_effect_gives_one_warning_with_advice(token, variable
         ("plugins: {engine: k0s}", "k3s: {enabled: true}", "line 2: the k3s block has no effect"),
     ],
 )
-def test_the_block_of_an_engine_that_does_not_run_gives_a_warning(token, p2p, more, start):
+def test_the_config_section_of_an_unused_engine_gives_a_warning(token, p2p, more, start):
     [warning] = read(token, p2p, more).warnings
     assert warning.startswith(f"a.yaml, {start}")
 
 
-def test_a_disabled_block_of_another_engine_gives_no_warning(token):
+def test_a_disabled_config_section_of_another_engine_gives_no_warning(token):
     assert read(token, "plugins: {engine: k0s}", "k3s: {enabled: false}\nk0s: {enabled: true}").warnings == ()
 
 
-def test_two_enabled_engines_without_a_network_give_a_warning():
+def test_enabling_both_k3s_and_k0s_without_p2p_settings_gives_a_warning():
     config = parse_config([("a.yaml", "k3s: {enabled: true}\nk0s: {enabled: true}")], load_plugins().sections())
     assert config.warnings == ("k3s and k0s are both enabled, but a machine runs only one of them. Disable one.",)

@@ -31,7 +31,7 @@ async def snapshot_of(source: Path, kind: str) -> Snapshot:
         return await snapshot.finish("k3s", "v1.35.1+k3s1", "edge-7")
 
 
-async def test_the_fake_engine_keeps_the_contract(tmp_path):
+async def test_the_fake_engine_passes_the_datastore_contract_tests(tmp_path):
     engine = FakeEngine()
     await engine.apply(PLAN)
     engine.cluster.objects["pin"] = "1234"
@@ -50,7 +50,7 @@ async def test_a_sqlite_snapshot_contains_the_write_ahead_log(tmp_path):
 
 @KINDS
 @pytest.mark.parametrize("fault", ["no cluster", "truncated", "overwritten"])
-async def test_damaged_data_gives_no_snapshot(tmp_path, kind, fault):
+async def test_no_snapshot_is_taken_of_a_damaged_database(tmp_path, kind, fault):
     source = database(tmp_path, kind, "" if fault == "no cluster" else "uid-1")
     content = source.read_bytes()
     changed = {"truncated": content[:-5000], "overwritten": content[:4200].ljust(len(content), b"\xff")}
@@ -77,13 +77,13 @@ async def test_a_restored_datastore_continues_at_a_later_revision_with_the_same_
             assert connection.execute("SELECT MAX(id) FROM kine").fetchone()[0] >= earliest
 
 
-def test_a_second_restore_of_a_snapshot_is_ahead_of_the_first_and_a_wrong_clock_still_advances():
+def test_the_datastore_revision_after_a_restore_increases_even_with_a_wrong_clock():
     now = 1_800_000_000.0
     assert restored_revision(5, now + 60) > restored_revision(5, now) + 1_000_000
     assert restored_revision(10**15, 0.0) > 10**15
 
 
-async def test_a_restore_is_refused_without_room_for_the_data(tmp_path, monkeypatch):
+async def test_a_restore_is_refused_without_enough_disk_space(tmp_path, monkeypatch):
     snapshot = await snapshot_of(database(tmp_path, "etcd"), "etcd")
     monkeypatch.setattr(files, "SPARE_SPACE", 1 << 60)
     with pytest.raises(EngineError, match="MiB are free"), datastore_errors("restore this backup"):
@@ -95,7 +95,7 @@ def test_a_full_disk_is_reported_as_such(tmp_path):
         etcd.copy_stopped(database(tmp_path, "etcd"), Path("/dev/full"))
 
 
-def test_the_uid_is_read_from_a_namespace_in_protobuf():
+def test_the_uid_is_read_from_a_protobuf_encoded_kubernetes_namespace():
     metadata = b"\x0a\x0bkube-system\x38\x80\x01\x2a\x05uid-1"
     namespace = b"\x0a%c%s" % (len(metadata), metadata)
     assert uid_of(b"k8s\0\x0a\x04\x0a\x02v1\x12%c%s" % (len(namespace), namespace)) == "uid-1"

@@ -127,7 +127,7 @@ def test_a_forged_membership_entry_adds_no_member(pair: tuple[Machine, Machine],
     assert not one.membership.members
 
 
-def test_the_answer_to_an_unknown_nodes_ping_is_no_longer_than_the_ping(
+def test_the_reply_to_an_unknown_nodes_ping_is_no_larger_than_the_ping(
     pair: tuple[Machine, Machine], bob: Identity
 ) -> None:
     one, _ = pair
@@ -154,7 +154,7 @@ def member(number: int) -> MemberState:
     return MemberState(peer, number.to_bytes(8), [Address(f"10.0.{number >> 8}.{number & 255}", 1)])
 
 
-def test_a_new_peer_gets_extra_entry_announcements_only_for_one_second() -> None:
+def test_a_new_peer_is_told_about_extra_ledger_entries_for_only_one_second() -> None:
     catchup, newcomer, author = JoinCatchup(), member(1), member(2)
     catchup.add(newcomer, 10.0)
     catchup.note(b"before it", {author.peer}, 10.0)
@@ -167,7 +167,7 @@ def test_a_new_peer_gets_extra_entry_announcements_only_for_one_second() -> None
     assert catchup.due == float("inf")
 
 
-def test_the_number_of_entry_announcements_to_new_peers_is_limited() -> None:
+def test_ledger_entry_announcements_to_new_peers_are_limited_in_number() -> None:
     catchup = JoinCatchup()
     for number in range(2 * MAX_NEW_PEERS):
         catchup.add(member(number), 1.0)

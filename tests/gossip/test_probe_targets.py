@@ -22,7 +22,7 @@ def test_the_probe_order_differs_between_rounds() -> None:
 
 
 @pytest.mark.parametrize("distance", range(4))
-def test_every_node_is_probed_by_exactly_one_peer_in_each_turn(distance: int) -> None:
+def test_every_node_is_probed_by_exactly_one_peer_in_each_probe_interval(distance: int) -> None:
     tags = [bytes([number]) * TAG for number in (9, 200, 1, 77, 30)]
     probed = []
     for ours in tags:

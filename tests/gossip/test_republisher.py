@@ -63,7 +63,7 @@ def test_an_entry_is_not_republished_while_its_author_can_still_renew_it(members
     assert not any(member.republish(members, NOW + LEASE / 2) for member in members)
 
 
-def test_an_expiring_ledger_entry_is_republished_for_new_nodes_to_read(members: list[Member]) -> None:
+def test_an_expiring_ledger_entry_is_republished_so_that_new_nodes_can_read_it(members: list[Member]) -> None:
     write(members, {"site": "north", "colour": "blue"})
     assert sum(member.republish(members, LATE) for member in members) in (1, 2)
     assert sum(member.republish(members, LATE + 60) for member in members) == 0
@@ -111,7 +111,7 @@ def test_if_two_members_republish_the_same_entry_one_of_them_stops(members: list
     assert len(one.batches(LATE + 60)) + len(other.batches(LATE + 60)) == 1
 
 
-def test_republishing_batches_small_values_and_splits_the_largest_in_two(members: list[Member]) -> None:
+def test_republishing_batches_small_ledger_values_and_splits_very_large_ones(members: list[Member]) -> None:
     one, *_ = members
     largest = "".join(hashlib.sha256(bytes([n & 255, n >> 8])).hexdigest() for n in range(256))[: MAX_VALUE - 3]
     write([one], {f"k{n}": "x" * 50 for n in range(200)} | {"largest": largest})

@@ -109,7 +109,7 @@ def test_the_rate_limiter_allows_each_key_a_burst_and_then_a_steady_rate() -> No
     assert len(pace._buckets) == MAX_BUCKETS
 
 
-def test_replacing_an_entry_faster_than_the_rate_limit_is_rejected(alice: Identity) -> None:
+def test_too_frequent_updates_of_one_ledger_entry_are_rejected(alice: Identity) -> None:
     writer, reader = Ledger(KEYRING.network), Ledger(KEYRING.network)
     refused = 0
     for n in range(300):

@@ -16,13 +16,13 @@ NODES = {peer: NodeEntry(peer, name, node=name) for peer, name in ((A, "a"), (B,
 VIEW = View(A, nodes=NODES, alive=frozenset((A, B)), reports=dict.fromkeys(NODES, Report(role="worker")))
 
 
-def test_only_an_offline_machine_without_a_node_counts_as_deleted() -> None:
+def test_a_machine_counts_as_deleted_only_if_offline_and_without_a_kubernetes_node() -> None:
     assert DeletedNodes().find(VIEW, ("a", "b", "c")) == set()
     assert DeletedNodes().find(VIEW, ("a",)) == {C}
     assert DeletedNodes().find(replace(VIEW, reports={C: Report(role="none")}), ("a",)) == set()
 
 
-def test_a_machine_whose_node_may_have_another_name_counts_as_deleted_only_if_its_name_was_listed() -> None:
+def test_if_node_names_are_ambiguous_only_a_previously_listed_node_counts_as_deleted() -> None:
     nodes = DeletedNodes()
     assert nodes.find(VIEW, ("a", "b", "other")) == set()
     nodes.find(VIEW, ("a", "b", "c", "other"))
@@ -30,7 +30,7 @@ def test_a_machine_whose_node_may_have_another_name_counts_as_deleted_only_if_it
     assert DeletedNodes({C}).find(VIEW, ("a", "b", "other")) == {C}, "after a restart"
 
 
-def test_a_master_report_is_decoded_unchanged_and_an_empty_one_is_not_published() -> None:
+def test_a_master_report_round_trips_through_its_encoding() -> None:
     report = MasterReport(deleted=frozenset((B, C)), has_external_datastore=True)
     assert MasterReport.decode(report.encode()) == report
     assert MasterReport().encode() is None

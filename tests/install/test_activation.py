@@ -69,7 +69,7 @@ def test_a_version_that_fails_its_self_test_changes_nothing(versions: Versions) 
     assert listing(versions) == ["1", "current=1"]
 
 
-def test_a_venv_in_the_same_directory_is_kept_and_its_service_is_reported(
+def test_installing_an_archive_keeps_an_existing_venv_in_the_same_directory(
     versions: Versions, service: Installation, init: Any, tmp_path: Path
 ) -> None:
     old = versions.home / "bin/kairos"
@@ -84,7 +84,7 @@ def test_a_venv_in_the_same_directory_is_kept_and_its_service_is_reported(
     assert "restart" not in init.told
 
 
-def test_a_command_of_another_installation_is_not_overwritten(versions: Versions, tmp_path: Path) -> None:
+def test_the_kairos_command_of_another_installation_is_not_overwritten(versions: Versions, tmp_path: Path) -> None:
     (tmp_path / "local/bin").mkdir(parents=True)
     (tmp_path / "local/bin/kairos").write_text("theirs")
     with pytest.raises(ServiceError, match="belongs to another installation"):
@@ -104,7 +104,7 @@ def test_a_running_agent_restarts_once_for_each_new_version(
     assert init.told == ["reload", "start", "restart", "stop"]
 
 
-def test_without_a_restart_the_next_installation_restarts_the_agent(versions: Versions, service: Installation) -> None:
+def test_a_skipped_agent_restart_happens_at_the_next_installation(versions: Versions, service: Installation) -> None:
     agent = AgentService((str(versions.program),))
     service.install(agent, now=True)
     activate(versions, "1", restart=False)
@@ -124,7 +124,7 @@ def test_a_failed_restart_gives_the_rollback_command(
         activate(versions, "2")
 
 
-def test_versions_of_a_package_or_a_running_process_are_not_deleted(versions: Versions) -> None:
+def test_versions_used_by_a_package_or_a_running_process_are_not_deleted(versions: Versions) -> None:
     activate(versions, "1")
     (versions.home / "1" / PACKAGED).touch()
     activate(versions, "2")
@@ -142,19 +142,19 @@ def test_the_leftovers_of_a_killed_installation_are_deleted(versions: Versions) 
     assert listing(versions) == [".unpack.running", "1", "current=1"]
 
 
-def test_a_service_follows_the_link_only_if_it_is_installed_from_the_current_version(versions: Versions) -> None:
+def test_a_service_uses_the_current_symlink_only_if_installed_from_the_current_version(versions: Versions) -> None:
     activate(versions, "1")
     activate(versions, "2")
     assert running_program("kairos", f"{versions.home}/2/bin/python") == (str(versions.program),)
     assert running_program("kairos", f"{versions.home}/1/bin/python") == (f"{versions.home}/1/bin/kairos",)
 
 
-def test_a_tree_that_was_only_unpacked_does_not_use_its_parent_directory(versions: Versions) -> None:
+def test_an_archive_that_was_only_unpacked_uses_the_default_install_directory(versions: Versions) -> None:
     activate(versions, "1")
     assert (home_of(versions.home / "1"), home_of(unpacked(versions, "1"))) == (versions.home, DEFAULT_HOME)
 
 
 @pytest.mark.parametrize("words", ["self activate", "self deactivate", "plugins install x", "plugins remove x"])
-def test_commands_for_the_archive_refuse_a_pip_installation(words: str) -> None:
+def test_archive_commands_refuse_to_run_in_a_pip_installation(words: str) -> None:
     result = CliRunner().invoke(kairos, words.split())
     assert (result.exit_code, "installed with pip or uv" in result.output) == (1, True)

@@ -43,7 +43,7 @@ def trial(tmp_path: Path) -> Trial:
     return trial
 
 
-def test_the_watchdog_leaves_a_confirmed_change_alone(trial: Trial) -> None:
+def test_the_watchdog_does_not_roll_back_a_confirmed_change(trial: Trial) -> None:
     init = FakeInit(trial)
     assert trial.confirm()
     watch(trial, init, timeout=0)
@@ -53,7 +53,7 @@ def test_the_watchdog_leaves_a_confirmed_change_alone(trial: Trial) -> None:
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_the_watchdog_restores_everything_before_it_restarts_a_silent_agent(trial: Trial, fails: bool) -> None:
+def test_the_watchdog_rolls_back_all_changes_before_restarting_an_unresponsive_agent(trial: Trial, fails: bool) -> None:
     init = FakeInit(trial, fails=fails)
     watch(trial, init, timeout=0)
     assert init.restarts == [(TrialStep.FAILED, "old")]
@@ -62,7 +62,7 @@ def test_the_watchdog_restores_everything_before_it_restarts_a_silent_agent(tria
     assert (trial.step, trial.confirm()) == (TrialStep.UNDONE, False)
 
 
-def test_an_agent_without_a_service_undoes_a_failed_change_before_it_reads_its_settings(trial: Trial) -> None:
+def test_an_agent_without_a_service_rolls_back_a_failed_change_at_startup(trial: Trial) -> None:
     trial.reject("it lost its peers")
     trial.report("a later problem")
     with watched(trial.state):

@@ -11,7 +11,7 @@ LINK = DesiredLink(name="vpn0", index=7, mtu=1420, addresses=(ip_interface("10.1
 ROUTES = tuple(netlink.Route("vpn0", each, table=7373) for each in ANY)
 
 
-def test_a_kernel_without_ipv6_gets_only_the_ipv4_parts():
+def test_only_ipv4_settings_are_applied_on_a_kernel_without_ipv6():
     rules = tuple(netlink.Rule(100, each, table=7373) for each in ANY)
     desired = DesiredState(links=(LINK,), routes=ROUTES, rules=rules, forwarded=ANY)
     link = netlink.Interface("vpn0", index=7, flags=1, mtu=1420)

@@ -93,7 +93,7 @@ async def settled(state):
         "sysctl -w net.ipv6.conf.vpn0.disable_ipv6=1",
     ],
 )
-async def test_a_change_by_another_program_is_repaired_and_logged(state, fault, caplog):
+async def test_a_network_change_by_another_program_is_reverted_and_logged(state, fault, caplog):
     kernel, checked = await settled(state), asyncio.Event()
     async with kernel.running(checked.set):
         await checked.wait()
@@ -105,7 +105,7 @@ async def test_a_change_by_another_program_is_repaired_and_logged(state, fault, 
         assert list(kernel.examine()) == []
 
 
-async def test_notifications_about_pods_and_services_are_dismissed(state):
+async def test_kernel_notifications_about_pods_and_services_are_ignored(state):
     # vpn0 stays down: the kernel announces an interface that comes up again up to a second later.
     routing, tables, relevant = [], [], RoutingFilter(state).matches
     with closing(Subscription(ROUTING, routing.append)) as one, closing(Subscription(NFTABLES, tables.append)) as two:
@@ -121,7 +121,7 @@ async def test_notifications_about_pods_and_services_are_dismissed(state):
     assert [any(any(transactions(each, name)) for each in tables) for name in ("proxy", "example")] == [True, False]
 
 
-async def test_what_is_no_longer_wanted_is_deleted_and_foreign_entries_stay(state):
+async def test_obsolete_kernel_state_is_deleted_without_touching_that_of_other_programs(state):
     sh(f"ip route add {SITE} via 192.168.5.2; ip rule add priority 100 table 7; nft add table ip other")
     kernel = await settled(DesiredState(links=state.links))
     before = sh(SNAPSHOT)
@@ -134,7 +134,7 @@ async def test_what_is_no_longer_wanted_is_deleted_and_foreign_entries_stay(stat
     assert (sh(SNAPSHOT), list(kernel.examine())) == (before, [])
 
 
-async def test_a_gateway_route_returns_with_its_link_unless_repairs_are_paused(state):
+async def test_a_gateway_route_is_restored_when_its_interface_comes_back_up(state):
     sh("ip route add 10.42.9.0/24 via 192.168.5.9 proto 76")
     route, pauses = netlink.Route("", ip_network("10.42.1.0/24"), gateway=ip_address("192.168.5.3"), protocol=76), []
 
@@ -155,7 +155,7 @@ async def test_a_gateway_route_returns_with_its_link_unless_repairs_are_paused(s
         assert sh("ip route show proto 76") == ""
 
 
-def test_a_previous_address_and_previous_routes_are_deleted_but_an_elastic_ip_stays(state):
+def test_obsolete_addresses_and_routes_are_deleted_except_the_elastic_ip(state):
     sh("ip link set vpn0 up; ip address add 10.1.0.9/24 dev vpn0; ip address add 10.1.0.200/32 dev vpn0")
     sh("ip route add 10.7.0.0/24 dev vpn0 proto 75; ip route add 10.8.0.0/24 dev vpn0")
     kernel = KernelReconciler()
@@ -167,7 +167,7 @@ def test_a_previous_address_and_previous_routes_are_deleted_but_an_elastic_ip_st
 
 
 @pytest.mark.parametrize("fault", ["ip link set vpn0 mtu 1300", "nft flush ruleset"])
-async def test_a_program_that_keeps_undoing_repairs_is_reported_and_repairs_slow_down(state, fault, monkeypatch):
+async def test_repairs_slow_down_if_another_program_keeps_undoing_them(state, fault, monkeypatch):
     monkeypatch.setattr(contention, "TOLERATED", 1)
     kernel, clock = await settled(state), asyncio.get_running_loop().time
     async with kernel.running():
@@ -181,7 +181,7 @@ async def test_a_program_that_keeps_undoing_repairs_is_reported_and_repairs_slow
     assert finding.message.startswith("another program keeps changing the ")
 
 
-def test_the_pause_between_repairs_grows_to_a_limit_and_the_conflict_ends_after_a_quiet_time():
+def test_the_delay_between_repeated_repairs_grows_up_to_a_limit():
     conflict, pauses = Contention(), []
     for now in range(100, 109):
         conflict.note("the route", now)
@@ -214,7 +214,7 @@ def test_a_strict_reverse_path_filter_is_changed_to_loose(state, everywhere, own
     assert read_sysctl("net/ipv4/conf/vpn0/rp_filter") == str(after)
 
 
-async def test_a_table_and_a_sysctl_that_the_kernel_rejects_are_reported(state):
+async def test_an_nftables_table_or_sysctl_that_the_kernel_rejects_is_reported(state):
     kernel = KernelReconciler()
     async with kernel.running():
         kernel.want("test", DesiredState(tables={TABLE: "nonsense"}, sysctls={"net/ipv4/conf/vpn0/rp_filter": "x"}))

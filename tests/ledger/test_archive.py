@@ -58,7 +58,7 @@ def reads(ledger: Ledger, now: float, place: tuple[str, str] = SITE) -> object:
     return entry.content if entry else None
 
 
-def test_user_values_are_archived_after_expiry_but_membership_entries_are_not() -> None:
+def test_expired_user_values_are_archived_but_expired_membership_entries_are_not() -> None:
     ledger = Ledger(NETWORK)
     wrote(ledger, "north", NOW)
     transient = wrote(ledger, {"name": "a"}, NOW, place=("peers", str(ALICE.peer_id)))
@@ -166,7 +166,7 @@ def test_a_new_write_wins_over_an_old_value_that_was_just_renewed() -> None:
     assert reads(ledger, NOW + 30_000) == "south"
 
 
-def test_a_node_that_starts_with_a_wrong_clock_keeps_the_write_times_of_its_values() -> None:
+def test_starting_with_a_wrong_clock_does_not_change_the_write_times_of_values() -> None:
     source, board = Ledger(NETWORK), Ledger(NETWORK)
     old, new = wrote(source, "north", LATER), wrote(source, "south", LATER + 10)
     for entry in (new, old):
@@ -181,7 +181,7 @@ def test_a_node_that_starts_with_a_wrong_clock_keeps_the_write_times_of_its_valu
     assert reads(board, LATER + LEASE) == "south"
 
 
-def test_a_guests_address_lease_and_its_release_persist_after_expiry() -> None:
+def test_a_guests_address_lease_or_its_release_is_archived_after_expiry() -> None:
     ledger, place = Ledger(NETWORK), ("leases", f"10.1.0.9/{ALICE.peer_id}")
     own = wrote(ledger, {"renewals": 0}, NOW, place=("leases", f"10.1.0.8/{ALICE.peer_id}"))
     held = wrote(ledger, {"renewals": 0, "guest": "phone"}, NOW, place=place)

@@ -44,7 +44,7 @@ def test_merge_is_associative(data: st.DataObject, policy: str) -> None:
     assert merge(merge(a, b), c).id == merge(a, merge(b, c)).id
 
 
-def test_the_merge_tests_cover_every_bucket_policy() -> None:
+def test_the_merge_tests_cover_the_write_policy_of_every_ledger_bucket() -> None:
     assert {policy_of(bucket) for bucket in BUCKETS.values()} == set(Policy)
 
 

@@ -80,7 +80,7 @@ def test_a_value_over_its_limit_cannot_be_written(changes: dict[str, object], dr
         signed(**changes)
 
 
-def test_a_tombstone_has_no_content() -> None:
+def test_a_tombstone_entry_contains_no_value() -> None:
     assert signed(value=b"", flags=TOMBSTONE).content is None
     assert signed(value=b"", flags=TOMBSTONE).is_deleted
 

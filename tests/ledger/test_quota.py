@@ -57,7 +57,7 @@ def write(ledger: Ledger, bucket: str, key: str, content: object, now: float = N
     return ledger.write(ALICE, draft(ALICE.peer_id, bucket, key, content), now).entry
 
 
-def test_a_node_at_its_value_quota_can_still_publish_votes_and_reports() -> None:
+def test_a_node_that_has_used_up_its_ledger_quota_can_still_publish_votes() -> None:
     mine, theirs = Ledger(NETWORK), Ledger(NETWORK)
     for number in range(quota.MAX_PER_AUTHOR):
         raw = value(ALICE, f"key {number}", number)

@@ -26,7 +26,7 @@ def test_the_difference_of_two_sets_is_read_from_their_sketches(ours: set[bytes]
 
 
 @given(IDS, st.randoms())
-def test_a_sketch_does_not_depend_on_the_order_of_additions_and_removals(
+def test_a_set_sketch_does_not_depend_on_the_order_of_additions_and_removals(
     ids: set[bytes], shuffler: random.Random
 ) -> None:
     more = [*ids, *ids, *ids]
@@ -78,7 +78,7 @@ def test_decoding_a_random_sketch_gives_a_bounded_result_or_an_error(raw: bytes)
 
 
 @given(st.integers(0, 511), st.integers(0, 511))
-def test_a_sketch_with_swapped_cells_never_gives_a_wrong_set_difference(one: int, other: int) -> None:
+def test_a_reordered_set_sketch_never_gives_a_wrong_set_difference(one: int, other: int) -> None:
     cells = decode_cells(sketch_of({b"an id 01"}).encode(0, CELLS))
     cells[one], cells[other] = cells[other], cells[one]
     try:
@@ -87,7 +87,7 @@ def test_a_sketch_with_swapped_cells_never_gives_a_wrong_set_difference(one: int
         assert error.drop == "bad_sketch"
 
 
-def test_later_cells_of_a_sketch_hold_fewer_ids() -> None:
+def test_later_cells_of_a_set_sketch_hold_fewer_entry_ids() -> None:
     draw = random.Random(2)
     empty = bytes(CELL)
     filled = [0] * 8

@@ -86,14 +86,14 @@ def peers(count: int) -> list[PeerId]:
     return [PeerId(number.to_bytes(32)) for number in range(1, count + 1)]
 
 
-def test_no_more_clocks_are_queried_while_all_agree() -> None:
+def test_no_additional_peer_clocks_are_queried_while_all_agree() -> None:
     clocks = Clocks(NOW)
     assert list(clocks.time.unheard(peers(5))) == []
     clocks.time.heard(peers(1)[0], int((NOW + TOLERANCE - 1) * 1000))
     assert list(clocks.time.unheard(peers(5))) == []
 
 
-def test_more_clocks_are_queried_when_one_disagrees() -> None:
+def test_more_peer_clocks_are_queried_when_one_disagrees() -> None:
     clocks = Clocks(NOW)
     for peer, wall in zip(peers(2), (NOW, NOW + DAY), strict=True):
         clocks.time.heard(peer, int(wall * 1000))

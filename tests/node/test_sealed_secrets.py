@@ -92,7 +92,7 @@ async def test_a_secret_that_cannot_be_decrypted_is_ignored_and_counted(world):
     assert peer.drops == {"unseal": 4}
 
 
-async def test_a_secret_from_several_authors_is_read_from_the_first_in_the_list(three):
+async def test_if_several_authors_publish_a_secret_the_first_listed_author_wins(three):
     (master, worker, other), vaults = three
     view = view_of(*three)
     vaults[0].share(CLUSTER, "join-token", "of the master", [other.id], view)

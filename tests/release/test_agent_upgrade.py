@@ -64,7 +64,7 @@ async def fleet(archive: Path) -> AsyncIterator[LabFleet]:
         yield fleet
 
 
-async def test_an_upgrade_changes_the_agents_of_archives_in_turns_and_can_be_undone(
+async def test_agents_installed_from_archives_are_upgraded_one_at_a_time(
     fleet: LabFleet, archive: Path, tmp_path: Path
 ) -> None:
     workers = fleet.nodes[1:]
@@ -84,7 +84,7 @@ async def test_an_upgrade_changes_the_agents_of_archives_in_turns_and_can_be_und
     assert [await running_build(each) for each in workers] == [old] * 2
 
 
-async def test_broken_agents_stop_at_the_first_machine_which_recovers_within_three_minutes(
+async def test_a_broken_agent_upgrade_is_rolled_back_on_the_first_machine_within_three_minutes(
     fleet: LabFleet, archive: Path, tmp_path: Path
 ) -> None:
     first, second = fleet.nodes[1:]
@@ -103,7 +103,7 @@ async def test_broken_agents_stop_at_the_first_machine_which_recovers_within_thr
         await fleet.wait_until_ready()
 
 
-async def test_an_agent_that_crashes_goes_back_after_a_power_cut(
+async def test_a_crashing_new_agent_is_rolled_back_even_after_a_power_cut(
     fleet: LabFleet, archive: Path, tmp_path: Path
 ) -> None:
     first = fleet.nodes[1]

@@ -48,7 +48,7 @@ async def enter(machine: Machine, root: Path) -> tuple[str, ...]:
 
 @pytest.mark.system
 @needs_root
-async def test_the_archive_runs_agents_with_a_vpn_and_name_resolution_in_a_root_with_only_busybox(
+async def test_agents_from_the_archive_run_on_a_system_with_only_busybox(
     archive: Path, publish: Callable[[Path, Path], Path], busybox_root: Callable[[Path], Path], tmp_path: Path
 ) -> None:
     first, second = busybox_root(tmp_path / "first"), tmp_path / "second"
@@ -124,7 +124,7 @@ def wheel(directory: Path, name: str, code: str = "", *, requires: tuple[str, ..
 
 
 @pytest.mark.thorough
-def test_a_plugin_for_the_last_release_installs_beside_the_archive_and_survives_an_upgrade(
+def test_a_plugin_written_for_the_last_release_survives_an_archive_upgrade(
     archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PIP_NO_INDEX", "1")

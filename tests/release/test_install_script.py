@@ -37,12 +37,12 @@ def install(release: Path, *arguments: str | Path, script: str | None = None) ->
     return done.stdout + done.stderr
 
 
-def test_the_default_source_is_the_directory_of_the_script(release: Path) -> None:
+def test_the_script_looks_for_the_archive_in_its_own_directory_by_default(release: Path) -> None:
     expected = f"ran self activate --directory {release.parent}/opt --prefix /a b --no-restart\n"
     assert install(release, "--prefix", "/a b", "--no-restart") == expected
 
 
-def test_an_archive_on_the_machine_needs_only_its_checksum(release: Path) -> None:
+def test_a_local_archive_can_be_installed_with_only_its_checksum(release: Path) -> None:
     archive = (release / NAME).rename(release.parent / "upload")
     checksum = hashlib.sha256(archive.read_bytes()).hexdigest()
     assert install(release, "--archive", "upload", "--sha256", checksum).startswith("ran")
@@ -50,7 +50,9 @@ def test_an_archive_on_the_machine_needs_only_its_checksum(release: Path) -> Non
     assert "cannot get SHA256SUMS" in install(release, "--archive", archive)
 
 
-def test_the_script_works_through_a_pipe_with_any_base_url(release: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_script_works_when_piped_to_a_shell_with_any_base_url(
+    release: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("no_proxy", "127.0.0.1")
     script = (release / "install.sh").read_text()
     with HTTPServer(("127.0.0.1", 0), functools.partial(SimpleHTTPRequestHandler, directory=release.parent)) as server:
@@ -71,7 +73,7 @@ def test_a_damaged_archive_is_never_run(release: Path, damage: Callable[[bytes],
 
 
 @pytest.mark.parametrize("name", ["kairos-9.9.9-linux-riscv64.tar.gz", NAME.replace("9.9.9", "/../x"), "<html>"])
-def test_checksums_without_a_valid_name_for_this_machine_are_rejected(release: Path, name: str) -> None:
+def test_a_checksum_file_that_lists_no_archive_for_this_machine_is_rejected(release: Path, name: str) -> None:
     (release / "SHA256SUMS").write_text(f"{'0' * 64}  {name}\n")
     assert install(release).startswith("Error: SHA256SUMS lists no archive")
 

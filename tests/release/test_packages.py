@@ -51,7 +51,7 @@ def test_the_checksums_cover_every_file(dist: Path) -> None:
     assert set(checked) == {f"{file.name}: OK" for file in dist.iterdir() if file.name != "SHA256SUMS"}
 
 
-def test_the_licenses_and_the_man_page_cover_all_parts(dist: Path) -> None:
+def test_the_license_files_and_the_man_page_cover_all_components(dist: Path) -> None:
     licenses, manual = (dist / "LICENSES.txt").read_text(), (dist / "kairos.1").read_text()
     for part in (
         "from the source package glibc 2.",
@@ -64,7 +64,7 @@ def test_the_licenses_and_the_man_page_cover_all_parts(dist: Path) -> None:
         assert part in manual
 
 
-async def test_the_deb_installs_upgrades_a_running_agent_and_purges_cleanly(dist: Path, tmp_path: Path) -> None:
+async def test_the_deb_package_can_be_installed_upgraded_and_purged_cleanly(dist: Path, tmp_path: Path) -> None:
     root, newer = tmp_path / "root", tmp_path / "newer.deb"
     old = packages.unpack(only(dist, "*.tar.gz"), root)
     new = old.with_name("99.0.0-newer")
@@ -147,7 +147,7 @@ async def test_the_container_image_passes_the_self_test_and_has_nft(dist: Path, 
         )
 
 
-async def test_the_bundle_installs_kairos_and_its_providers_but_not_usr_bin_kairos(
+async def test_the_bundle_installs_kairos_without_writing_usr_bin_kairos(
     dist: Path, busybox_root: Callable[[Path], Path], tmp_path: Path
 ) -> None:
     root = busybox_root(tmp_path / "root")

@@ -85,7 +85,7 @@ async def agent_pid(machine: Machine) -> str:
     return (await machine.run("systemctl", "show", "--property=MainPID", "kairos")).stdout
 
 
-async def test_the_provider_forms_a_cluster_and_restores_it_after_a_reboot_that_loses_etc(
+async def test_the_providers_cluster_survives_a_reboot_that_resets_the_etc_directory(
     archive: Path, tmp_path: Path
 ) -> None:
     unpack_bundle(archive, tmp_path)

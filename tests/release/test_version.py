@@ -25,7 +25,7 @@ def git(clone: Path, *arguments: str) -> str:
 
 
 @pytest.mark.parametrize("project", [*sorted(ROOT.glob("plugins/*/")), ROOT / "testing"], ids=lambda path: path.name)
-def test_every_distribution_has_the_version_of_the_core_and_accepts_it(project: Path) -> None:
+def test_every_python_package_has_the_same_version_as_kairos_core(project: Path) -> None:
     declared = tomllib.loads((project / "pyproject.toml").read_text())["project"]
     assert declared["version"] == __version__
     (core,) = (each for each in map(Requirement, declared["dependencies"]) if each.name == "kairos-core")

@@ -117,7 +117,7 @@ async def test_the_load_balancer_forwards_all_bytes_and_half_closes(cluster: Clu
     assert (letter, await reader.read() == sent) == (b"a", True)
 
 
-def test_a_single_master_gets_a_local_address_only_on_a_machine_without_a_route_to_it() -> None:
+def test_a_single_master_is_proxied_locally_only_if_there_is_no_route_to_it() -> None:
     decision = Decision(free_cluster_id(), A, "disk")
     view = View(WORKER, servers=(ApiServer(A, decision.cluster_id, "10.1.0.1", 6443),))
     assert Failover(lambda: (view, decision), closes_all=False).local_address(view, decision) is None

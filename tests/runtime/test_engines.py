@@ -154,7 +154,7 @@ async def test_an_engine_that_is_no_longer_needed_is_removed_once(run):
     await until(EngineState.READY)
 
 
-async def test_kubernetes_outlives_the_agent_from_its_first_configuration_until_it_is_removed(run):
+async def test_kubernetes_is_marked_to_outlive_the_agent_from_configuration_until_removal(run):
     fresh, _, _ = run(FakeEngine())
     before = FakeEngine()
     await before.apply(PLAN)
@@ -287,7 +287,7 @@ async def test_a_restore_waits_for_its_snapshot_and_is_retried_until_the_files_a
     assert runner.restored is None
 
 
-async def test_no_plan_is_applied_during_a_maintenance_and_the_plan_is_applied_again_afterwards(run):
+async def test_the_kubernetes_configuration_is_applied_only_after_a_maintenance_ends(run):
     runner, _, until = run(FakeEngine())
     applied = []
 

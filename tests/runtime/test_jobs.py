@@ -69,7 +69,7 @@ async def test_members_of_other_clusters_are_shown_with_only_valid_addresses_and
     assert told("leases", f"10.1.0.3/{peer}", {"renewals": 0})[3] == "10.1.0.3"
 
 
-async def test_the_facts_and_metrics_of_a_job_are_shown_even_if_another_job_is_broken(tmp_path: Path) -> None:
+async def test_a_broken_job_does_not_hide_the_status_and_metrics_of_other_jobs(tmp_path: Path) -> None:
     class Weather(Job):
         async def run(self, host: JobHost) -> None: ...
 
@@ -93,7 +93,7 @@ async def test_the_facts_and_metrics_of_a_job_are_shown_even_if_another_job_is_b
     assert b"\nkairos_weather_celsius 21.0\n" in scrape(control).body
 
 
-async def test_only_the_addressed_node_unseals_a_secret_and_only_in_its_context(tmp_path: Path) -> None:
+async def test_a_sealed_secret_can_be_decrypted_only_by_its_recipient_in_the_same_context(tmp_path: Path) -> None:
     plugins = load_plugins(["store_sqlite", "store_files"])
     config = parse_config([("test", Network.new(2).cloud_config())], plugins.sections())
     ours, theirs = (Node(config, plugins, tmp_path / name).job_host for name in "ab")

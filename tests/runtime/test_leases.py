@@ -111,7 +111,7 @@ def by_weight(member, address):
     return addresses.holders(member.leases.claims(), POOL)[address]
 
 
-async def test_a_lease_with_more_renewals_cannot_take_an_address_that_peers_confirmed(site):
+async def test_an_address_confirmed_by_peers_cannot_be_taken_by_an_older_lease(site):
     async with site.member("witness") as witness, site.member("holder", witness) as holder:
         await holder.host.lease(POOL, FIRST)
         await site.remembered("witness", holder, FIRST)
@@ -270,7 +270,7 @@ async def test_a_malformed_list_of_address_holders_is_ignored(site, value):
         assert one.leases.reserved(POOL) == {}
 
 
-async def test_a_node_that_need_not_confirm_leases_reports_only_lasting_address_conflicts(site, monkeypatch):
+async def test_without_lease_confirmation_only_lasting_address_conflicts_are_reported(site, monkeypatch):
     monkeypatch.setattr(leases_module, "WITNESSES", 0)
     async with site.member("witness") as witness, site.member("holder", witness) as holder:
         await holder.host.lease(POOL, FIRST)

@@ -100,7 +100,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
     await node.restarts.end_turn()
 
 
-async def test_a_master_keeps_its_arguments_until_its_turn_and_holds_the_turn_until_it_is_stable(node):
+async def test_a_master_applies_new_arguments_only_when_it_is_its_turn_to_restart(node):
     await node.start_agent("--new")
     assert (node.started, node.disk.read("/unit"), node.settings.args) == (["--old"], "--old", ("--old",))
     node.granted.set()
@@ -110,7 +110,7 @@ async def test_a_master_keeps_its_arguments_until_its_turn_and_holds_the_turn_un
     assert not node.has_turn
 
 
-async def test_a_changed_plan_waits_for_a_turn_too(node):
+async def test_a_master_applies_a_new_engine_plan_only_in_its_turn_to_restart(node):
     await node.start_agent("--old", replace(PLAN, tls_names=("api",)))
     assert node.started == ["--old"]
     node.granted.set()
@@ -119,7 +119,7 @@ async def test_a_changed_plan_waits_for_a_turn_too(node):
 
 
 @pytest.mark.parametrize("reason", ["boot", "not running", "failed", "new role", "upgrade", "rollout"])
-async def test_a_restart_does_not_wait_if_it_is_needed_anyway(node, reason, monkeypatch):
+async def test_a_master_does_not_wait_for_its_turn_if_it_must_restart_anyway(node, reason, monkeypatch):
     node.supervisor.runs, node.is_broken = reason != "not running", reason == "failed"
     if reason == "boot":
         monkeypatch.setattr("kairos_core.runtime.restarts.boot_id", lambda: "another")
@@ -132,7 +132,7 @@ async def test_a_restart_does_not_wait_if_it_is_needed_anyway(node, reason, monk
 
 
 @pytest.mark.parametrize(("flag", "error"), [("--bad", "unknown flag"), ("--slow", "not ready after 300 s")])
-async def test_a_worker_uses_its_previous_arguments_until_they_change_again(tmp_path, flag, error):
+async def test_a_worker_whose_new_arguments_fail_keeps_using_the_previous_ones(tmp_path, flag, error):
     node = Node(tmp_path)
     await node.start_agent("--old", WORKER)
     for _ in range(2):
@@ -145,7 +145,7 @@ async def test_a_worker_uses_its_previous_arguments_until_they_change_again(tmp_
     assert (node.started[-1], node.restarts.examine()) == ("--new", ())
 
 
-async def test_a_master_holds_its_turn_while_it_goes_back_and_the_advice_lets_it_try_again(node):
+async def test_a_master_blocks_other_restarts_while_it_reverts_to_its_previous_arguments(node):
     node.granted.set()
     await node.start_agent("--bad", seconds=25)
     assert (node.started, node.has_turn) == (["--old", "--bad", "--old"], True)
@@ -162,13 +162,13 @@ async def test_new_arguments_are_not_blamed_if_the_previous_ones_fail_too(node):
     assert (node.started, node.restarts.error) == (["--old", "--new", "--old", "--new"], "")
 
 
-async def test_a_failure_during_a_rollout_is_left_to_the_rollout(node):
+async def test_failing_arguments_are_not_reverted_locally_during_a_rollout(node):
     (node.root / "trial").mkdir()
     await node.start_agent("--bad")
     assert node.started == ["--old", "--bad"]
 
 
-async def test_a_damaged_record_is_ignored(node):
+async def test_a_damaged_file_of_saved_arguments_is_ignored(node):
     (node.root / "working-arguments.json").write_text('{"arguments": 1')
     await node.start_agent("--new")
     assert node.started == ["--old", "--new"]

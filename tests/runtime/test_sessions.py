@@ -297,7 +297,7 @@ async def test_a_non_member_cannot_open_a_session(world):
     assert not one.driver.gossip.membership.members
 
 
-async def test_a_node_with_a_wrong_clock_re_signs_its_entries_with_network_time(world):
+async def test_a_node_with_a_wrong_clock_signs_its_entries_again_with_network_time(world):
     peers = [await world.peer("one"), await world.peer("two")]
     await world.meet(*peers)
     wrong, began = SystemClock(lambda: time.time() + 86_400), time.monotonic()

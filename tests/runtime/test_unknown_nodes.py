@@ -20,7 +20,7 @@ NOW, HOUR = 1_800_000_000, 3600
         pytest.param(0, {"at": 0}, 0, NOW - MAX_AGE, id="long ago"),
     ],
 )
-def test_the_search_for_unknown_nodes_corrects_the_revocation_time_for_clock_skew(signed, body, offset, start):
+def test_the_revocation_time_is_corrected_for_clock_skew_when_finding_unknown_nodes(signed, body, offset, start):
     book = OrderBook(KEY.peer_id, NETWORK)
     book.take(sign_order(Order(REVOKE, str(KEY.peer_id), signed * 1000, body), KEY, NETWORK).raw)
     assert sweep_start(book, 10, NOW, offset) == start

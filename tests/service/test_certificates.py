@@ -19,7 +19,7 @@ def disk(tmp_path):
 
 
 @pytest.mark.parametrize("days", [-3, 2, 40000])
-def test_the_dates_in_a_file_and_in_a_kubeconfig_agree_with_an_x509_library(disk, days):
+def test_certificate_dates_are_parsed_the_same_as_by_an_x509_library(disk, days):
     leaf = issue(new_authority("client"), "admin", "masters").certificate
     pem = about_to_expire(leaf.encode(), disk.path("/ca.crt"), days)
     disk.write(File("/chain.crt", pem.decode() + disk.read("/ca.crt")))
@@ -32,13 +32,13 @@ def test_the_dates_in_a_file_and_in_a_kubeconfig_agree_with_an_x509_library(disk
 
 
 @pytest.mark.parametrize("content", ["MA==", "MAA=", "MAIwAA==", "A"])
-def test_a_damaged_certificate_is_named(disk, content):
+def test_the_error_for_a_damaged_certificate_names_it(disk, content):
     disk.write(File("/a.crt", f"-----BEGIN CERTIFICATE-----\n{content}\n-----END CERTIFICATE-----\n"))
     with pytest.raises(EngineError, match=r"/a\.crt is damaged"):
         read_certificates(disk, ["/a.crt"])
 
 
-async def test_a_renewal_restarts_only_an_installed_service(disk):
+async def test_certificate_renewal_restarts_the_service_only_if_it_is_installed(disk):
     supervisor = FakeSupervisor()
     certificates = RenewedAtStart(disk, supervisor, asyncio.Lock(), ["ca.crt"])
     assert await certificates.read() == []

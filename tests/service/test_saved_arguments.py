@@ -22,7 +22,7 @@ CONFIG = {"spec": {"api": {"sans": ["api.example"], "port": 7443}}}
         (KubeadmEngine, KubeadmSettings(kubelet_args=("--max-pods=50",))),
     ],
 )
-def test_an_engine_with_saved_arguments_starts_like_the_one_that_saved_them(engine, working, tmp_path):
+def test_saved_arguments_reproduce_the_start_configuration_of_an_engine(engine, working, tmp_path):
     old, new = (engine(each, root=tmp_path, supervisor=FakeSupervisor()) for each in (working, type(working)()))
     assert new.preview(PLAN) != old.preview(PLAN)
     new.use_arguments(old.arguments())

@@ -314,7 +314,7 @@ def two_clusters(seed: int) -> tuple[World, list[SimulatedNode], list[SimulatedN
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_when_two_clusters_meet_the_smaller_is_fenced_and_keeps_its_data(seed: int) -> None:
+def test_when_two_clusters_meet_the_smaller_keeps_its_data_but_gets_no_new_nodes(seed: int) -> None:
     world, large, small = two_clusters(seed)
     assert [node.actions.phase == "fenced" for node in (*large, *small)] == [False] * 3 + [True] * 2
     winner = large[0].actions.decision
@@ -337,7 +337,7 @@ def test_when_two_clusters_meet_the_smaller_is_fenced_and_keeps_its_data(seed: i
     assert {node.durable.runs for node in world.nodes} == {winner.cluster_id}
 
 
-def test_an_administrator_can_choose_to_keep_the_fenced_cluster() -> None:
+def test_an_administrator_can_choose_which_of_two_competing_clusters_to_keep() -> None:
     world, large, small = two_clusters(seed=1)
     fenced = small[0].actions.decision
     for node in sorted(large, key=lambda node: node.durable.intent is None):
@@ -348,7 +348,7 @@ def test_an_administrator_can_choose_to_keep_the_fenced_cluster() -> None:
     assert {node.durable.runs for node in large} == {fenced.cluster_id}
 
 
-def test_a_new_node_joins_the_cluster_that_is_not_fenced() -> None:
+def test_a_new_node_joins_the_winner_of_two_competing_clusters() -> None:
     world, large, _ = two_clusters(seed=2)
     late = world.add(Rules("kairos", quorum=2, nodes_to_start=2))
     meet_again(world, late)

@@ -90,7 +90,7 @@ def test_ledger_digests_converge_when_full_nodes_have_refused_different_entries(
     assert len({node.ledger.digest for node in nodes}) == 1
 
 
-def test_a_node_limits_user_values_so_older_releases_still_accept_its_internal_entries(
+def test_user_values_are_limited_so_that_older_releases_still_accept_internal_entries(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(quota, "LEFT_PER_AUTHOR", 20)

@@ -40,7 +40,7 @@ async def wait_for_step(fleet: LabFleet, agent: Agent, step: str) -> None:
             await asyncio.sleep(2)
 
 
-async def test_only_selected_machines_get_a_secret_and_one_that_joins_later_gets_it_too(lab: Lab) -> None:
+async def test_a_secret_setting_reaches_only_selected_machines_including_late_joiners(lab: Lab) -> None:
     fleet = await LabFleet.create(lab)
     master, worker = await fleet.add("master"), await fleet.add("worker")
     await asyncio.gather(master.start(), worker.start())
@@ -63,7 +63,7 @@ async def test_only_selected_machines_get_a_secret_and_one_that_joins_later_gets
 
 
 @pytest.mark.thorough
-async def test_applied_settings_add_up_and_can_be_removed_and_undone(lab: Lab) -> None:
+async def test_applied_settings_can_be_combined_removed_and_undone(lab: Lab) -> None:
     fleet = await LabFleet.create(lab)
     master, worker = await fleet.add("master", site="hq"), await fleet.add("worker", site="shop")
     await asyncio.gather(master.start(), worker.start())
@@ -119,7 +119,7 @@ async def assert_only_the_worker_tried(fleet: LabFleet) -> None:
         pytest.param("p2p: {plugins: {transport: pigeon}}", "the restarted agent exited", id="no-start"),
     ],
 )
-async def test_a_bad_setting_stops_at_the_first_machine_which_recovers_within_three_minutes(
+async def test_a_bad_setting_is_rolled_back_on_the_first_machine_within_three_minutes(
     services: LabFleet, text: str, reason: str
 ) -> None:
     output = await services.apply(text, code=1)
@@ -132,7 +132,7 @@ async def test_a_bad_setting_stops_at_the_first_machine_which_recovers_within_th
 
 
 @pytest.mark.thorough
-async def test_a_machine_that_is_cut_off_goes_back_after_a_power_cut_during_its_turn(services: LabFleet) -> None:
+async def test_a_setting_that_disconnects_a_machine_is_rolled_back_despite_a_power_cut(services: LabFleet) -> None:
     worker = services.nodes[1]
     await services.apply(CUT_OFF, "--no-wait")
     async with asyncio.timeout(120):

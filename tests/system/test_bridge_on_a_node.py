@@ -32,7 +32,7 @@ def all_ok(seen: list[Status]) -> bool:
     return all(each["verdict"]["verdict"] == "ok" and not each["warnings"] for each in seen)
 
 
-async def test_a_bridge_on_a_worker_uses_its_tunnel_and_leaves_it_its_name(lab: Lab) -> None:
+async def test_kairos_bridge_on_a_worker_shares_the_workers_tunnel_under_its_own_name(lab: Lab) -> None:
     install_engine(lab)
     machines = [await lab.add("node-1"), await lab.add("node-2")]
     agents = await launch(machines, Network.new(2), dns=True, transport={"port": 7373}, vpn={"port": 7400})
@@ -53,7 +53,7 @@ async def test_a_bridge_on_a_worker_uses_its_tunnel_and_leaves_it_its_name(lab: 
         await machine.run("ping", "-c", "1", "-W", "10", f"{worker.name}.kairos")
 
 
-async def test_a_bridge_to_another_network_gets_a_tunnel_of_its_own(lab: Lab) -> None:
+async def test_kairos_bridge_for_another_network_gets_its_own_tunnel(lab: Lab) -> None:
     here, there, other = await lab.add("here"), await lab.add("there"), Network.new(1)
     agents = await launch([here], Network.new(1), role="none")
     agents += await launch([there], other, role="none", vpn={"subnet": "10.9.0.0/24"})

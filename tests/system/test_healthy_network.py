@@ -93,7 +93,7 @@ async def restart(agents: list[Agent], seen: Observation) -> None:
         seen.restarts.append((start, seen.now))
 
 
-async def test_a_healthy_network_raises_no_alarm_that_outlasts_an_agent_restart(lab: Lab) -> None:
+async def test_a_healthy_network_has_no_lasting_alarms_after_an_agent_restart(lab: Lab) -> None:
     install_engine(lab)
     network = Network.new(5)
     agents = await launch([await lab.add(f"node-{number}") for number in range(1, 6)], network)

@@ -32,7 +32,7 @@ async def change_all(agents: list[Agent], network: Network, argument: str) -> No
     await asyncio.gather(*(agent.start() for agent in agents))
 
 
-async def test_masters_restart_one_at_a_time_and_stop_at_a_misspelt_flag(lab: Lab) -> None:
+async def test_a_misspelt_flag_stops_the_rolling_restart_of_the_masters(lab: Lab) -> None:
     install_engine(lab)
     network = Network.new(3, 2)
     masters = await launch([await lab.add(f"node-{number}") for number in range(3)], network)

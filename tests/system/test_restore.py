@@ -103,7 +103,7 @@ async def form(lab: Lab, nodes: int, *, has_key: bool = True, old: Path | None =
     return Cluster(admin, agents[0], agents[1:])
 
 
-async def test_a_lost_master_is_restored_on_a_worker_and_returns_as_a_worker_with_its_data(lab: Lab) -> None:
+async def test_a_lost_masters_backup_is_restored_on_a_worker(lab: Lab) -> None:
     cluster = await form(lab, 3)
     laptop, old, (other, target) = cluster.admin, cluster.master, cluster.workers
     assert "is running on node-1" in await refusal(laptop, "restore", "--yes")
@@ -131,7 +131,7 @@ async def test_a_lost_master_is_restored_on_a_worker_and_returns_as_a_worker_wit
     assert not list(target.machine.path("/var/lib/kairos/fleet/restore").iterdir()), "the decrypted backup is deleted"
 
 
-async def test_a_network_without_an_operator_key_restores_a_file_and_refuses_damaged_ones(lab: Lab) -> None:
+async def test_a_backup_file_can_be_restored_without_an_operator_key(lab: Lab) -> None:
     cluster = await form(lab, 2, has_key=False)
     [worker], admin = cluster.workers, cluster.admin
     await kairos(admin, "backup", "download", "--output", FILE)
@@ -152,7 +152,7 @@ async def test_a_network_without_an_operator_key_restores_a_file_and_refuses_dam
     assert "kept" in await names(worker, "namespaces")
 
 
-async def test_a_move_loses_no_write_and_the_grown_cluster_survives_the_loss_of_its_first_master(lab: Lab) -> None:
+async def test_moving_the_master_to_another_machine_loses_no_write(lab: Lab) -> None:
     cluster = await form(lab, 3)
     laptop, old, (other, target) = cluster.admin, cluster.master, cluster.workers
     moving = asyncio.create_task(kairos(laptop, "cluster", "move-master", target.name, "--yes"))
@@ -194,7 +194,7 @@ async def test_etcd_without_a_quorum_is_rebuilt_from_the_remaining_master(lab: L
 
 
 @pytest.mark.thorough
-async def test_a_move_that_is_interrupted_by_a_power_cut_stays_paused_and_resumes(lab: Lab) -> None:
+async def test_a_master_move_interrupted_by_a_power_cut_can_be_resumed(lab: Lab) -> None:
     cluster = await form(lab, 2)
     laptop, old, [target] = cluster.admin, cluster.master, cluster.workers
     await create(old, "last-write")
@@ -211,7 +211,9 @@ async def test_a_move_that_is_interrupted_by_a_power_cut_stays_paused_and_resume
 
 
 @pytest.mark.thorough
-async def test_a_worker_of_the_last_release_follows_a_restore_but_is_no_target(lab: Lab, released_kairos) -> None:
+async def test_a_worker_on_the_last_release_joins_a_restored_master_but_cannot_become_one(
+    lab: Lab, released_kairos
+) -> None:
     cluster = await form(lab, 3, old=released_kairos)
     laptop, (target, old) = cluster.admin, cluster.workers
     before = (await old.status())["cluster_id"]

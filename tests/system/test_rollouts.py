@@ -50,7 +50,7 @@ async def rollout(agent: Agent) -> dict:
     return summary
 
 
-async def test_masters_restart_one_at_a_time_and_the_rollout_survives_the_laptop_and_a_crash(lab: Lab) -> None:
+async def test_a_rolling_restart_continues_after_a_crash_and_without_the_admin_machine(lab: Lab) -> None:
     masters, [worker], laptop = await start_fleet(lab, 4, 2)
     everyone = [*masters, worker]
     names = [agent.name for agent in everyone]

@@ -74,7 +74,7 @@ async def upgrade(laptop: Agent, version: str, code: int = 0) -> str:
     return await kairos(laptop, "upgrade", "kubernetes", version, "--from", MIRROR, "--yes", code=code)
 
 
-async def test_an_upgrade_can_be_undone_outranks_the_settings_and_holds_for_a_new_machine(forks, tmp_path) -> None:
+async def test_a_kubernetes_upgrade_overrides_the_configured_version_even_on_new_machines(forks, tmp_path) -> None:
     for version in (PATCH, MINOR):
         publish(tmp_path, version)
     async with Lab(forks=forks, containers=True) as lab:  # each machine needs its own /usr/local/bin
@@ -108,7 +108,7 @@ async def test_an_upgrade_can_be_undone_outranks_the_settings_and_holds_for_a_ne
 
 
 @pytest.mark.thorough
-async def test_a_master_goes_back_from_a_broken_patch_version_and_needs_a_restore_for_a_minor_one(forks, tmp_path):
+async def test_a_broken_upgrade_is_rolled_back_automatically_only_for_a_patch_version(forks, tmp_path):
     for version in (PATCH, MINOR):
         publish(tmp_path, version, is_broken=True)
     async with Lab(forks=forks, containers=True) as lab:

@@ -50,7 +50,7 @@ def test_an_enrollment_transfer_resumes_after_a_lost_datagram() -> None:
     assert client.fetched == [BUNDLE]
 
 
-def test_even_the_shortest_gossip_probe_gets_a_notice_that_the_secret_was_rotated() -> None:
+def test_even_the_shortest_gossip_probe_is_answered_with_a_secret_rotation_notice() -> None:
     tag = tag_of(PEER, bytes(16))
     assert len(encode_datagram(tag, Ping(0, 0, Membership(tag).census(0)))) + SEAL_OVERHEAD > NOTICE_SIZE
 
@@ -104,7 +104,7 @@ def test_random_messages_cause_no_error_and_no_traffic_amplification() -> None:
     assert member.drops["malformed"]
 
 
-def test_one_host_cannot_interrupt_an_enrollment_from_another_by_sending_rotation_notices() -> None:
+def test_forged_secret_rotation_notices_cannot_interrupt_an_enrollment() -> None:
     client, member, noisy = Side(1), Side(2, BUNDLE), Side(3, BUNDLE[1:])
     question = client.answer(member.answer(UNREADABLE, client), member)
     for port in range(1, 50):

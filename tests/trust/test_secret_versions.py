@@ -75,7 +75,7 @@ def test_a_peer_id_can_be_converted_to_its_public_encryption_key() -> None:
     assert not any(can_seal_to(PeerId(y.to_bytes(32, "little"))) for y in (0, 1, 2**255 - 20))
 
 
-def test_a_secret_rotation_keeps_the_network_id_and_discovery_names() -> None:
+def test_a_secret_rotation_keeps_the_network_id_and_the_names_used_for_discovery() -> None:
     a = Machine("a")
     assert a.keyring.accepted(NOON) == FIRST.accepted(NOON)
     a.rotate()
@@ -116,7 +116,7 @@ def test_two_concurrent_secret_rotations_exclude_every_machine_that_either_one_e
     assert not list(examine_eras(a.rotation, ()))
 
 
-def test_doctor_reports_a_revocation_without_a_rotation() -> None:
+def test_doctor_reports_a_revocation_without_a_secret_rotation() -> None:
     a, x = map(Machine, "ax")
     a.rotate(x)
     a.hear([sign_order(Order(REVOKE, str(x.peer), 1), OPERATOR, FIRST.network)])
@@ -165,7 +165,7 @@ def test_identities_without_the_current_secret_are_not_listed_as_members() -> No
     assert a.members == {a.peer, off.peer, new.peer}
 
 
-def test_kairos_bridge_learns_of_an_offline_machine_but_not_of_one_that_left() -> None:
+def test_kairos_bridge_learns_about_offline_machines_but_not_about_departed_ones() -> None:
     a, away, left, bridge = map(Machine, ("a", "away", "left", "bridge"))
     a.meet(away, left)
     assert a.known.update() is None

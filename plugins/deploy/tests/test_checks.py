@@ -34,7 +34,7 @@ def file(text: str) -> list[tuple[str, str]]:
 
 
 @pytest.mark.parametrize("host", ["node", "pi@10.0.0.11", "a@corp.example@node", "fe80::1%eth0", "ssh://pi@[::1]:22"])
-def test_the_usual_forms_of_a_destination_are_accepted(host: str) -> None:
+def test_common_forms_of_an_ssh_destination_are_accepted(host: str) -> None:
     assert checked_destination(host) == host
 
 
@@ -63,19 +63,21 @@ def test_a_host_that_ssh_could_misread_is_rejected_before_anything_runs(host: st
     ],
     ids=range(10),
 )
-def test_an_unfit_machine_has_one_problem(more: list, without: tuple | None, message: str) -> None:
+def test_each_unmet_requirement_of_a_machine_is_reported_as_one_problem(
+    more: list, without: tuple | None, message: str
+) -> None:
     [problem] = find_problems(Facts([each for each in FIT if each != without] + more), "k3s", CONFIG)
     assert message in problem
 
 
-def test_a_node_of_this_cluster_and_files_without_a_token_are_no_problem() -> None:
+def test_deploy_accepts_an_existing_cluster_node_or_a_config_file_without_a_token() -> None:
     node = [*FIT, OWN_STATE, ("kubernetes", "/etc/init.d/k3s"), *file(CONFIG.text)]
     assert list(find_problems(Facts(node), "k3s", CONFIG)) == []
     other_settings = file('# network_token: x\np2p:\n  network_token: ""\nusers: []')
     assert list(find_problems(Facts([*FIT, *other_settings]), "k3s", None)) == []
 
 
-def test_an_engine_that_downloads_nothing_must_be_installed() -> None:
+def test_deploy_requires_kubeadm_to_be_installed_already() -> None:
     [problem] = find_problems(Facts(FIT), "kubeadm", None)
     assert "lacks kubeadm and kubelet" in problem
 
@@ -90,7 +92,7 @@ def test_an_invalid_status_counts_as_no_answer(text: str) -> None:
     assert AgentStatus.parse(text) == AgentStatus()
 
 
-async def test_an_unpinned_cluster_gets_the_version_of_its_nodes_and_never_that_of_a_channel() -> None:
+async def test_without_a_pinned_k3s_version_deploy_uses_the_version_of_the_existing_nodes() -> None:
     node, new = (Machine(Connection(name, Path(name)), 4) for name in ("node", "new"))
     node.facts = Facts([("kubernetes", "/etc/init.d/k3s"), ("k3s", "v1.30.1+k3s1")])
     choices = Choices(k3s_channel_url="file:///nonexistent")
@@ -105,7 +107,7 @@ async def test_a_release_without_an_archive_for_the_cpu_is_reported(tmp_path: Pa
         await find_archive("arm64", tmp_path, tmp_path)
 
 
-async def test_the_output_and_the_time_of_a_program_are_limited() -> None:
+async def test_a_program_run_by_deploy_has_output_and_time_limits() -> None:
     assert len((await run(["head", "-c", str(2 * MAX_OUTPUT), "/dev/zero"])).stdout) == MAX_OUTPUT
     with pytest.raises(DeployError, match="did not finish"):
         await run(["sh", "-c", "sleep 600; true"], timeout=0.1)

@@ -43,7 +43,7 @@ def written() -> ConfigFile:
     return config
 
 
-def test_the_default_file_is_private_and_pins_the_stable_k3s(tmp_path: Path) -> None:
+def test_the_generated_config_file_is_private_and_pins_the_stable_k3s_version(tmp_path: Path) -> None:
     assert "recovery phrase" in init().output
     config = written()
     assert (config.summary.nodes, config.summary.masters, config.install_setting("version")) == (3, 1, VERSION)
@@ -59,7 +59,7 @@ def test_an_existing_file_is_never_replaced() -> None:
     assert written().text == before
 
 
-def test_options_become_settings_and_a_named_version_needs_no_lookup(mirror: Releases) -> None:
+def test_init_writes_its_options_as_settings_without_looking_up_a_given_version(mirror: Releases) -> None:
     init("--nodes=300", "--masters=5", "--name=edge", "--dns", "--k3s-version=v1.30.1+k3s2")
     config = written()
     assert (config.summary.quorum, config.summary.masters, config.summary.network_id) == (151, 5, "edge")
@@ -67,7 +67,7 @@ def test_options_become_settings_and_a_named_version_needs_no_lookup(mirror: Rel
     assert "--cluster-cidr=" in config.text
 
 
-def test_a_single_node_does_not_wait_for_a_second_one() -> None:
+def test_the_config_for_a_single_node_does_not_wait_for_a_second_node() -> None:
     init("--nodes=1", "--engine=kubeadm")
     assert written().summary.nodes_to_start == 1
     created = CliRunner().invoke(kairos, ["create-config", "--nodes=1"]).stdout
@@ -93,13 +93,13 @@ def test_invalid_choices_write_no_file(arguments: list[str], message: str) -> No
     assert not default_path().exists()
 
 
-def test_only_the_questions_that_options_leave_open_are_asked() -> None:
+def test_init_asks_only_for_values_that_no_option_provides() -> None:
     with CliRunner().isolation(input="5\n2\n3\n\nlatest\ny\n"):
         chosen = init_command._ask(Choices(name="edge"))
     assert chosen == Choices(nodes=5, masters=3, engine="k3s", k3s_version="latest", name="edge", dns=True)
 
 
-def test_the_user_data_contains_the_existing_file_and_no_secret_in_its_commands() -> None:
+def test_the_cloud_init_data_embeds_the_config_file_but_keeps_secrets_out_of_commands() -> None:
     init("--engine=kubeadm")
     data = yaml.safe_load(init("--cloud-init", "--release-url=https://mirror.example/a;b/").stdout)
     [file], [script] = data["write_files"], data["runcmd"]

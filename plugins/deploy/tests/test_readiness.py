@@ -32,7 +32,9 @@ def no_patience(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(readiness, name, 0.001)
 
 
-async def test_a_failed_master_ends_the_wait_with_its_escaped_message(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_waiting_for_the_cluster_ends_with_the_escaped_error_of_a_failed_master(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     master = Reporting("master", role="master", phase="failed", message="no \x1b[2Jdisk", cluster_id="one")
     worker = Reporting("worker", role="worker", phase="waiting", cluster_id="one")
     bridge = Bridge(ConfigFile.parse(Path("kairos.yaml"), Network.new(3).cloud_config()))

@@ -39,7 +39,7 @@ def test_a_contacts_file_may_mix_ipv4_and_ipv6_nodes_in_any_order() -> None:
     assert (contacts.count(is_ipv6=False), contacts.count(is_ipv6=True)) == (1, 2)
 
 
-def test_saved_nodes_of_another_dht_are_not_loaded() -> None:
+def test_contacts_saved_for_a_different_dht_are_not_loaded() -> None:
     contacts = Contacts()
     contacts.heard(node(1))
     assert len(load_contacts(contacts.saved(("other.example:1",)), HERE)) == 0

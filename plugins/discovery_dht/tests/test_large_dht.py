@@ -129,7 +129,7 @@ def test_two_sites_find_each_other_over_every_ip_version_they_share(seed, first,
     assert not one.found & {*one.addresses.values()}
 
 
-def test_a_node_returns_from_plain_announcements_to_the_encrypted_address_list():
+def test_a_node_switches_back_from_plain_announcements_to_the_encrypted_address_list():
     dht = LargeDht(0)
     dht.gives_tokens = False
     one = dht.add(1, (4,))
@@ -140,7 +140,7 @@ def test_a_node_returns_from_plain_announcements_to_the_encrypted_address_list()
 
 
 @pytest.mark.parametrize(("families", "reported"), [((4,), 4), ((6,), 6), ((4, 6), 4)], ids=str)
-def test_status_shows_ipv4_unless_only_ipv6_works(families, reported):
+def test_the_dht_status_shows_ipv4_unless_only_ipv6_works(families, reported):
     dht = LargeDht(0)
     site = dht.add(1, families)
     dht.run(8)

@@ -77,7 +77,7 @@ def test_a_lookup_without_replies_retries_and_then_times_out() -> None:
     assert lookup.closest() == []
 
 
-def test_a_lookup_waits_longer_for_replies_on_a_slow_link() -> None:
+def test_a_dht_lookup_waits_longer_for_replies_on_a_slow_link() -> None:
     lookup = Lookup(TARGET, [node(1), node(2)])
     lookup.next(0.0)
     lookup.answered(node(1), (), None, 0.9)

@@ -91,7 +91,7 @@ def test_nodes_that_already_have_peers_send_few_queries(public):
     assert sum(host.sent for host in fleet) / 3600 < 1.5, "queries per second, for twenty nodes together"
 
 
-def test_a_new_node_and_a_long_running_fleet_find_each_other(public):
+def test_a_new_node_and_long_running_members_find_each_other(public):
     net, entries = public(1)
     old = [net.add(n, "token", entries, nat=True, policy=PUBLIC, is_lonely=False) for n in range(1, 6)]
     net.run(1800)
@@ -124,7 +124,7 @@ def test_private_addresses_returned_by_public_dht_nodes_are_not_queried(public):
     assert not {*inside} & {*host.asked}
 
 
-def test_the_node_id_is_regenerated_once_the_external_address_is_known(public):
+def test_the_dht_node_id_is_regenerated_once_the_external_address_is_known(public):
     net, entries = public(1)
     host = net.add(1, "token", entries, policy=PUBLIC)
     before = host.rendezvous._families[0].questions.me

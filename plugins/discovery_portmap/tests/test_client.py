@@ -69,7 +69,7 @@ def test_a_router_forwards_the_ports_for_as_long_as_the_agent_runs(only_nat_pmp,
     assert len(home.sent) < 48 * 2 * 4, "in a day: each port at half its lifetime, and the address"
 
 
-def test_the_client_backs_off_after_trying_both_protocols_on_a_silent_router():
+def test_the_client_backs_off_if_the_router_answers_neither_pcp_nor_nat_pmp():
     home = Home(None)
     home.run(10)
     assert [data[0] for _, data in home.sent if len(data) > 2] == [2, 2, 2, 0, 0, 0]

@@ -53,7 +53,7 @@ async def router(monkeypatch):
     transport.close()
 
 
-async def test_a_session_deletes_its_port_mappings_when_it_ends(router):
+async def test_port_mappings_are_deleted_when_port_mapping_stops(router):
     session = Session(HERE, FakeDiscoveryHost("ours", 7373))
     discovery = PortmapDiscovery()
     discovery._session = session

@@ -146,7 +146,7 @@ async def test_the_relay_limits_the_total_buffer_memory_of_all_clients(running: 
             await asyncio.sleep(0)
 
 
-async def test_a_relay_with_full_memory_disconnects_a_client_of_the_largest_network(running: Any) -> None:
+async def test_a_relay_that_is_out_of_memory_disconnects_a_client_of_the_largest_network(running: Any) -> None:
     async with running(memory=100_000) as site:
         a, slow = await site.meet("a", "slow")
         other = await site.enter("other", Ed25519PrivateKey.generate())

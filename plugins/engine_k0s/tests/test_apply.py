@@ -85,7 +85,7 @@ async def test_manifests_are_added_and_removed_without_a_restart(machine: Machin
     assert machine.supervisor.orders() == ["restart k0scontroller", "start k0scontroller", "start k0scontroller"]
 
 
-async def test_a_new_join_token_restarts_k0s_only_before_the_node_has_joined(
+async def test_a_new_join_token_restarts_k0s_only_if_the_node_has_not_joined_yet(
     machine: Machine, make_token: Make
 ) -> None:
     tokens = [make_token("kubelet-bootstrap", "https://10.1.0.1:6443", secret) for secret in ("one", "two", "three")]
@@ -146,7 +146,9 @@ def _served(machine: Machine, make_token: Make, *data: str) -> str:
     return tokens["controller"]
 
 
-async def test_the_first_master_saves_a_rejoin_token_without_a_restart(machine: Machine, make_token: Make) -> None:
+async def test_the_first_master_saves_a_token_for_rejoining_without_a_restart(
+    machine: Machine, make_token: Make
+) -> None:
     await machine.engine().apply(FIRST)
     token = _served(machine, make_token, "pki/ca.key", "etcd/member/snap/db")
     await machine.engine().apply(REJOINING)
@@ -167,7 +169,7 @@ async def test_a_first_master_without_saved_state_rejoins_with_a_provided_token(
     assert (machine.root / "etc/k0s/token").read_text() == with_host(token, "10.1.0.2")
 
 
-async def test_a_master_that_lost_only_its_ca_key_is_not_started(machine: Machine, make_token: Make) -> None:
+async def test_k0s_is_not_started_on_a_master_that_lost_only_its_ca_key(machine: Machine, make_token: Make) -> None:
     _served(machine, make_token, "etcd/member/snap/db")
     with pytest.raises(EngineError, match=r"ca\.key is missing"):
         await machine.engine().apply(REJOINING)

@@ -24,7 +24,7 @@ async def test_a_worker_is_restarted_only_when_its_master_has_another_address(ma
 
 
 @pytest.mark.system
-async def test_a_restored_master_no_longer_asks_the_lost_master_for_its_kubelets_settings(machine, tmp_path):
+async def test_a_restored_master_does_not_fetch_kubelet_settings_from_the_lost_master(machine, tmp_path):
     _, join = await begun(machine("master"), role=Role.MASTER)
     worker = machine("worker")
     engine, program = await joined(worker, Role.WORKER, join), worker.root / "usr/local/bin/k0s"

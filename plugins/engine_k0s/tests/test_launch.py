@@ -16,7 +16,7 @@ Make = Callable[..., str]
     ("role", "reason"),
     [(Role.NONE, "runs no Kubernetes"), (Role.WORKER, "Wait for a master"), (Role.HA, "Wait for a master")],
 )
-def test_an_invalid_engine_plan_is_refused_with_the_reason(role: Role, reason: str) -> None:
+def test_an_invalid_kubernetes_configuration_is_refused_with_the_reason(role: Role, reason: str) -> None:
     with pytest.raises(EngineError, match=reason):
         launch_of(NodePlan(role, "a", Attachment()), ControllerSettings(), WorkerSettings())
 

@@ -118,7 +118,7 @@ async def test_a_master_replaces_its_join_tokens_once_after_they_are_revoked(mac
 
 
 @pytest.mark.thorough
-async def test_a_worker_stays_ready_when_the_master_it_joined_is_lost(machine: Make) -> None:
+async def test_a_worker_stays_ready_after_losing_the_master_that_it_joined_through(machine: Make) -> None:
     engine, join = await begun(machine("first"))
     others = [await joined(machine(name), Role.HA, join) for name in ("second", "third")]
     worker = machine("worker")

@@ -7,7 +7,7 @@ from kairos_testing.machines import reached
 NEW = "v1.34.3+k0s.0"
 
 
-async def test_a_switch_restarts_k0s_with_its_images_and_removal_restores_the_original(machine, tmp_path):
+async def test_a_version_switch_restarts_k0s_with_the_new_binary_and_images(machine, tmp_path):
     node = machine("a")
     engine, plan = node.engine(), node.plan(Role.MASTER)
     upgrader, original = engine.upgrader(), await engine.installed()

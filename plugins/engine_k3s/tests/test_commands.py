@@ -48,7 +48,7 @@ def test_a_mirror_without_images_gives_a_warning(releases: Releases, tmp_path: P
     assert (result.exit_code, "need a registry" in result.output) == (0, True)
 
 
-def test_the_check_downloads_only_the_checksums(releases: Releases, tmp_path: Path) -> None:
+def test_checking_a_release_downloads_only_its_checksums(releases: Releases, tmp_path: Path) -> None:
     assert download(releases, tmp_path, "--check").exit_code == 0
     assert ([path for path, _ in releases.asked], list(tmp_path.iterdir())) == ([f"{PLACE}/{SUMS}"], [])
     releases.files.clear()

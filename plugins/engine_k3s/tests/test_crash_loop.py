@@ -34,7 +34,9 @@ def test_two_short_runs_in_a_row_are_a_crash_loop(runs: tuple[float, ...], is_on
 
 
 @pytest.mark.parametrize(("runs", "trial"), [((2, 2), 8), ((10, 2), 20), ((50, 55), STEADY)])
-def test_a_crash_loop_ends_once_k3s_stays_up_longer_than_before(runs: tuple[float, ...], trial: float) -> None:
+def test_a_crash_loop_ends_once_k3s_runs_longer_than_in_its_previous_runs(
+    runs: tuple[float, ...], trial: float
+) -> None:
     loop = after(*runs)
     loop.note_running(1000 + trial - 0.1)
     assert loop.is_on

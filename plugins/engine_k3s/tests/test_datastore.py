@@ -36,7 +36,7 @@ async def cluster_uid(engine: Any, directory: Path) -> tuple[str, str]:
 
 
 @pytest.mark.parametrize("role", [Role.MASTER, Role.CLUSTER_INIT])
-async def test_the_datastore_keeps_the_contract(machine: Make, tmp_path: Path, role: Role) -> None:
+async def test_the_k3s_datastore_passes_the_datastore_contract_tests(machine: Make, tmp_path: Path, role: Role) -> None:
     master = machine("master")
     engine, _ = await begun(master, role=role)
     await check_datastore(engine, master.plan(role), tmp_path)
@@ -44,11 +44,13 @@ async def test_the_datastore_keeps_the_contract(machine: Make, tmp_path: Path, r
 
 
 @pytest.mark.parametrize("role", [Role.MASTER, pytest.param(Role.CLUSTER_INIT, marks=pytest.mark.thorough)])
-async def test_a_worker_takes_over_from_its_master(machine: Make, tmp_path: Path, role: Role) -> None:
+async def test_a_masters_datastore_can_be_moved_to_a_worker(machine: Make, tmp_path: Path, role: Role) -> None:
     await check_move(machine, tmp_path, role)
 
 
-async def test_a_reinstalled_master_gets_its_node_password_and_the_workers_token(machine: Make, tmp_path: Path) -> None:
+async def test_a_restore_on_a_reinstalled_master_recovers_the_node_password_and_worker_token(
+    machine: Make, tmp_path: Path
+) -> None:
     master = machine("master")
     engine, plan = master.engine(), replace(master.plan(Role.MASTER), worker_token=SecretStr("for-workers"))
     await engine.apply(plan)
@@ -89,7 +91,7 @@ async def test_a_failed_conversion_goes_back_to_sqlite(machine: Make, tmp_path: 
     assert [path.name for path in (master.root / SERVER).parent.glob("server*")] == ["server"]
 
 
-async def test_an_old_k3s_is_not_asked_to_convert(machine: Make) -> None:
+async def test_conversion_to_etcd_is_refused_if_k3s_is_too_old(machine: Make) -> None:
     master = machine("master")
     engine, _ = await begun(master, role=Role.MASTER)
     pid = master.pid()
@@ -99,7 +101,7 @@ async def test_an_old_k3s_is_not_asked_to_convert(machine: Make) -> None:
     assert master.pid() == pid
 
 
-async def test_a_conversion_that_a_power_cut_interrupted_is_undone(machine: Make, tmp_path: Path) -> None:
+async def test_a_conversion_to_etcd_is_undone_after_a_power_cut(machine: Make, tmp_path: Path) -> None:
     master = machine("master")
     engine, _ = await begun(master, role=Role.MASTER)
     before, data, image = await cluster_uid(engine, tmp_path), (master.root / SERVER).parent, tmp_path / "image"

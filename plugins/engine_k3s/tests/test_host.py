@@ -16,7 +16,7 @@ def write(root: Path, name: str, text: str = "") -> None:
     (root / name).write_text(text)
 
 
-def test_permissive_selinux_and_a_disabled_nm_cloud_setup_are_not_reported(tmp_path: Path) -> None:
+def test_doctor_accepts_permissive_selinux_and_a_disabled_nm_cloud_setup_service(tmp_path: Path) -> None:
     write(tmp_path, "sys/fs/selinux/enforce", "0")
     write(tmp_path, "usr/lib/systemd/system/nm-cloud-setup.service")
     assert not list(examine_host(tmp_path, None))

@@ -17,7 +17,7 @@ from kairos_core import Attachment, EngineError, Home, Join, Manifest, NodePlan,
         (Role.HA, "Wait for a master"),
     ],
 )
-def test_an_invalid_engine_plan_is_refused_with_the_reason(role: Role, reason: str) -> None:
+def test_an_invalid_kubernetes_configuration_is_refused_with_the_reason(role: Role, reason: str) -> None:
     with pytest.raises(EngineError, match=reason):
         launch_of(NodePlan(role, "a", Attachment()), ServerSettings(), AgentSettings())
 
@@ -68,7 +68,7 @@ def test_the_state_and_settings_paths_match_earlier_releases() -> None:
     assert Home("/var/lib/kairos/engine_k3s", "/etc/rancher/k3s") == HOME
 
 
-def test_kairos_leader_election_flags_do_not_cause_a_k3s_restart() -> None:
+def test_leader_election_flags_added_by_kairos_do_not_cause_a_k3s_restart() -> None:
     plan = NodePlan(Role.CLUSTER_INIT, "a", Attachment(node_ip="10.1.0.1"), cluster_token=SecretStr("t"))
     launch = launch_of(plan, ServerSettings(), AgentSettings())
     assert "--kube-controller-manager-arg=leader-elect-lease-duration=12s" in launch.arguments
@@ -79,7 +79,7 @@ def test_kairos_leader_election_flags_do_not_cause_a_k3s_restart() -> None:
         assert [each for each in arguments if "leader-elect" in each] == [theirs]
 
 
-def test_giving_the_first_master_an_address_for_rejoining_does_not_restart_it() -> None:
+def test_setting_a_rejoin_address_does_not_restart_the_first_master() -> None:
     first = NodePlan(Role.CLUSTER_INIT, "a", Attachment(node_ip="10.1.0.1"), cluster_token=SecretStr("t"))
     alone, safe, elsewhere = (
         launch_of(replace(first, rejoin=server), ServerSettings(), AgentSettings())

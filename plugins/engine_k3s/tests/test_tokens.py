@@ -51,7 +51,9 @@ def test_the_most_recently_changed_join_token_is_chosen(given: str, found: str, 
         (full("T0"), TokenState("T1", full("T0"), "T1"), full("T0")),  # no CA hash, so it cannot be verified
     ],
 )
-def test_other_nodes_get_the_token_that_k3s_will_start_with_next(found: str, memory: TokenState, token: str) -> None:
+def test_other_nodes_get_the_join_token_that_k3s_will_use_at_its_next_start(
+    found: str, memory: TokenState, token: str
+) -> None:
     assert shared_token(found, memory) == token
 
 

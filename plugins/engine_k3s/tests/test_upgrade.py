@@ -37,7 +37,7 @@ async def test_a_binary_that_does_not_run_or_has_another_version_is_refused(upgr
     assert (await upgrader.installed(), upgrader.ordered) == (OLD, "")
 
 
-async def test_a_full_disk_is_reported_while_staging(upgrader, tmp_path, monkeypatch):
+async def test_a_full_disk_is_reported_while_a_new_k3s_version_is_staged(upgrader, tmp_path, monkeypatch):
     def fail(source, target):
         target.write_text("half")
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -48,7 +48,7 @@ async def test_a_full_disk_is_reported_while_staging(upgrader, tmp_path, monkeyp
     assert [path.name for path in (tmp_path / "usr/local/bin").rglob("*") if path.is_file()] == ["k3s"]
 
 
-async def test_an_interrupted_switch_can_be_repeated_and_undone(upgrader, tmp_path, monkeypatch):
+async def test_an_interrupted_version_switch_can_be_repeated_and_undone(upgrader, tmp_path, monkeypatch):
     await upgrader.stage(NEW, {"k3s": program(tmp_path / "new", NEW)})
     with monkeypatch.context() as patch:
         patch.setattr(upgrader.disk, "remember", lambda **_: os.stat(tmp_path / "power cut"))
@@ -63,7 +63,7 @@ async def test_an_interrupted_switch_can_be_repeated_and_undone(upgrader, tmp_pa
     assert await upgrader.installed() == OLD
 
 
-async def test_a_packaged_k3s_stays_untouched_and_is_used_again_after_removal(tmp_path):
+async def test_an_upgrade_never_modifies_a_k3s_installed_from_a_package(tmp_path):
     packaged, engine = program(tmp_path / "usr/bin/k3s", OLD), K3sEngine(root=tmp_path)
     await engine.upgrader().stage(NEW, {"k3s": program(tmp_path / "new", NEW)})
     await engine.upgrader().switch(NEW)

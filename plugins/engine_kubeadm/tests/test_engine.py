@@ -41,7 +41,7 @@ async def test_the_kubelets_log_is_shown_without_bootstrap_tokens(left):
         (plan_of(Role.WORKER, NETWORKS["vpn"], Join("https://10.1.0.8:6443", SecretStr("K10::x"))), "not for kubeadm"),
     ],
 )
-async def test_applying_an_invalid_engine_plan_changes_nothing(left, plan, message):
+async def test_applying_an_invalid_kubernetes_configuration_changes_nothing(left, plan, message):
     with pytest.raises(EngineError, match=message):
         await left.engine().apply(plan)
     assert list(left.root.iterdir()) == []
@@ -54,7 +54,7 @@ def test_doctor_lists_every_missing_requirement(left):
     assert wrong["CNI plugins"].remedy
 
 
-def test_kairos_plan_shows_files_and_ports_but_no_secrets(left):
+def test_the_kairos_plan_command_shows_files_and_ports_but_no_secrets(left):
     preview = left.engine().preview(plan_of(Role.MASTER, NETWORKS["vpn+eip"]))
     assert preview.inbound.ports == ("6443/tcp", "2379-2380/tcp", "10250/tcp")
     assert "kubevip.yaml" in repr(preview)

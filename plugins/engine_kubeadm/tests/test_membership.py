@@ -52,7 +52,7 @@ REFUSALS = {
 
 
 @pytest.mark.parametrize(("plan", "record", "found", "action"), ACTIONS.values(), ids=ACTIONS)
-def test_the_kubeadm_action_depends_on_the_engine_plan_and_existing_files(plan, record, found, action):
+def test_the_kubeadm_command_depends_on_the_desired_state_and_existing_files(plan, record, found, action):
     assert next_action(plan, JoinSecrets.of_plan(plan), record, found) is action
 
 

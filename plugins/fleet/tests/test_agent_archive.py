@@ -24,7 +24,7 @@ def write_archive(directory: Path, build: bytes = b"0.3.0-abc\n") -> Path:
     return path
 
 
-def test_the_architecture_comes_from_the_content_and_the_checksum_from_the_release(tmp_path: Path) -> None:
+def test_an_archives_cpu_architecture_is_read_from_its_content(tmp_path: Path) -> None:
     path = write_archive(tmp_path)
     (tmp_path / "SHA256SUMS").write_text(f"{'0' * 64}  other\n{file_digest(path)}  {path.name}\n")
     archive = read_archive(path, ())
@@ -37,7 +37,7 @@ def test_an_archive_without_a_matching_checksum_is_refused(tmp_path: Path, check
         read_archive(write_archive(tmp_path), checksums)
 
 
-def test_a_build_that_names_another_directory_is_refused(tmp_path: Path) -> None:
+def test_an_archive_with_a_path_traversal_in_its_build_name_is_refused(tmp_path: Path) -> None:
     path = write_archive(tmp_path, b"../../usr")
     with pytest.raises(FleetError, match="not an archive of Kairos"):
         read_archive(path, [file_digest(path)])

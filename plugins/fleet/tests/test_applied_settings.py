@@ -23,7 +23,7 @@ def settings(layers: list[Layer], *, is_master: bool = False, site: str = "") ->
     return {key[-1]: value.yaml for key, value in values.items()}
 
 
-def test_later_layers_add_to_earlier_ones_for_the_machines_that_they_select() -> None:
+def test_later_settings_override_earlier_ones_on_the_selected_machines() -> None:
     layers = stack(stack([layer(ALL, a="1", b="1")], layer(WORKERS, b="2")), layer(SHOP, "p2p.a", c="3"))
     assert settings(layers, is_master=True) == {"a": "1", "b": "1"}
     assert settings(layers) == {"a": "1", "b": "2"}
@@ -31,14 +31,14 @@ def test_later_layers_add_to_earlier_ones_for_the_machines_that_they_select() ->
     assert settings(stack(layers, layer(ALL, a="4")), site="shop")["a"] == "4"
 
 
-def test_a_value_that_no_machine_gets_any_more_is_deleted() -> None:
+def test_a_setting_that_no_longer_applies_to_any_machine_is_deleted() -> None:
     layers = stack([layer(WORKERS, a="old"), layer(SHOP, ab="1")], layer(WORKERS, a="new"))
     assert layers == [layer(SHOP, ab="1"), layer(WORKERS, a="new")]
     assert stack(layers, layer(ALL, "p2p.a")) == [layer(SHOP, ab="1")]
     assert stack(layers, layer(ALL, "p2p")) == []
 
 
-def test_only_the_recipients_of_a_layer_can_read_it() -> None:
+def test_applied_settings_can_be_read_only_by_their_recipients() -> None:
     worker, master = Identity(bytes(32)), Identity(bytes([1] * 32))
     layers = [layer(ALL, a="1"), layer(WORKERS, password="swordfish")]
     content = seal_layers(layers, lambda selector: [worker.peer_id, *[master.peer_id] * (selector == ALL)])
@@ -50,7 +50,7 @@ def test_only_the_recipients_of_a_layer_can_read_it() -> None:
         secret.open(common.key_for(master) or b"")
 
 
-def test_a_file_keeps_its_values_and_the_difference_hides_its_secrets(tmp_path: Path) -> None:
+def test_the_diff_of_a_settings_file_hides_secret_values(tmp_path: Path) -> None:
     file = tmp_path / "change.yaml"
     file.write_text(
         "users: [me]\np2p: {site: 007, dns: yes}\n"
@@ -69,7 +69,7 @@ def test_a_file_keeps_its_values_and_the_difference_hides_its_secrets(tmp_path: 
     assert load_yaml(file.read_text())["k3s"]["env"] == {"PASSWORD": 'sword "fish" ü'}
 
 
-def test_the_old_name_of_a_protected_setting_is_protected(tmp_path: Path) -> None:
+def test_a_protected_setting_is_also_protected_under_its_old_name(tmp_path: Path) -> None:
     (file := tmp_path / "change.yaml").write_text("kairos: {network_id: other}\n")
     assert [is_protected(".".join(key)) for key in read_partial_config(file)[0]] == [True]
 

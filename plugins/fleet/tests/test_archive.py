@@ -69,7 +69,7 @@ def test_an_altered_or_extended_backup_is_refused(backup, offset: int | None) ->
     assert "truncated or damaged" in refusal(path, key)
 
 
-def test_a_wrong_key_is_named_as_the_reason(backup) -> None:
+def test_the_error_for_a_wrong_backup_key_names_the_key_as_the_cause(backup) -> None:
     assert "encrypted for another key" in refusal(backup[0], str(pyrage.x25519.Identity.generate()))
     assert refusal(backup[0], "AGE-SECRET-KEY-1X") == "the key of the backup is not a valid age key"
     assert "No such file" in refusal(backup[0].with_name("missing"), backup[1])

@@ -131,7 +131,7 @@ def error_of(result: Result) -> str:
     return str(result.exception)
 
 
-async def test_a_new_bridge_lists_downloads_and_opens_a_backup_after_the_master_is_lost(cluster) -> None:
+async def test_kairos_bridge_can_download_and_decrypt_a_backup_after_the_master_is_lost(cluster) -> None:
     async with cluster(operator=True) as agents:
         assert agents.control("one").status().facts["versions"] == f"Kairos {__version__}; Kubernetes fake 1.0"
         assert b"\nkairos_backup_copies 2.0\n" in scrape(agents.control("two")).body
@@ -159,7 +159,7 @@ async def test_a_new_bridge_lists_downloads_and_opens_a_backup_after_the_master_
         assert "encrypted for another key" in error_of(await agents.backup("one", "verify", file))
 
 
-async def test_without_an_operator_key_any_member_opens_a_backup_and_uploads_a_file(cluster) -> None:
+async def test_without_an_operator_key_any_member_can_decrypt_a_backup(cluster) -> None:
     async with cluster(operator=False) as agents:
         assert (await agents.backup("two", "create")).exit_code == 0
         verified = await agents.backup("two", "verify")
@@ -177,7 +177,7 @@ async def test_without_an_operator_key_any_member_opens_a_backup_and_uploads_a_f
 
 
 @pytest.mark.system
-async def test_the_steps_in_the_manual_open_a_backup_with_age(cluster) -> None:
+async def test_a_backup_can_be_decrypted_with_the_age_tool_as_documented(cluster) -> None:
     section = MANUAL.read_text().partition("## Open a backup")[2]
     steps = re.search(r"```sh\n(.*?)```", section, re.DOTALL)[1]
     async with cluster(operator=True) as agents:

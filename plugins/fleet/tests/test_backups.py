@@ -30,11 +30,11 @@ async def listed(node) -> list[tuple[str, tuple[str, ...]]]:
     return [(each.record.id, each.names) for each in await node.backups.listing()]
 
 
-async def test_the_job_keeps_the_contract_of_jobs() -> None:
+async def test_the_backup_job_passes_the_conformance_check_for_jobs() -> None:
     await check_job(lambda: FleetJob(FleetSettings(), BackupSettings()))
 
 
-async def test_one_of_several_masters_takes_the_first_backup_and_workers_hold_it(network, monkeypatch) -> None:
+async def test_only_one_master_takes_the_first_backup_and_copies_it_to_workers(network, monkeypatch) -> None:
     nodes = [await network.add(name) for name in ("a", "b", "c", "one", "two")]
     network.elect(*nodes[:3])
     await network.until(lambda: len(nodes[0].published("fleet-backups")) == 3)
@@ -102,7 +102,7 @@ async def test_workers_warn_about_failing_backups_unless_the_database_is_externa
     assert (worker.warnings(), boss.held()) == (warnings, [])
 
 
-async def test_a_final_backup_works_on_a_master_that_is_not_ready(network) -> None:
+async def test_a_final_backup_can_be_taken_on_a_master_that_is_not_ready(network) -> None:
     boss, worker = await network.with_master("one")
     boss.engine_state = EngineState.STOPPED
     with pytest.raises(FleetError, match="not ready"):
@@ -115,7 +115,7 @@ async def test_a_final_backup_works_on_a_master_that_is_not_ready(network) -> No
     assert not await (await boss.engine.service()).is_running()
 
 
-async def test_machines_without_the_plugin_or_that_refuse_are_never_asked_to_hold(network) -> None:
+async def test_backups_are_not_copied_to_machines_that_refuse_or_lack_the_plugin(network) -> None:
     boss, old, _ = await network.with_master("old", "willing")
     del network.topics["fleet-inventory"][old.peer]
     await network.add("refusing", hold=False)
@@ -124,7 +124,7 @@ async def test_machines_without_the_plugin_or_that_refuse_are_never_asked_to_hol
     assert {name for pair in network.traffic for name in pair} == {"boss", "willing"}
 
 
-async def test_a_lost_holder_is_replaced_and_a_late_machine_gets_older_backups(network) -> None:
+async def test_backups_are_copied_to_another_machine_when_a_holder_is_lost(network) -> None:
     boss, one = await network.with_master("one")
     records = [await boss.take(), await boss.take()]
     two = await network.add("two")
@@ -146,7 +146,7 @@ async def test_one_backup_a_day_goes_to_another_site(network) -> None:
     assert far.held() == [next_day.id, first.id]
 
 
-async def test_a_holder_that_drops_its_copy_is_named_and_replaced(network) -> None:
+async def test_a_machine_that_loses_its_backup_copy_is_reported_and_replaced(network) -> None:
     boss, liar, _ = await network.with_master("liar", "one")
     first = await boss.take()
     await copied(network, boss, first)
@@ -159,7 +159,7 @@ async def test_a_holder_that_drops_its_copy_is_named_and_replaced(network) -> No
     assert boss.backups.health().copies == ["one", "two"]
 
 
-async def test_a_holder_that_only_claims_to_hold_is_not_counted(network) -> None:
+async def test_a_backup_copy_that_a_machine_only_claims_to_have_is_not_counted(network) -> None:
     async def claim(stream, request):
         liar.publish("fleet-backups", {"newest": request["record"]})
         return {}
@@ -173,7 +173,7 @@ async def test_a_holder_that_only_claims_to_hold_is_not_counted(network) -> None
     assert not boss.backups.health().copies
 
 
-async def test_the_catalogue_outlives_its_master_and_the_masters_ledger_entries(network) -> None:
+async def test_the_backup_list_survives_the_loss_of_the_master_and_its_ledger_entries(network) -> None:
     boss, one, two = await network.with_master("one", "two")
     records = [await boss.take(), await boss.take()]
     await network.until(lambda: len(one.held()) == len(two.held()) == 2)
@@ -190,7 +190,7 @@ async def test_the_catalogue_outlives_its_master_and_the_masters_ledger_entries(
     assert await listed(laptop) == [(each.id, ("one", "two")) for each in reversed(records)]
 
 
-async def test_a_replaced_master_that_returns_has_neither_the_newest_backup_nor_holders(network) -> None:
+async def test_backups_announced_by_a_replaced_master_are_ignored(network) -> None:
     boss, one, two = await network.with_master("one", "two")
     await copied(network, boss, await boss.take())
     network.elect(two, generation=2)
@@ -204,7 +204,7 @@ async def test_a_replaced_master_that_returns_has_neither_the_newest_backup_nor_
             await ask(boss, one.peer, {"request": "hold", "record": stale.to_json()})
 
 
-async def test_the_master_of_a_rival_cluster_is_forgotten(network) -> None:
+async def test_backups_from_the_master_of_a_competing_cluster_are_ignored(network) -> None:
     rival, boss = await network.with_master("true")
     planted = rival.record()
     boss.backups.announcements.update()
@@ -214,7 +214,7 @@ async def test_the_master_of_a_rival_cluster_is_forgotten(network) -> None:
     assert boss.backups.announcements.valid(planted.to_json()) is None
 
 
-async def test_a_worker_can_neither_plant_a_backup_nor_make_one_expire(network) -> None:
+async def test_a_worker_can_neither_forge_a_backup_nor_make_one_expire(network) -> None:
     boss, one, _ = await network.with_master("one", "two")
     good = await boss.take(age=100 * DAY)
     await copied(network, boss, good)
@@ -233,7 +233,7 @@ async def test_a_worker_can_neither_plant_a_backup_nor_make_one_expire(network) 
     assert (one.held(), one.backups.health().copies, one.backups.health().error) == ([good.id], ["one", "two"], "")
 
 
-async def test_a_record_of_another_network_is_refused(network) -> None:
+async def test_backup_metadata_from_another_network_is_refused(network) -> None:
     boss, one = await network.with_master("one")
     with pytest.raises(FleetError, match="not valid"):
         await ask(boss, one.peer, {"request": "hold", "record": boss.record(scope="other").to_json()})
@@ -251,7 +251,7 @@ async def test_a_worker_needs_a_fresh_signature_of_the_operator_key_to_request_a
     assert boss.held() == worker.held() == [record.id]
 
 
-async def test_holders_delete_expired_backups(network) -> None:
+async def test_machines_delete_their_copies_of_expired_backups(network) -> None:
     boss, one = await network.with_master("one")
     for _ in range(26):
         await copied(network, boss, await boss.take(time=DAY), 1)
@@ -259,7 +259,7 @@ async def test_holders_delete_expired_backups(network) -> None:
     assert len(one.held()) == len(list(one.store.directory.iterdir())) == 24
 
 
-async def test_older_backups_make_room_but_only_if_the_new_one_then_fits(network) -> None:
+async def test_older_backups_are_deleted_for_space_only_if_the_new_one_then_fits(network) -> None:
     (boss,) = await network.with_master()
     small = await network.add("small", quota_mb=1)
     for _ in range(4):
@@ -314,7 +314,7 @@ async def test_a_power_cut_at_any_write_leaves_only_complete_backups(network, mo
     assert counts == {("boss", 1), ("boss", 2), ("one", 1), ("one", 2)}
 
 
-async def test_a_damaged_record_on_the_disk_affects_only_its_own_backup(network) -> None:
+async def test_damaged_metadata_on_disk_affects_only_its_own_backup(network) -> None:
     (boss,) = await network.with_master()
     first, second = await boss.take(), await boss.take()
     await boss.stop()
@@ -324,7 +324,7 @@ async def test_a_damaged_record_on_the_disk_affects_only_its_own_backup(network)
     assert boss.held() == [first.id]
 
 
-async def test_the_inventory_follows_an_upgrade_and_tolerates_invalid_entries(network) -> None:
+async def test_the_version_inventory_is_updated_after_a_kubernetes_upgrade(network) -> None:
     boss, one, evil = await network.with_master("one", "evil")
     evil.publish("fleet-inventory", {"cluster": "kairos", "name": "a; rm", "agent": 7, "kubernetes": []})
     for node, version in ((boss, "v1.33.4"), (one, "v1.34.0")):

@@ -60,7 +60,7 @@ async def test_a_transfer_resumes_after_a_restart(network) -> None:
         (lambda: lambda message: b'{"error": "\\u001b[2J"}', r"liar: \?\[2J"),
     ],
 )
-async def test_a_lying_holder_is_named_and_the_next_holder_is_used(network, tamper, reason) -> None:
+async def test_a_peer_that_serves_wrong_data_is_reported_and_the_next_is_used(network, tamper, reason) -> None:
     liar, honest, target = [await network.add(name) for name in ("liar", "honest", "target")]
     blob, liar.tamper = liar.put(DATA), tamper()
     with pytest.raises(FleetError, match=reason):
@@ -70,7 +70,7 @@ async def test_a_lying_holder_is_named_and_the_next_holder_is_used(network, tamp
     assert (await target.blobs.fetch(blob, [liar.peer, honest.peer])).read_bytes() == DATA
 
 
-async def test_a_slow_holder_gives_way_to_the_next_one(network, monkeypatch) -> None:
+async def test_a_download_switches_from_a_slow_peer_to_the_next_one(network, monkeypatch) -> None:
     async def trickle(stream, request):
         await messages.send(stream, {"state": "complete"})
         await asyncio.sleep(0.6)
@@ -84,7 +84,7 @@ async def test_a_slow_holder_gives_way_to_the_next_one(network, monkeypatch) -> 
         assert (await target.blobs.fetch(fast.put(DATA), [slow.peer, fast.peer])).read_bytes() == DATA
 
 
-async def test_the_error_names_each_absent_empty_or_silent_holder(network, monkeypatch) -> None:
+async def test_a_failed_download_names_each_peer_that_could_not_supply_the_file(network, monkeypatch) -> None:
     off, empty, silent, target = [await network.add(name) for name in ("off", "empty", "silent", "target")]
     blob = off.put(DATA)
     await off.stop()
@@ -113,7 +113,7 @@ async def test_concurrent_transfers_stay_within_the_quota(network) -> None:
         await target.blobs.fetch(blob, [source.peer])
 
 
-async def test_a_transfer_in_the_background_is_slowed_down(network, monkeypatch) -> None:
+async def test_a_background_transfer_is_rate_limited(network, monkeypatch) -> None:
     monkeypatch.setattr(transfer, "BACKGROUND_SPEED", 4 * len(DATA))
     source, target = await network.add("source"), await network.add("target")
     began = time.monotonic()
@@ -130,7 +130,7 @@ async def test_a_transfer_leaves_a_tenth_of_the_disk_free(network, monkeypatch) 
     assert not network.traffic
 
 
-async def test_only_old_files_that_nothing_pins_are_deleted(network) -> None:
+async def test_only_old_files_that_are_no_longer_in_use_are_deleted(network) -> None:
     node = await network.add("node")
     pinned, old, new = node.put(b"pinned"), node.put(b"old"), node.put(b"new")
     node.store.pins.append(lambda: [pinned.digest])
@@ -140,7 +140,7 @@ async def test_only_old_files_that_nothing_pins_are_deleted(network) -> None:
     assert [node.store.has(blob) for blob in (pinned, old, new)] == [True, False, True]
 
 
-async def test_one_copy_crosses_to_a_site_with_several_nodes(network, monkeypatch) -> None:
+async def test_a_file_is_sent_only_once_to_a_site_with_several_nodes(network, monkeypatch) -> None:
     monkeypatch.setattr(transfer, "SITE_POLL", 0.01)
     source = await network.add("source", site="home")
     shop = [await network.add(f"shop-{number}", site="shop") for number in range(4)]
@@ -162,7 +162,7 @@ async def test_a_node_fetches_from_another_site_if_its_neighbours_make_no_progre
     assert all(network.traffic["source", node.me.name] for node in shop)
 
 
-async def test_a_holder_at_the_same_site_is_preferred(network) -> None:
+async def test_a_download_prefers_a_peer_at_the_same_site(network) -> None:
     far, near, target = [await network.add(name, site=name[:3]) for name in ("far", "near-1", "near-2")]
     near.put(DATA)
     await target.blobs.fetch(far.put(DATA), [far.peer, near.peer])

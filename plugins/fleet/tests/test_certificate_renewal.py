@@ -60,7 +60,7 @@ async def take_turn(node):
         pass
 
 
-async def test_masters_renew_one_at_a_time_and_publish_the_new_expiry(network):
+async def test_masters_renew_their_certificates_one_at_a_time(network):
     nodes, log = await masters(network, 3), []
     for node in nodes:
         await restart_with(node, FakeCertificates(20, log))
@@ -70,7 +70,7 @@ async def test_masters_renew_one_at_a_time_and_publish_the_new_expiry(network):
     assert "renewal is automatic" in nodes[0].jobs["fleet"].facts()["certs"]
 
 
-async def test_a_machine_that_refuses_renewals_only_warns(network):
+async def test_a_machine_with_certificate_renewal_disabled_only_warns(network):
     (first, second), log = await masters(network, 2), []
     second._settings = FleetSettings(refuse=("certificates",)), BackupSettings()
     await restart_with(second, FakeCertificates(70, log))
@@ -78,7 +78,7 @@ async def test_a_machine_that_refuses_renewals_only_warns(network):
     assert (log, waits_for(second)) == ([], "")
 
 
-async def test_a_certificate_that_the_engine_does_not_replace_causes_one_restart_and_a_warning(network, monkeypatch):
+async def test_a_certificate_that_cannot_be_renewed_causes_only_one_restart(network, monkeypatch):
     monkeypatch.setattr("kairos_fleet.certificates.renewal.CHECK_INTERVAL", 0.01)
     [node], log = await masters(network, 1), []
     await restart_with(node, FakeCertificates(20, log, is_custom=True))
@@ -117,7 +117,7 @@ async def test_an_offline_master_delays_a_renewal_only_until_it_is_urgent(networ
     await network.until(lambda: log)
 
 
-async def test_a_master_waits_while_another_master_has_rejected_its_arguments(network):
+async def test_a_master_does_not_restart_while_another_failed_with_its_new_arguments(network):
     first, second = await masters(network, 2)
     second.arguments_error = "unknown flag\x1b"
     second.wake()
@@ -131,7 +131,7 @@ async def test_a_master_waits_while_another_master_has_rejected_its_arguments(ne
 
 
 @pytest.mark.parametrize("has_inventory", [True, False])
-async def test_a_master_waits_neither_for_an_older_agent_nor_for_a_worker(network, monkeypatch, has_inventory):
+async def test_a_restarting_master_does_not_wait_for_older_agents_or_workers(network, monkeypatch, has_inventory):
     first, older, worker = await masters(network, 3)
     network.elect(first, older)
     worker.arguments_error = "unknown flag"
@@ -143,7 +143,7 @@ async def test_a_master_waits_neither_for_an_older_agent_nor_for_a_worker(networ
     await asyncio.wait_for(take_turn(first), 60)
 
 
-def test_renewals_are_within_the_window_of_k3s_and_before_the_warning():
+def test_certificates_are_renewed_between_80_and_40_days_before_they_expire():
     year = expiry_of([Certificate(name="a", not_before=0, not_after=365 * DAY)], is_automatic=True)
     assert [365 - year.renews_at(share) / DAY for share in (0, 1)] == [80, 40]
     assert (year.is_late(334 * DAY), year.is_late(335 * DAY)) == (False, True)
@@ -157,5 +157,5 @@ def test_an_expiring_certificate_authority_gives_a_warning(days, verdicts):
 
 
 @pytest.mark.parametrize("ends", [None, "1", -1, 1e3, 10**20, True])
-def test_an_invalid_expiry_from_a_peer_is_ignored(ends):
+def test_an_invalid_certificate_expiry_date_from_a_peer_is_ignored(ends):
     assert read_expiry({"ends": ends, "due": 1, "authority": 1}) is None

@@ -38,13 +38,13 @@ def test_only_a_version_within_the_skew_policy_is_accepted(master, worker, probl
     assert [each[: len(problem)] for each in problems] == ([problem] if problem else [])
 
 
-def test_an_engines_own_rule_blocks_only_the_next_minor_version():
+def test_an_engine_specific_upgrade_problem_blocks_only_minor_version_upgrades():
     masters = [machine("m", "v1.33.4+k3s1", minor_upgrade_problem="etcd is too old")]
     assert cluster_problems(masters, VERSION) == ["m: etcd is too old"]
     assert cluster_problems(masters, "v1.33.8+k3s1") == []
 
 
-def test_a_master_with_an_old_agent_is_named():
+def test_the_upgrade_error_names_a_master_whose_agent_is_too_old():
     with pytest.raises(FleetError, match="the master m cannot upgrade Kubernetes: its agent is too old"):
         _upgrader_of([machine("m", "v1.33.4+k3s1")])
 
@@ -59,7 +59,7 @@ def test_a_master_with_an_old_agent_is_named():
         ("redirect", "302"),
     ],
 )
-def test_a_wrong_download_is_refused(tmp_path, fault, message):
+def test_an_incorrect_kubernetes_download_is_refused(tmp_path, fault, message):
     file, path = load_engine("k3s").upgrader().release_files(VERSION, "amd64")[0], "/v1.34.3%2Bk3s1/k3s"
     with served() as server:
         server.add(VERSION, "other" if fault == "unlisted" else "k3s", ARM_BINARY)

@@ -30,7 +30,7 @@ def hourly(hours: int, is_held=lambda _: True) -> list[Record]:
     return kept
 
 
-def test_24_recent_7_daily_and_4_weekly_backups_are_kept() -> None:
+def test_retention_keeps_24_recent_7_daily_and_4_weekly_backups() -> None:
     kept = hourly(24 * 42)
     assert {each.serial for each in kept} >= set(range(24 * 41, 24 * 42))
     assert {each.time // DAY for each in kept} == {20, 27, 34, *range(35, 42)}
@@ -38,7 +38,7 @@ def test_24_recent_7_daily_and_4_weekly_backups_are_kept() -> None:
     assert len(kept) == 24 + 6 + 3
 
 
-def test_a_holder_of_one_backup_a_day_keeps_those_backups() -> None:
+def test_a_machine_that_stores_one_backup_a_day_keeps_a_week_of_them() -> None:
     assert sum(each.serial % 24 == 0 for each in hourly(24 * 7, lambda each: each.serial % 24 == 0)) == 7
 
 
@@ -54,7 +54,7 @@ def test_the_last_backup_of_a_replaced_cluster_is_kept() -> None:
     ]
 
 
-def test_a_record_is_valid_only_with_its_masters_signature() -> None:
+def test_backup_metadata_is_valid_only_with_its_masters_signature() -> None:
     signed = record(1).sign(MASTER)
     assert Record.from_json(signed.to_json()) == signed
     altered = {**signed.to_json(), "text": signed.text.replace('"serial":1', '"serial":2')}
@@ -84,7 +84,9 @@ def test_a_record_is_valid_only_with_its_masters_signature() -> None:
         (600, {"newest": None, "is_expected": True}, "ok: none yet"),
     ],
 )
-def test_the_finding_describes_the_newest_backup(age: int, changes: dict[str, object], expected: str) -> None:
+def test_the_backup_health_check_describes_the_newest_backup(
+    age: int, changes: dict[str, object], expected: str
+) -> None:
     health = Health(**{"now": 3600 * 99 + age, "newest": record(99), "copies": ("one",), **changes})
     assert [f"{each.verdict}: {each.message}" for each in health.findings()] == [expected]
 
@@ -106,6 +108,6 @@ def test_unsupported_version_skew_is_reported(masters: list[str], workers: list[
     assert [problem in each for each in found] == ([True] if problem else [])
 
 
-def test_the_summary_names_the_machines_with_a_rare_version() -> None:
+def test_the_version_summary_names_machines_that_run_an_uncommon_version() -> None:
     machines = [Machine(f"n{n}", "0.2.0", "v1.33.4" if n else "v1.32.1") for n in range(6)]
     assert summarize(machines) == "Kairos 0.2.0; Kubernetes v1.33.4 (5 machines), v1.32.1 (n0)"

@@ -51,11 +51,11 @@ def request(name: str, generation: int = 1) -> dict[str, object]:
     return Request(id=name, task=Task.STAGE, node=str(FakeJobHost.me.peer), generation=generation).to_json()
 
 
-async def test_the_job_passes_the_conformance_check() -> None:
+async def test_the_restore_job_passes_the_conformance_check_for_jobs() -> None:
     await check_job(RestoreJob)
 
 
-async def test_only_a_signed_request_for_the_current_generation_is_answered(tmp_path: Path) -> None:
+async def test_a_restore_request_must_be_signed_and_name_the_current_cluster_generation(tmp_path: Path) -> None:
     host = Host(tmp_path)
     host.stored[f"{PREFIX}c"], host.signed["c"] = request("unsigned"), request("replayed", generation=0)
     async with running(RestoreJob(), host):
@@ -68,7 +68,7 @@ async def test_only_a_signed_request_for_the_current_generation_is_answered(tmp_
     assert "cannot restore backups" in answer.message
 
 
-async def test_a_reboot_keeps_only_the_complete_snapshot_that_a_generation_names(tmp_path: Path) -> None:
+async def test_after_a_reboot_only_the_complete_snapshot_of_the_ordered_restore_is_kept(tmp_path: Path) -> None:
     staging = Staging(tmp_path)
     for origin in ("ordered", "withdrawn", "incomplete"):
         staging.directory(origin).mkdir()
@@ -83,7 +83,7 @@ async def test_a_reboot_keeps_only_the_complete_snapshot_that_a_generation_names
 
 
 @given(st.sampled_from(sorted(request("x"))), st.none() | st.integers() | st.text() | st.lists(st.integers()))
-def test_a_malformed_request_or_progress_never_raises_or_names_another_directory(key: str, value: object) -> None:
+def test_malformed_restore_messages_cause_no_exception_or_path_traversal(key: str, value: object) -> None:
     parsed = Request.from_json(request("x") | {key: value})
     assert parsed is None or parsed.id.isalnum()
     assert isinstance(Progress.from_json({"state": value, "generation": value}).state, str)
@@ -100,7 +100,7 @@ FAR, NEAR, OFF = (
 )
 
 
-def test_the_new_master_is_a_spare_or_else_an_online_worker_at_the_same_site() -> None:
+def test_a_restore_prefers_a_spare_node_and_then_a_worker_at_the_same_site() -> None:
     assert choose_target(cluster(FAR, OFF, NEAR), spares=["off"]) == NEAR
     assert choose_target(cluster(FAR, OFF, NEAR), spares=["far"]) == FAR
     with pytest.raises(ControlError, match="no node is online"):
@@ -111,7 +111,7 @@ def test_the_new_master_is_a_spare_or_else_an_online_worker_at_the_same_site() -
     ("count", "named", "reason"),
     [(5, [], "need 4 online workers"), (3, ["master"], "is a master already"), (3, ["x"], "no node is called 'x'")],
 )
-def test_growth_is_refused_without_enough_suitable_workers(count: int, named: list[str], reason: str) -> None:
+def test_adding_masters_is_refused_without_enough_suitable_workers(count: int, named: list[str], reason: str) -> None:
     with pytest.raises(ControlError, match=reason):
         choose_additional(cluster(FAR, OFF, NEAR), count, named, spares=[])
 

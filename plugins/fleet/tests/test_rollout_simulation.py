@@ -214,7 +214,7 @@ def simulate_seeds(seeds):
 
 
 @pytest.mark.timeout(3600)
-def test_rollouts_keep_every_invariant():
+def test_simulated_rollouts_violate_no_invariant():
     assert sum(simulate_seeds(SEEDS)) > 3 * SEEDS
 
 

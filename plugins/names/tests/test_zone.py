@@ -28,7 +28,7 @@ def test_two_machines_with_the_same_name_are_reachable_only_by_id() -> None:
 
 
 @pytest.mark.parametrize("rival", [member(1, "pi", "shop"), member(1, "pi", alive=False)], ids=["foreign", "dead"])
-def test_a_duplicate_dns_name_goes_to_the_live_machine_in_this_cluster(rival: Member) -> None:
+def test_a_duplicate_dns_name_resolves_to_the_live_machine_in_this_cluster(rival: Member) -> None:
     assert make_zone([rival, member(2, "pi")], {}, "home").find("pi") == ("10.1.0.2",)
 
 

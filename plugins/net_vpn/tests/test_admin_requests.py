@@ -50,7 +50,7 @@ async def add(requests: AdminRequests, name: str = "phone", key: str = KEY, **fi
     return await requests.handle({"peer_add": {"name": name, "key": key, **fields}})
 
 
-async def test_adding_a_guest_returns_the_settings_that_it_needs_to_connect(
+async def test_adding_a_wireguard_guest_returns_its_connection_settings(
     requests: AdminRequests, ledger: SharedLedger
 ) -> None:
     answer = await add(requests, keepalive=25)
@@ -189,7 +189,7 @@ async def test_the_error_for_an_unknown_request_lists_the_valid_requests(
         await requests.handle(unknown)
 
 
-async def test_a_name_cannot_inject_lines_into_the_wg_quick_file(requests: AdminRequests) -> None:
+async def test_a_guest_name_cannot_inject_lines_into_the_wg_quick_file(requests: AdminRequests) -> None:
     private, public = wgquick.generate_key()
     answer = await add(requests, key=public, keepalive=25)
     text = wgquick.format_file(answer, private)

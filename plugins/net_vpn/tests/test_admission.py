@@ -78,7 +78,7 @@ def test_the_header_cache_does_not_change_whether_a_frame_is_accepted(
     assert admitted(*after, good) == (good, {})
 
 
-def test_padding_is_removed_with_and_without_a_cache_hit(tunnel_with_peer: Any) -> None:
+def test_padding_is_removed_whether_or_not_the_header_cache_is_hit(tunnel_with_peer: Any) -> None:
     tunnel, peer = tunnel_with_peer()
     good = KINDS["udp"](ALICE, bytes(200))
     for _ in range(2):

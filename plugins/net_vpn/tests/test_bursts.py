@@ -97,7 +97,7 @@ def test_valid_frames_in_a_partly_malformed_datagram_are_delivered_intact() -> N
 
 
 @pytest.mark.parametrize(("count", "size"), [(64, 64), (60, 1350), (200, 400)])
-def test_packets_of_a_bursts_largest_flow_are_merged_into_gso_packets(count: int, size: int) -> None:
+def test_the_largest_flow_in_a_burst_is_merged_into_gso_packets(count: int, size: int) -> None:
     frames = [udp(i.to_bytes(2) * (size // 2)) for i in range(count)]
     stray = udp(b"stray", port=7)
     pieces, others = split_bulk(find_runs(views([*frames[:9], stray, *frames[9:]])), ROOM)

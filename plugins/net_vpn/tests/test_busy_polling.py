@@ -94,7 +94,7 @@ def test_an_already_queued_datagram_is_found_with_a_single_poll() -> None:
     assert (world.looked, world.gave_way) == (LOOK, 0)
 
 
-def test_polling_for_a_stream_stops_when_another_process_needs_the_cpu() -> None:
+def test_busy_polling_stops_when_another_process_needs_the_cpu() -> None:
     world = World(others=1.1 * MIN_YIELD_TIME)
     polling = world.polling()
     in_(world, STREAM_POLL_TIME / 2, UDP)
@@ -137,7 +137,7 @@ def test_busy_polling_is_not_used_for_an_outbound_stream() -> None:
     assert (world.slept, world.looked) == (2, 0)
 
 
-def test_polling_for_a_reply_ends_after_its_time_limit() -> None:
+def test_busy_polling_for_a_reply_ends_after_its_time_limit() -> None:
     world = World()
     polling = world.polling()
     in_(world, 1.0, TUN)

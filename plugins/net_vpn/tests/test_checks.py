@@ -61,7 +61,7 @@ def test_the_health_check_fails_for_a_down_interface_or_broken_data_plane(
     assert (finding.verdict, message in finding.message, bool(finding.remedy)) == (Severity.WRONG, True, True)
 
 
-def test_a_data_plane_without_statistics_yet_is_not_reported_as_hung() -> None:
+def test_a_data_plane_that_has_sent_no_statistics_yet_is_not_reported_as_hung() -> None:
     assert found(condition(age=None))["VPN tunnel"].verdict is Severity.OK
 
 

@@ -105,7 +105,7 @@ def exhausted_checker(now: float = 10.0) -> CookieChecker:
     return checker
 
 
-def test_under_load_only_handshakes_without_a_cookie_hit_the_reply_limit() -> None:
+def test_the_cookie_reply_limit_applies_only_to_handshakes_without_a_cookie() -> None:
     assert not CookieChecker(PUBLIC, entropy).is_exhausted(MESSAGE, 10.0)
     assert not loaded_checker().is_exhausted(MESSAGE, 10.0)
     checker = exhausted_checker()
@@ -214,7 +214,7 @@ def test_most_of_a_large_flood_is_dropped_without_checking_mac1(wire: Any) -> No
     assert bob.tunnel.drops[VpnDrop.BAD_MAC] == 1
 
 
-def test_a_peer_connects_during_a_flood_that_exhausts_the_cookie_replies(wire: Any) -> None:
+def test_a_peer_connects_even_if_a_flood_exhausts_the_cookie_reply_limit(wire: Any) -> None:
     alice, bob, _ = wire.add(), wire.add(), wire.add()
     alice.meet(bob)
     bob.meet(alice, is_eager=False)

@@ -83,7 +83,7 @@ def test_an_entry_with_too_many_guests_or_invalid_names_is_rejected() -> None:
             parse_guests(bad)
 
 
-def test_a_guest_is_valid_only_while_its_address_is_leased() -> None:
+def test_a_wireguard_guest_is_valid_only_while_its_address_is_leased() -> None:
     entries = {MEMBER: entry(phone=PHONE)}
     admitted, unusable = admitted_guests(entries, {ADDRESS: MEMBER}, [])
     assert [(each.name, each.admitted_by) for each in admitted.values()] == [("phone", MEMBER)]
@@ -96,7 +96,7 @@ def test_a_guest_cannot_use_the_public_key_of_a_node() -> None:
     assert admitted_guests({MEMBER: entry(phone=PHONE)}, {ADDRESS: MEMBER}, [KEY, ["unhashable"]])[0] == {}
 
 
-def test_a_guest_added_twice_belongs_to_the_node_with_the_lower_id() -> None:
+def test_a_guest_added_by_two_nodes_belongs_to_the_one_with_the_lower_id() -> None:
     second = Guest(KEY, IPv4Address("10.1.0.10"))
     leases = {ADDRESS: OTHER, second.address: MEMBER}
     entries = {OTHER: entry(phone=PHONE), MEMBER: entry(phone=second)}

@@ -12,7 +12,7 @@ from kairos_net_vpn.records.loss import (
 )
 
 
-def test_encrypted_chunks_missing_between_two_loss_reports_are_counted_as_lost() -> None:
+def test_encrypted_chunks_missing_between_two_loss_reports_count_as_lost() -> None:
     losses = LossCounter()
     assert not losses.is_due(5.0)
     losses.note(2, 3, 24)

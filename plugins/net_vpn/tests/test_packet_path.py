@@ -262,7 +262,7 @@ def test_a_datagram_that_resembles_a_cached_one_is_still_validated(paths: Any, p
     assert other.node.tunnel.drops == {VpnDrop.SOURCE_MISMATCH: 5}
 
 
-def test_the_second_of_two_datagrams_encrypted_together_is_not_dropped_as_a_replay(paths: Any, packet: Any) -> None:
+def test_two_datagrams_encrypted_together_are_not_mistaken_for_a_replay(paths: Any, packet: Any) -> None:
     """Its counter is one higher than the first bundle's, so the cached flow would mistake it for a replay."""
     one, other = paths
     sealer, good = one.node.knows(other.node).current.sealer, packet(one.node.address, other.node.address)

@@ -151,7 +151,7 @@ def test_the_datagram_size_follows_the_path_mtu(mesh: Any, mtu: int) -> None:
     assert peer.datagram_size == (mtu - 48) // 8 * 8
 
 
-def test_a_packet_queued_during_the_handshake_starts_path_mtu_discovery(mesh: Any) -> None:
+def test_a_packet_queued_during_the_handshake_triggers_path_mtu_discovery(mesh: Any) -> None:
     net = mesh(2)
     alice, bob = net.hosts
     net.part(alice, bob)
@@ -271,7 +271,7 @@ def test_a_relayed_datagram_is_not_relayed_again(mesh: Any) -> None:
     assert not carol.node.tunnel.drops  # it was not forwarded
 
 
-def test_a_relay_cannot_forge_the_origin_of_a_datagram(mesh: Any) -> None:
+def test_a_relay_cannot_forge_the_sender_of_a_datagram(mesh: Any) -> None:
     net = met(mesh, 4)
     alice, bob, carol, dave = net.hosts
     sealed = b"".join(

@@ -38,7 +38,7 @@ def test_slightly_reordered_counters_are_all_accepted(start: int, order: list[in
     assert not any(window.is_fresh(start + offset) for offset in order)
 
 
-def test_checking_a_counter_with_is_fresh_does_not_mark_it_as_received() -> None:
+def test_checking_whether_a_counter_is_fresh_does_not_mark_it_as_received() -> None:
     window = ReplayWindow()
     assert window.is_fresh(5)
     assert window.is_fresh(5)

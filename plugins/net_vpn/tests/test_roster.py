@@ -209,7 +209,7 @@ def test_a_route_that_overlaps_an_address_or_network_in_use_is_rejected() -> Non
         assert expected in reasons
 
 
-def test_an_installed_subnet_route_is_kept_when_gossip_traffic_uses_it() -> None:
+def test_an_installed_subnet_route_is_kept_even_if_gossip_traffic_uses_it() -> None:
     entries = {BOB: entry(routes=[str(SITE)])}
     links = (PeerLink(BOB, Address("192.168.5.2", 7373), alive=True),)
     roster = make_roster(view(entries, policy=ALL, links=links))

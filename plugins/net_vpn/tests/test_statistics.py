@@ -33,7 +33,7 @@ def test_the_keepalive_after_a_successful_ping_does_not_count_as_unanswered(wire
     assert alice.knows(bob).peer.sent > sent, "the keepalive was sent"
 
 
-def test_a_peer_is_unresponsive_from_one_lost_packet_until_it_answers_again(wire: Any, pair: Any) -> None:
+def test_a_peer_counts_as_unresponsive_after_a_lost_packet_until_it_answers(wire: Any, pair: Any) -> None:
     alice, bob = pair
     wire.lose = lambda sender, datagram: True
     alice.say(bob)
@@ -44,7 +44,7 @@ def test_a_peer_is_unresponsive_from_one_lost_packet_until_it_answers_again(wire
     assert silences(wire, alice, 60)[-1] == 0
 
 
-def test_the_statistics_of_a_healthy_peer_have_no_field_that_an_older_agent_rejects() -> None:
+def test_peer_statistics_stay_readable_by_an_older_agent() -> None:
     healthy, silent = (
         Stats((PeerStats(bytes(32), None, None, 1, 2, awaits_answer=each),), {}) for each in (False, True)
     )

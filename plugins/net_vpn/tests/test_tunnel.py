@@ -11,7 +11,7 @@ from kairos_net_vpn.wireguard.spec import Timing
 # -- establishing sessions
 
 
-def test_always_connected_peers_complete_a_handshake_before_any_packet_is_sent(wire: Any, pair: Any) -> None:
+def test_peers_marked_always_connected_handshake_before_any_packet_is_sent(wire: Any, pair: Any) -> None:
     alice, bob = pair
     assert alice.say(bob) is not None
     assert bob.say(alice, b"answer") is not None

@@ -33,7 +33,7 @@ def test_bootstrap_changes_nothing_without_a_network_or_kubernetes(config):
     assert not paths.STATE.exists()
 
 
-def test_bootstrap_refuses_a_machine_that_upstream_has_set_up(tmp_path):
+def test_bootstrap_refuses_a_machine_set_up_by_the_upstream_kairos_provider(tmp_path):
     (tmp_path / "deployed").touch()
     error = send("agent.bootstrap", {"config": Network.new(1).cloud_config()})["error"]
     assert "provider-kairos has already set up this machine" in error
@@ -70,11 +70,11 @@ def test_the_interactive_installer_is_offered_a_new_valid_token():
     assert parse_token(prompt["IfEmpty"]).kairos is not None
 
 
-def test_the_installer_is_told_what_to_do_instead_of_pairing():
+def test_the_pairing_install_event_returns_an_error_that_suggests_auto_install():
     assert "install.auto: true" in send("agent.install", {"token": "", "config": ""})["error"]
 
 
-def test_an_image_build_gets_the_version_of_k3s_if_the_image_has_it(tmp_path):
+def test_the_provider_info_event_reports_the_installed_k3s_version(tmp_path):
     assert send("init.provider.info") == {"state": "non-applicable"}
     (tmp_path / "k3s").write_text("#!/bin/sh\necho 'k3s version v1.21.2+k3s1 (5a67e8dc)'; echo go version go1.16.4")
     (tmp_path / "k3s").chmod(0o755)

@@ -24,17 +24,17 @@ def plan(role):
     return NodePlan(role=role, node_name="a", attachment=Attachment())
 
 
-async def test_the_job_passes_the_conformance_check(agent):
+async def test_the_boot_stages_job_passes_the_conformance_check_for_jobs(agent):
     paths.STATE.mkdir()
     await check_job(RoleStages)
 
 
-async def test_no_stage_runs_if_the_provider_did_not_install_the_agent(agent):
+async def test_no_cloud_config_stage_runs_unless_the_provider_installed_the_agent(agent):
     await RoleStages().before_kubernetes(plan(Role.WORKER))
     assert not paths.STAGE_LOG.exists()
 
 
-async def test_a_failing_stage_runs_once_for_each_role_and_is_logged(agent, caplog):
+async def test_a_failing_cloud_config_stage_is_logged_and_runs_once_per_role(agent, caplog):
     paths.STATE.mkdir()
     for role in (Role.WORKER, Role.WORKER, Role.HA, Role.WORKER):
         await RoleStages().before_kubernetes(plan(role))
@@ -46,7 +46,7 @@ async def test_a_failing_stage_runs_once_for_each_role_and_is_logged(agent, capl
     assert "before.worker failed with exit code 3" in caplog.text
 
 
-async def test_an_interrupted_stage_is_reported_while_it_runs_and_runs_again_later(agent, tmp_path):
+async def test_an_interrupted_cloud_config_stage_runs_again_later(agent, tmp_path):
     paths.STATE.mkdir()
     job = RoleStages()
     task = asyncio.create_task(job.before_kubernetes(plan(Role.WORKER)))

@@ -159,7 +159,7 @@ async def test_a_shared_service_stays_imported_while_its_master_is_down(home, sh
     assert not await shop.made()
 
 
-async def test_service_sharing_only_removes_old_objects_when_no_other_cluster_exists(home, shop, monkeypatch):
+async def test_without_other_clusters_service_sharing_only_deletes_obsolete_objects(home, shop, monkeypatch):
     monkeypatch.setattr(job, "INTERVAL", 0.01)
 
     async def first_sync(shares: Shares) -> None:

@@ -110,7 +110,7 @@ async def test_the_readme_commands_set_up_real_kubernetes_on_machines_without_py
     assert await state() == before
 
 
-async def test_each_unfit_machine_gets_one_message_and_no_machine_is_changed(site):
+async def test_deploy_changes_nothing_if_machines_do_not_meet_the_requirements(site):
     shims = {
         "riscv": ("uname", '[ "$1" = -m ] && echo riscv64 || echo Linux'),
         "noisy": ("uname", r"printf '\033]0;title\007\033[2J'"),
@@ -191,7 +191,7 @@ async def test_a_damaged_file_or_a_failed_installation_leaves_nothing_behind(sit
     await fails("bad", "the service could not be started")
 
 
-async def test_an_interrupted_deployment_resumes_and_a_machine_is_added_after_a_rotation(site):
+async def test_an_interrupted_deployment_can_be_resumed(site):
     """One machine forms a cluster alone. The machines cannot reach the mirror, so k3s is brought along."""
     first, second = await site.add("first"), await site.add("second")
     version = site.publish_fake_k3s().name
@@ -230,7 +230,7 @@ async def test_an_interrupted_deployment_resumes_and_a_machine_is_added_after_a_
 
 
 @pytest.mark.thorough
-async def test_a_machine_behind_a_jump_host_is_deployed_after_prompts_and_updated(site):
+async def test_a_machine_behind_an_ssh_jump_host_can_be_deployed_and_updated(site):
     await site.add("jump")
     node = await site.add("node", sudo="ALL", is_known=False)
     await node.run("sh", "-c", "echo pi:open-sesame | chpasswd")
@@ -253,7 +253,7 @@ async def test_a_machine_behind_a_jump_host_is_deployed_after_prompts_and_update
 
 
 @pytest.mark.thorough
-async def test_kairos_from_an_archive_deploys_itself_and_its_cloud_init_data_adds_a_machine(site):
+async def test_kairos_installed_from_an_archive_deploys_itself_to_other_machines(site):
     first, second = await site.add("first"), await site.add("second")
     release, archive = site.publish_fake_k3s(), site.archive
     served = site.lab.directory / "published"
@@ -281,7 +281,7 @@ async def test_kairos_from_an_archive_deploys_itself_and_its_cloud_init_data_add
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("host", ["node", "laptop"])
-async def test_root_deploys_another_machine_or_its_own_and_gets_a_system_service(site, host):
+async def test_deploying_as_root_installs_a_system_service_locally_or_remotely(site, host):
     await site.add("node")
     site.publish_fake_k3s()
     site.file(".ssh/authorized_keys").write_text(site.file(".ssh/id_ed25519.pub").read_text())

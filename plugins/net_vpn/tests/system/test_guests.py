@@ -156,7 +156,7 @@ def stock(lab: Any, alice: Any, wait: Any) -> Iterator[Stock]:
         stock.stop()
 
 
-def test_a_handshake_from_wireguard_go_is_answered(alice: Any, stock: Stock, wait: Any) -> None:
+def test_a_handshake_from_the_wireguard_go_client_is_answered(alice: Any, stock: Stock, wait: Any) -> None:
     stock.say_in_ledger(has_port=False)
     alice.start()
     stock.start(alice)

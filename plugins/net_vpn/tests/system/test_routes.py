@@ -188,7 +188,7 @@ def test_a_directly_connected_subnet_is_not_routed_into_the_tunnel(lab: Any, sit
     assert routes_of(alice) == []
 
 
-def test_a_node_that_advertises_routes_warns_when_ip_forwarding_is_off(lab: Any) -> None:
+def test_a_node_that_advertises_routes_warns_if_ip_forwarding_is_off(lab: Any) -> None:
     bob = lab.add()
     bob.run("sysctl", "-qw", "net.ipv4.ip_forward=0")
     bob.start(routes=[SITE])
