@@ -318,7 +318,7 @@ def test_the_reference_names_the_conformance_check_of_every_plugin_kind() -> Non
         assert callable(getattr(import_module(module), function))
 
 
-def test_every_bucket_is_in_the_reference_with_its_policy() -> None:
+def test_the_reference_lists_every_ledger_bucket_with_its_write_policy() -> None:
     constants = {value for name, value in vars(buckets).items() if name.isupper() and isinstance(value, str)}
     documented = rows(DOCS / "reference" / "ledger.md")
     assert constants <= documented.keys()

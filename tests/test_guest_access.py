@@ -19,7 +19,7 @@ from kairos_core import GuestAccess
         ("[fd00::/64]:22/tcp", "[fd00::/64]:22/tcp"),
     ],
 )
-def test_a_guest_rule_is_unchanged_after_a_round_trip_through_the_ledger(written: str, stored: str) -> None:
+def test_a_guest_access_rule_round_trips_through_the_ledger(written: str, stored: str) -> None:
     access = GuestAccess.parse([written])
     assert access.texts == [stored]
     assert GuestAccess.of(access.document) == access

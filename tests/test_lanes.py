@@ -26,7 +26,7 @@ def run(directory: Path, source: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
 
 
-def test_each_test_runs_once_in_its_own_worker_group(tmp_path: Path) -> None:
+def test_each_test_runs_once_in_the_right_group_of_test_workers(tmp_path: Path) -> None:
     done = run(
         tmp_path,
         """

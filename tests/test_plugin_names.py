@@ -91,7 +91,7 @@ def assemble(offers: Iterable[Provider], more: str, kind: str, directory: Path) 
         ("  disable_dht: true\n  relays: ['127.0.0.1:443']", "node", [("vpn", True)], False),
     ],
 )
-def test_a_provider_is_selected_equally_by_its_declared_feature_or_reserved_name(
+def test_a_provider_can_be_selected_by_its_declared_feature_or_its_reserved_name(
     offers, tmp_path, *, known_by, more, kind, networks, is_alone
 ):
     def disguised(offer: Provider) -> Provider:

@@ -30,7 +30,7 @@ def test_overdrawing_the_token_bucket_returns_the_seconds_to_wait() -> None:
 
 
 @given(st.lists(st.floats(0, 3), max_size=300))
-def test_no_second_has_more_requests_than_the_burst_plus_the_rate(times: list[float]) -> None:
+def test_requests_in_any_second_never_exceed_the_burst_plus_the_rate(times: list[float]) -> None:
     limiter = RateLimiter(rate=5, burst=5)
     allowed = [now for now in sorted(times) if limiter.allow(None, now)]
     assert all(sum(now - 1 < other <= now for other in allowed) <= 10 for now in allowed)

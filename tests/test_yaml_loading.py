@@ -27,14 +27,14 @@ def any_pyyaml(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
             monkeypatch.delattr(yaml, name, raising=False)
 
 
-def test_only_one_module_names_the_classes_of_libyaml() -> None:
+def test_only_one_module_refers_to_the_libyaml_classes() -> None:
     libyaml = re.compile(r"\b(C(Safe|Base|Full|Unsafe)?(Loader|Dumper)|cyaml)\b")
     users = {path for pattern in SOURCES for path in ROOT.glob(pattern) if libyaml.search(path.read_text())}
     assert users == {ROOT / "kairos_core/yaml_loading.py"}
 
 
 @pytest.mark.usefixtures("any_pyyaml")
-def test_documents_are_loaded_with_types_or_as_strings() -> None:
+def test_yaml_documents_can_be_loaded_with_typed_values_or_as_strings() -> None:
     assert load_yaml("a: [1, yes]") == {"a": [1, True]}
     assert load_yaml_strings(b"a: [1, yes]") == {"a": ["1", "yes"]}
     assert load_yaml_documents("a: 1\n---\nb: 2") == [{"a": 1}, {"b": 2}]

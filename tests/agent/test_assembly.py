@@ -115,7 +115,7 @@ def test_a_missing_mdns_plugin_gives_a_warning_only_without_dht_and_relays(tmp_p
     assert "waits until others dial it" in warning
 
 
-def test_kairos_bridge_runs_no_kubernetes_and_announces_no_elastic_ip(tmp_path):
+def test_kairos_bridge_neither_runs_kubernetes_nor_announces_an_elastic_ip(tmp_path):
     made = parts(tmp_path, load_plugins(), more="kubevip:\n  eip: 192.0.2.99\n", kind="operator")
     assert made.engine is None
     assert made.chosen["network"] == ("vpn",)
@@ -146,7 +146,7 @@ def test_enabling_the_config_section_of_an_unused_engine_gives_a_warning(tmp_pat
 
 @pytest.mark.parametrize(("engine", "master", "worker"), [("k3s", "k3s", "k3s-agent"), ("k0s", "k0s", "k0s-worker")])
 @pytest.mark.parametrize("how", ["blocks", "both", "role", "automatic", "disabled"])
-def test_without_automatic_roles_the_enabled_kubernetes_block_sets_the_node_role(engine, master, worker, how):
+def test_without_automatic_roles_the_enabled_k3s_or_k0s_section_sets_the_role(engine, master, worker, how):
     plugins = load_plugins()
 
     def role_of(blocks: str, p2p: str = "", *, auto: bool = False) -> Role | None:

@@ -53,7 +53,7 @@ async def start(world: Any, tmp_path: Path) -> AsyncIterator[Callable[..., Await
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def test_a_cloned_machine_gives_up_its_identity_and_the_original_keeps_it(start: Any, world: Any) -> None:
+async def test_a_cloned_machine_gives_up_the_identity_that_it_shares_with_the_original(start: Any, world: Any) -> None:
     one, original = await start(ORIGINAL)
     other, copy = await start(OTHER)
     other.driver.hail(one.address)
@@ -64,9 +64,7 @@ async def test_a_cloned_machine_gives_up_its_identity_and_the_original_keeps_it(
     assert "twin" not in original.marks, "a clone that gives up its identity is not reported"
 
 
-async def test_a_clone_that_runs_kubernetes_keeps_its_identity_and_the_conflict_is_reported(
-    start: Any, world: Any
-) -> None:
+async def test_a_cloned_machine_that_runs_kubernetes_keeps_its_duplicate_identity(start: Any, world: Any) -> None:
     one, original = await start(ORIGINAL)
     other, copy = await start(OTHER, has_kubernetes=True)
     other.driver.hail(one.address)

@@ -37,7 +37,7 @@ def role(config: Config) -> Role | None:
         ("p2p: {network_token: '', disable_dht: true}\nk3s: {enabled: true}", Role.MASTER),
     ],
 )
-def test_a_kubernetes_block_without_p2p_runs_a_standalone_node(blocks: str, expected: Role) -> None:
+def test_a_kubernetes_config_section_without_p2p_settings_runs_a_standalone_node(blocks: str, expected: Role) -> None:
     config = with_network(read(blocks), PLUGINS, b"secret")
     p2p = network_block(config)
     assert role(config) is expected
@@ -57,7 +57,7 @@ def test_a_standalone_node_gets_no_warning_about_missing_peers(tmp_path: Path) -
     assert make_parts(config, PLUGINS, tmp_path, "node").warnings == []
 
 
-def test_a_config_with_p2p_or_without_kubernetes_is_not_made_standalone() -> None:
+def test_standalone_mode_requires_kubernetes_settings_and_no_p2p_settings() -> None:
     for text in (f"p2p: {{network_token: {TOKEN}}}\nk3s: {{enabled: true}}", "hostname: a", "k3s: {args: [--debug]}"):
         config = read(text)
         assert with_network(config, PLUGINS) is config
@@ -74,10 +74,10 @@ def test_a_config_with_p2p_or_without_kubernetes_is_not_made_standalone() -> Non
         ("k0s: {enabled: false}\nk0s-worker: {enabled: false}", None),
     ],
 )
-def test_disabling_all_kubernetes_blocks_gives_the_role_none(blocks: str, expected: Role | None) -> None:
+def test_disabling_all_kubernetes_config_sections_gives_the_role_none(blocks: str, expected: Role | None) -> None:
     assert role(read(f"p2p: {{network_token: {TOKEN}}}\n{blocks}")) is expected
 
 
-def test_a_forced_role_overrides_disabled_kubernetes_blocks() -> None:
+def test_a_forced_role_overrides_disabled_kubernetes_config_sections() -> None:
     text = f"p2p: {{network_token: {TOKEN}, role: worker}}\nk3s: {{enabled: false}}\nk3s-agent: {{enabled: false}}"
     assert role(read(text)) is Role.WORKER

@@ -101,7 +101,7 @@ def test_a_node_that_lost_its_election_file_starts_election_recovery(tmp_path: P
     assert election.load() == after
 
 
-def test_a_wiped_node_starts_election_recovery_if_the_ledger_shows_its_old_disk() -> None:
+def test_a_wiped_node_recovers_its_election_state_if_the_ledger_shows_its_old_disk() -> None:
     fresh, used = DurableState("new"), DurableState("new", Ballots(max_round=1))
     assert forgotten(fresh, "old").ballots.recovery == Recovery()
     assert forgotten(fresh, "new") == forgotten(fresh, "") == fresh

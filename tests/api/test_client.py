@@ -101,7 +101,7 @@ def test_a_connection_error_lists_every_endpoint_that_was_tried(
     )
 
 
-def test_the_connection_error_says_if_the_machine_has_left_its_network(
+def test_the_connection_error_mentions_that_the_machine_has_left_its_network(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     state = StateDirectory(tmp_path / "state")

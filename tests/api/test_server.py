@@ -110,7 +110,7 @@ async def test_the_api_server_does_not_replace_the_agents_signal_handlers(tmp_pa
         loop.remove_signal_handler(signal.SIGTERM)
 
 
-async def test_shutdown_closes_streams_and_idle_connections_and_leaves_no_task(
+async def test_server_shutdown_closes_all_streams_and_idle_connections(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kairos_core.api.server.GOODBYE", 60)

@@ -252,7 +252,7 @@ def test_the_doctor_route_returns_each_finding(agent: ServedNode) -> None:
     ]
 
 
-def test_the_api_refuses_an_unsafe_new_cluster_generation_unless_forced(agent: ServedNode) -> None:
+def test_the_api_refuses_to_start_a_new_cluster_generation_unsafely_unless_forced(agent: ServedNode) -> None:
     path = "/api/v1/cluster/new-generation"
     agent.control.refusal = ControlError("the cluster lives")
     refused = agent.ask("POST", path, b'{"force": false}')
@@ -268,7 +268,7 @@ def test_the_adopt_endpoint_selects_which_cluster_to_keep_by_name(agent: ServedN
     assert agent.ask("POST", "/api/v1/cluster/adopt", b"{}").code == "bad_body"
 
 
-def test_the_leave_route_is_graceful_unless_forced(agent: ServedNode) -> None:
+def test_the_leave_endpoint_removes_the_node_gracefully_unless_forced(agent: ServedNode) -> None:
     me = str(agent.control.node.me.peer)
     assert agent.ask("POST", "/api/v1/leave", b"{}").json == {"peer": me}
     assert agent.ask("POST", "/api/v1/leave", b'{"force": true}').json == {"peer": me}
@@ -279,7 +279,7 @@ def test_the_leave_route_is_graceful_unless_forced(agent: ServedNode) -> None:
     assert agent.ask("POST", "/api/v1/leave", b"{}").status == 409
 
 
-def test_the_api_returns_a_network_plugins_state_and_forwards_requests_to_it(agent: ServedNode) -> None:
+def test_the_api_exposes_the_state_and_requests_of_a_network_plugin(agent: ServedNode) -> None:
     assert agent.get("/api/v1/networks/vpn") == {"peers": 2, "interface": "kairos0"}
     assert agent.ask("GET", "/api/v1/networks/none").code == "no_network"
     agent.control.answer = {"done": True}

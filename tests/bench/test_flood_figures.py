@@ -92,9 +92,7 @@ def test_throughput_under_flood_is_compared_with_baselines_of_the_same_round(ben
 
 
 @pytest.mark.parametrize(("flood", "met"), [(2.8, True), (2.79, False)])
-def test_flood_throughput_is_compared_with_the_run_without_any_flood_traffic(
-    bench: Any, flood: float, met: bool
-) -> None:
+def test_flood_throughput_is_compared_with_a_run_that_has_no_flood(bench: Any, flood: float, met: bool) -> None:
     found = verdicts(document(bench, one_round(bench, quiet=4.0, control=1.0, flood=flood)))
     assert {bound: each for bound, each in found.items() if bound.endswith("quiet")} == {
         "tcp1 >= 0.7 x quiet": met,

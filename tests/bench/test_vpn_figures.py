@@ -149,7 +149,7 @@ def test_the_link_profile_named_wire_has_its_own_throughput_target(bench: Any) -
 @pytest.mark.parametrize(
     ("bare", "wireguard", "met"), [(1.2, 1.0, True), (0.1, 4.5, True), (1.1, 4.4, False), (None, 4.4, None)]
 )
-def test_with_packet_loss_meeting_one_of_two_performance_targets_is_enough(
+def test_with_packet_loss_a_vpn_needs_to_meet_only_one_of_two_performance_targets(
     bench: Any, bare: float | None, wireguard: float, met: bool | None
 ) -> None:
     found = {"wireguard-go": {"tcp1": wireguard}} | ({} if bare is None else {"bare": {"tcp1": bare}})

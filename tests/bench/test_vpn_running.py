@@ -93,7 +93,7 @@ def test_a_short_soak_with_packet_loss_completes_and_reports_its_counters(tmp_pa
 
 
 @pytest.mark.thorough
-def test_flood_packets_reach_the_vpn_and_baseline_packets_do_not(tmp_path: Path) -> None:
+def test_flood_packets_reach_the_vpn_but_baseline_packets_do_not(tmp_path: Path) -> None:
     file = tmp_path / "flood.json"
     words = ("--rounds", "1", "--seconds", "1", "--rate", "1000", "--no-renewal", "--json", str(file))
     done = subprocess.run(

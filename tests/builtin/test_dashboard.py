@@ -52,7 +52,7 @@ def test_the_dashboard_is_smaller_than_200_kb() -> None:
     assert sum(file.stat().st_size for file in WEB.iterdir()) < 200_000
 
 
-def test_the_dashboard_counts_neither_removed_machines_nor_workers_without_a_master_as_ready() -> None:
+def test_the_dashboards_ready_count_omits_removed_machines_and_workers_without_a_master() -> None:
     control, states = FakeControl(), (MachineState.SILENT, MachineState.NO_MASTER, MachineState.REMOVED)
     machines = tuple(replace(fake_machine(number), state=state) for number, state in enumerate(states, 1))
     control.node = replace(control.node, machines=machines)

@@ -51,7 +51,7 @@ def test_architectures_are_reported_with_their_go_names(agent: ServedNode, ours:
     assert agent.get("/api/machines")[0]["Arch"] == theirs
 
 
-def test_the_nodes_route_lists_live_nodes_and_the_peerstore_route_lists_all(agent: ServedNode) -> None:
+def test_only_the_peerstore_route_also_lists_offline_nodes(agent: ServedNode) -> None:
     assert agent.get("/api/nodes") == [{"ID": ONE, "Online": True}, {"ID": TWO, "Online": True}]
     assert agent.get("/api/peerstore")[2] == {"ID": THREE, "Online": False}
 
@@ -125,7 +125,7 @@ def test_a_failed_write_returns_an_error(agent: ServedNode) -> None:
         assert (answer.status, answer.code) == (409, "refused")
 
 
-def test_users_services_and_files_have_only_edgevpns_fields(agent: ServedNode) -> None:
+def test_the_users_services_and_files_routes_return_only_edgevpn_fields(agent: ServedNode) -> None:
     agent.control.buckets |= {
         "users": {"u": {"PeerID": TWO, "Timestamp": "t", "Extra": 1}, "bad": "text"},
         "services": {"s": {"PeerID": ONE, "Name": "ssh"}, "odd": {"Name": 5}},

@@ -168,7 +168,7 @@ def test_port_forward_logging_is_limited_per_connecting_peer_and_in_total(caplog
     assert caplog.messages[-1] == f"forward from 'laptop' ({NODE.peer}) to port 22: refused (busy)"
 
 
-async def test_a_port_forward_keeps_its_target_when_another_machine_takes_its_name(rig):
+async def test_a_port_forward_keeps_its_target_when_another_machine_takes_the_targets_name(rig):
     (original,) = rig.members
     for absent in ([replace(original, alive=False)], []):
         rig.members = [*absent, NAMESAKE]

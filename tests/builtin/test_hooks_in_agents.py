@@ -111,7 +111,7 @@ def registry(**routes):
     return PluginRegistry((), [Provider(Kind.ROUTES, name, each.copy, {}, name, "1") for name, each in routes.items()])
 
 
-def test_a_plugin_cannot_replace_a_route_of_the_core_or_of_another_plugin(caplog):
+def test_a_plugin_cannot_replace_an_api_route_of_the_core_or_another_plugin(caplog):
     status, shared, own = (Route("GET", path, print, "") for path in ("/api/v1/status", "/shared", "/own"))
     table = route_table(registry(one=[status, shared], two=[shared, own]))
     assert [route for route in table if route.handler is print] == [own]

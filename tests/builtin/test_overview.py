@@ -33,11 +33,13 @@ def judged(message: str, remedy: str = "", *others: Finding) -> dict:
         ("node-2: k3s has ended", "", ""),
     ],
 )
-def test_the_dashboard_headline_is_the_start_of_the_health_summary(headline: str, between: str, detail: str) -> None:
+def test_the_dashboard_headline_is_the_first_part_of_the_health_summary(
+    headline: str, between: str, detail: str
+) -> None:
     assert judged(headline + between + detail)["verdict"] == {"mood": "wrong", "headline": headline, "detail": detail}
 
 
-def test_the_overview_lists_errors_first_and_each_suggested_fix_once() -> None:
+def test_the_dashboard_lists_errors_first_without_repeating_a_suggested_fix() -> None:
     full = Finding("disk", Severity.WRONG, "the disk is full", "make room")
     note, clock = Finding("n", Severity.NOTE, "slow"), Finding("clock", Severity.WRONG, "late", "on b: kairos doctor")
     steps = judged(full.message, full.remedy, note, full, clock)["todo"]
@@ -53,7 +55,7 @@ def test_text_with_shell_metacharacters_is_not_shown_as_a_command(name: str) -> 
     assert judged("two clusters", f"kairos cluster adopt {name}")["todo"][0]["command"] == ""
 
 
-def test_the_overview_counts_tunnels_only_to_live_machines() -> None:
+def test_the_dashboard_counts_only_tunnels_to_live_machines() -> None:
     control = FakeControl()
     control.change(machines=tuple(replace(each, name="same") for each in control.node.machines))
     members = [{"peer": TWO, "state": "up", "path": "relay b"}, {"peer": THREE, "state": "waiting"}, "odd"]
@@ -64,7 +66,7 @@ def test_the_overview_counts_tunnels_only_to_live_machines() -> None:
     assert len({each["label"] for each in shown["machines"].values()}) == 3
 
 
-async def test_the_stream_sends_the_full_overview_first_and_then_only_updates(
+async def test_the_dashboard_stream_sends_the_full_state_first_and_then_only_updates(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     for name in ("SAMPLE_INTERVAL", "SAMPLE_RESTS", "HEARTBEAT"):

@@ -267,7 +267,7 @@ def test_columns_are_as_wide_as_their_widest_cell() -> None:
     )
 
 
-def test_printable_escapes_control_characters_and_keeps_letters() -> None:
+def test_the_printable_function_escapes_control_characters_but_keeps_letters() -> None:
     assert printable("é\t\x9b中") == "é\\t\\x9b中"
 
 
@@ -289,7 +289,7 @@ def test_doctor_prints_a_problem_once_even_if_the_summary_repeats_it(agent: Serv
     assert len(json.loads(CliRunner().invoke(doctor_command.doctor, ["--json", "--api", agent.unix]).stdout)) == 2
 
 
-def test_the_new_generation_command_asks_for_confirmation(agent: ServedNode) -> None:
+def test_the_command_for_a_new_cluster_generation_asks_for_confirmation(agent: ServedNode) -> None:
     arguments = ["new-generation", "--api", agent.unix]
     no = CliRunner().invoke(cluster_command.cluster, arguments, input="n\n")
     assert isinstance(no.exception, ControlError)
@@ -353,7 +353,7 @@ def test_leave_prints_its_progress_and_reports_a_timeout(agent: ServedNode, monk
     assert result.stderr.count("the drain is blocked") == 1
 
 
-def test_the_join_command_succeeds_only_after_a_leave(tmp_path: Path) -> None:
+def test_the_join_command_succeeds_only_on_a_machine_that_has_left_its_network(tmp_path: Path) -> None:
     state = StateDirectory(tmp_path)
     state.forget()
     state.release()

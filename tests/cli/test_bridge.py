@@ -68,7 +68,7 @@ def bridge(directory: Path, *options: str, **environment: str) -> Result:
         f"p2p:\n  network_token: {TOKEN}\n",
     ],
 )
-def test_the_bridge_accepts_a_token_file_in_every_supported_format(tmp_path: Path, run: Run, text: str) -> None:
+def test_kairos_bridge_accepts_a_token_file_in_every_supported_format(tmp_path: Path, run: Run, text: str) -> None:
     file = tmp_path / "token"
     file.write_text(text)
     for options, environment in (((f"--config={file}",), {}), ((), {"EDGEVPNCONFIG": str(file)})):
@@ -154,13 +154,13 @@ def test_an_unknown_flag_or_argument_is_a_usage_error(words: list[str]) -> None:
     assert CliRunner().invoke(module.bridge, words).exit_code == 2
 
 
-def test_the_edgevpn_dht_variable_turns_off_the_dht_of_a_bridge(tmp_path: Path, run: Run) -> None:
+def test_the_edgevpn_dht_variable_disables_the_dht_of_kairos_bridge(tmp_path: Path, run: Run) -> None:
     bridge(tmp_path, EDGEVPNTOKEN=TOKEN, EDGEVPNDHT="false")
     assert run.config.p2p is not None
     assert run.config.p2p.disable_dht
 
 
-def test_a_bridge_takes_neither_the_name_nor_the_ports_of_a_stopped_agent(tmp_path: Path, run: Run) -> None:
+def test_kairos_bridge_does_not_reuse_the_name_or_ports_of_a_stopped_agent(tmp_path: Path, run: Run) -> None:
     (tmp_path / "identity").touch()
     file = tmp_path / "node.yaml"
     file.write_text(f"hostname: edge\np2p: {{network_token: {TOKEN}, transport: {{port: 7373}}, vpn: {{port: 7400}}}}")

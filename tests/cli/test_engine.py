@@ -68,7 +68,7 @@ def test_engine_status_shows_the_service_and_its_version(service: FakeService, c
     assert shown == {"service": "fake", "running": False, "version": "fake 1.0"}
 
 
-def test_engine_stop_start_and_restart_control_the_service(service: FakeService, config: str) -> None:
+def test_the_engine_stop_start_and_restart_commands_control_the_service(service: FakeService, config: str) -> None:
     stopped = run("stop", "--config", config)
     assert stopped.stdout.startswith("stopped fake. It stays stopped until you run `kairos engine start`")
     assert _running(config) is False

@@ -117,7 +117,7 @@ def test_completion_offers_commands_with_their_help() -> None:
     ]
 
 
-def test_a_plugins_command_is_listed_completed_and_run(install: Any) -> None:
+def test_a_plugin_command_appears_in_help_and_completion_and_can_be_run(install: Any) -> None:
     install("acme-scan", COMMAND.format(name="scan"))
     assert run("scan").output == "scanned\n"
     assert re.search(r"Commands of plugins:(\n.*)*\n  scan +Scan the sky\.", run("--help").output)
@@ -176,7 +176,7 @@ def test_each_declared_command_exists_and_has_the_declared_help(point: EntryPoin
         ("x = 1", "acme_gone", True),
     ],
 )
-def test_a_plugin_that_declares_no_commands_is_imported_only_if_it_may_have_some(
+def test_a_plugin_that_declares_no_commands_is_imported_only_if_it_might_provide_some(
     install: Any, source: str, value: str, expected: bool
 ) -> None:
     (point,) = install("acme-x", source, value=value)

@@ -187,7 +187,7 @@ def test_install_warns_about_conflicts_with_an_upstream_kairos_image(image: Path
     assert f"{image}/etc/systemd/system/k3s.service.d/override.conf: overrides the Kubernetes command" in warnings[2]
 
 
-def test_install_into_an_image_without_a_configuration_only_warns(image: Path) -> None:
+def test_installing_into_an_image_without_a_configuration_gives_only_a_warning(image: Path) -> None:
     (image / "etc/kairos/kairos.yaml").unlink()
     result = run("install", "--root", str(image))
     assert result.exit_code == 0

@@ -97,7 +97,7 @@ def test_create_config_chooses_address_ranges_large_enough_for_the_node_count(
     assert not config.warnings
 
 
-def test_a_bridge_with_only_the_token_uses_the_random_pool_of_create_config() -> None:
+def test_kairos_bridge_finds_the_random_address_pool_from_the_token_alone() -> None:
     p2p = yaml.safe_load(run("create-config").stdout)["p2p"]
     assert p2p["vpn"]["subnet"] != "10.1.0.0/24"
     given = defaultdict(lambda: None, token=p2p["network_token"])
@@ -105,7 +105,7 @@ def test_a_bridge_with_only_the_token_uses_the_random_pool_of_create_config() ->
     assert "vpn" not in dict(bridge_settings(given | {"paths": ["kairos.yaml"]}))
 
 
-def test_random_pools_differ_and_avoid_well_known_ranges() -> None:
+def test_random_address_pools_avoid_well_known_ranges() -> None:
     known = "10.0.0.0/15 10.42.0.0/15 10.48.0.0/12 10.88.0.0/15 10.96.0.0/12 10.244.0.0/16 100.64.0.0/10 172.17.0.0/16"
     pools = {random_pool(avoid=()) for _ in range(5)}
     assert len(pools) > 1
@@ -121,7 +121,7 @@ def test_random_pools_differ_and_avoid_well_known_ranges() -> None:
         ("10.0.0.0/8 172.16.0.0/12 198.18.0.0/15 10.64.0.0/11", "10.112.0.0/12"),
     ],
 )
-def test_a_random_pool_avoids_existing_routes(routes: str, within: str) -> None:
+def test_a_random_address_pool_avoids_existing_routes(routes: str, within: str) -> None:
     assert random_pool(avoid=map(ip_network, routes.split())).subnet_of(ip_network(within))
 
 

@@ -32,7 +32,7 @@ def test_conflicting_values_for_enable_and_enabled_are_an_error(token: str) -> N
 
 
 @pytest.mark.parametrize("block", ["c3os", "Kairos"])
-def test_a_block_with_the_former_project_name_works_with_a_warning(token: str, block: str) -> None:
+def test_a_config_block_under_the_former_project_name_works_with_a_warning(token: str, block: str) -> None:
     config = read(f"{block}:\n  network_token: {token}\n  role: master\n  offline: true\nvpn: {{DHCP: 'false'}}")
     assert config.p2p is not None
     assert (config.p2p.role, config.p2p.vpn.env) == (Role.MASTER, {"DHCP": "false"})
@@ -103,7 +103,7 @@ class Outer(Settings):
     config: Annotated[dict[str, Any], "open"] = setting(default_factory=dict, description="Others.")
 
 
-def test_a_plugins_misplaced_subkeys_are_moved_with_a_warning() -> None:
+def test_misplaced_plugin_settings_are_moved_to_the_right_section_with_a_warning() -> None:
     config = read("kubevip:\n  eip: 192.0.2.7\n  enableBGP: true", {"kubevip": Outer})
     assert config.settings["kubevip"] == Outer(eip="192.0.2.7", config={"enableBGP": True})
     assert config.warnings[0] == (

@@ -308,7 +308,7 @@ def sections(token: str, *lines: str) -> Config:
     return parse_config([("a.yaml", text)], SECTIONS)
 
 
-def test_the_core_and_a_plugin_can_read_the_same_section(token: str) -> None:
+def test_the_core_and_a_plugin_can_read_the_same_config_section(token: str) -> None:
     config = sections(token, "vpn: {create: false, use: false, subnet: 10.2.0.0/24, mtu: 1300, env: {DHCP: false}}")
     assert config.p2p is not None
     assert (config.p2p.vpn.create, config.p2p.vpn.use) == (False, False)

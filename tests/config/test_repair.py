@@ -74,7 +74,7 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_a_damaged_file_gives_the_same_configuration_as_the_clean_file(token: str, change: str) -> None:
+def test_a_file_with_repairable_damage_gives_the_same_configuration_as_a_clean_one(token: str, change: str) -> None:
     text = clean(token)
     assert meant(text.replace(*CHANGES[change])) == meant(text)
 

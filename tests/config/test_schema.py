@@ -34,7 +34,7 @@ def test_the_schema_allows_blocks_that_belong_to_other_tools() -> None:
     json.dumps(SCHEMA)
 
 
-def test_the_schema_rejects_unknown_keys_in_our_blocks() -> None:
+def test_the_schema_rejects_unknown_keys_in_kairos_config_blocks() -> None:
     blocks = [path for path, node in KEYS.items() if "properties" in node]
     assert {"p2p", "p2p.vpn", "p2p.auto.ha", "p2p.plugins", "kubevip", "k3s", "k3s-agent"} <= set(blocks)
     assert all(KEYS[path]["additionalProperties"] is False for path in blocks if path != "kairos")

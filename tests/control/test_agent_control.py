@@ -68,7 +68,7 @@ async def test_the_status_of_a_new_node_lists_the_node_itself(control, node):
     assert {row["chosen"] for row in status.plugins} == {"", "yes"}
 
 
-async def test_the_status_ignores_this_nodes_report_from_before_a_restart(control, node):
+async def test_the_status_ignores_what_this_node_reported_before_its_restart(control, node):
     before = {"role": "master", "engine": "ready", "phase": "ready", "message": "", "address": "10.1.0.1"}
     node.driver.publish(REPORTS, str(node.driver.me), before)
     me = control.status().me
@@ -115,7 +115,7 @@ async def test_an_invalid_key_or_value_is_refused_with_a_control_error(control, 
     assert control.ledger("values") == {}
 
 
-async def test_a_write_that_cannot_be_saved_raises_an_error_but_stays_in_the_ledger(control, node, monkeypatch):
+async def test_a_ledger_write_that_cannot_be_saved_raises_an_error_but_stays_in_memory(control, node, monkeypatch):
     def full(batch):
         raise StoreError("the disk is full")
 

@@ -84,7 +84,7 @@ def test_white_space_in_a_token_is_ignored() -> None:
     assert parse_token(broken) == parse_token(text)
 
 
-def test_a_token_lists_the_kairos_section_before_the_edgevpn_fields() -> None:
+def test_a_token_lists_its_kairos_section_before_the_edgevpn_fields() -> None:
     text = format_token(predictable(interval=360, quorum=3))
     assert "\n" not in text
     document = yaml.safe_load(base64.b64decode(text))

@@ -32,7 +32,7 @@ def checks(files: list[Path], root: Path) -> dict[str, str]:
     return {finding.check: finding.remedy for finding in examine_image(files, root)}
 
 
-def test_the_config_directory_is_slash_oem_on_kairos_images_and_slash_etc_elsewhere(root: Path, tmp_path: Path) -> None:
+def test_the_config_directory_is_oem_on_kairos_images_and_etc_on_other_systems(root: Path, tmp_path: Path) -> None:
     assert lasting_directory(root) == "/oem"
     assert lasting_directory(root / "oem") == "/etc/kairos"
 
@@ -57,7 +57,7 @@ def test_doctor_reports_the_upstream_kairos_os_provider_until_it_is_disabled(roo
     assert checks(files, root) == {}
 
 
-def test_upstreams_provider_is_no_conflict_if_our_provider_hides_it(root: Path) -> None:
+def test_the_upstream_provider_is_not_reported_if_the_kairos_provider_shadows_it(root: Path) -> None:
     write(root, "usr/local/bin/agent-provider-kairos")
     assert checks(write(root, "oem/90_custom.yaml"), root) == {}
 
@@ -67,7 +67,7 @@ def test_without_systemd_doctor_suggests_an_image_without_the_upstream_provider(
     assert "variant core" in checks(write(root, "oem/90_custom.yaml"), root)["provider"]
 
 
-def test_a_config_file_that_upstream_kairos_does_not_read_is_no_conflict(root: Path) -> None:
+def test_a_config_file_that_upstream_kairos_does_not_read_is_not_reported(root: Path) -> None:
     assert checks(write(root, "opt/kairos.yaml"), root) == {}
 
 

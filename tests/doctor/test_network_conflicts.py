@@ -84,11 +84,11 @@ def test_a_configuration_without_conflicts_gives_no_finding(addresses: str, text
     assert found(addresses, text) == []
 
 
-def test_only_a_master_needs_the_elastic_ip_in_its_subnet(found: Found) -> None:
+def test_only_a_master_must_be_in_the_subnet_of_the_elastic_ip(found: Found) -> None:
     assert found("192.168.1.7/24", "kubevip: {eip: 10.9.9.9}", p2p=", role: worker") == []
 
 
-def test_no_conflict_is_reported_without_kubernetes(found: Found) -> None:
+def test_no_network_conflict_is_reported_on_a_machine_without_kubernetes(found: Found) -> None:
     assert found("10.42.1.7/24", p2p=", role: none") == []
 
 

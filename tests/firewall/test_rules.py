@@ -31,7 +31,7 @@ def test_the_advice_for_open_ports_depends_on_the_vpn_and_on_other_firewalls() -
     assert not list(examine_open(PORTS, DROP_ALL, lan))
 
 
-def test_the_ports_count_as_closed_only_while_the_rules_are_loaded() -> None:
+def test_the_ports_count_as_closed_only_while_the_firewall_rules_are_loaded() -> None:
     flushed = [{"table": {"family": "inet", "name": TABLE_NAME}}]
     place = {"family": "inet", "table": TABLE_NAME}
     emptied = [*flushed, {"chain": {**place, "name": "input", "hook": "input"}}, {"rule": {**place, "chain": "input"}}]

@@ -66,7 +66,7 @@ def test_an_unresponsive_first_master_is_an_error_only_if_it_is_the_only_master(
     assert (finding.verdict, finding.message) == (Severity.OK, "another master has replaced a")
 
 
-def test_a_first_master_with_a_replaced_disk_is_an_error() -> None:
+def test_doctor_reports_an_error_if_the_first_masters_disk_was_replaced() -> None:
     finding = look(nodes={**NODES, A: replace(NODES[A], incarnation="2")})["first master"]
     assert (finding.verdict, "disk of a" in finding.message) == (Severity.WRONG, True)
 
@@ -113,7 +113,7 @@ def test_a_disconnected_machine_does_not_report_problems_of_other_machines() -> 
     assert {finding.verdict for finding in found.values()} == {Severity.OK}
 
 
-def test_doctor_suggests_no_new_cluster_if_one_of_two_machines_is_lost() -> None:
+def test_doctor_does_not_suggest_a_new_cluster_if_one_of_two_machines_is_lost() -> None:
     two = {peer: NODES[peer] for peer in (A, B)}
     finding = look(nodes=two, alive=frozenset((B,)))["first master"]
     assert finding.verdict is Severity.WRONG
@@ -144,7 +144,7 @@ def test_waiting_for_a_quorum_on_the_first_machine_is_not_an_error() -> None:
     assert found.remedy == "on the other machines, with this token: kairos start"
 
 
-def test_too_few_voters_and_lost_election_state_are_errors_before_the_election() -> None:
+def test_doctor_reports_missing_voters_or_lost_election_state_before_the_election() -> None:
     lost = LocalState(DurableState("1", Ballots(recovery=Recovery()), generation=0))
     it = replace(HEALTHY, view=replace(VIEW, alive=frozenset((B, D)), claims={}), actions=Actions(lost))
     found = findings(it)  # D is a bridge
@@ -165,7 +165,7 @@ def test_clock_errors_broken_plugins_and_warnings_are_reported_as_errors() -> No
     assert "dht (no module)" in found["plugins"].message
 
 
-def test_configuration_advice_is_only_a_note() -> None:
+def test_doctor_reports_configuration_advice_only_as_a_note() -> None:
     assert findings(replace(HEALTHY, advice=("p2p.ha has moved",)))["advice"].verdict is Severity.NOTE
 
 

@@ -56,7 +56,7 @@ def test_a_machine_that_reaches_no_peer_reports_itself_as_cut_off() -> None:
     assert seen(B, LAPTOP).check == "network", "it still reaches a bridge"
 
 
-def test_with_two_machines_the_network_carrier_shows_which_one_is_disconnected() -> None:
+def test_with_two_machines_the_link_state_shows_which_one_is_disconnected() -> None:
     two = replace(VIEW, nodes={A: NODES[A], B: NODES[B]}, alive=frozenset((B,)))
     assert judge(replace(HEALTHY, view=two), ()).message.startswith("a does not answer")
     unplugged = judge(replace(HEALTHY, view=two, is_linked=False), ())
@@ -68,13 +68,13 @@ def test_a_machine_that_has_just_started_reports_no_peer_as_unresponsive() -> No
     assert judge(started, ()).verdict is not Severity.WRONG
 
 
-def test_the_summary_shows_any_other_failed_check_with_its_fix() -> None:
+def test_the_summary_shows_a_failed_doctor_check_with_its_fix() -> None:
     full = Finding("warnings", Severity.WRONG, "the disk is full", "make room")
     assert judge(HEALTHY, (full,)) == Finding("network", Severity.WRONG, "the disk is full", "make room")
     assert "(and 1 more: kairos doctor)" in judge(HEALTHY, (full, full)).message
 
 
-def test_the_summary_prefers_a_root_cause_to_a_kubernetes_failure() -> None:
+def test_the_summary_reports_the_root_cause_instead_of_the_kubernetes_failure() -> None:
     tunnel = Finding("VPN tunnel", Severity.WRONG, "the data plane has ended 9 times", "see the log")
     engine = Finding("Kubernetes", Severity.WRONG, "CA certs: timed out", "kairos engine logs")
     assert judge(HEALTHY, (engine, tunnel)).message.startswith(tunnel.message)
@@ -110,7 +110,7 @@ def test_deleting_a_dead_worker_is_suggested_only_if_its_name_is_safe_and_unique
     assert not any("kubectl" in named(name).remedy for name in ("a", "A", "--all", "e; reboot", ""))
 
 
-def test_the_summary_says_waiting_before_the_election_and_starting_after_it() -> None:
+def test_the_summary_changes_from_waiting_to_starting_after_the_election() -> None:
     assert judge(Situation(replace(VIEW, reports={})), ()).message == "5 machines are waiting for the election"
     assert seen(*NODES, reports={}).message == "all 5 machines are starting"
 
@@ -125,7 +125,7 @@ def test_stopped_and_leaving_machines_do_not_count_as_ready() -> None:
     assert seen(A, B, C, D, reports={**READY, A: STOPPED}).message == "e does not answer; the other 4 are not ready"
 
 
-def test_no_worker_is_ready_while_no_master_serves() -> None:
+def test_no_worker_counts_as_ready_while_no_master_is_available() -> None:
     views = (
         replace(VIEW, alive=frozenset((B, C, D, E))),
         replace(VIEW, reports={**READY, A: STOPPED}),
@@ -143,7 +143,7 @@ def test_workers_with_manual_roles_depend_on_a_master_only_if_one_is_in_the_netw
     assert machine_states(Situation(replace(view, reports={**READY, A: Report(role="master")})))[B] == "no-master"
 
 
-def test_a_replaced_master_is_no_alarm_unless_it_has_returned_as_a_worker() -> None:
+def test_a_replaced_master_that_is_offline_is_not_reported_unless_it_became_a_worker() -> None:
     place = ("kairos-1", B)
     view = replace(
         VIEW, alive=frozenset((B, C, D, E)), assignments={place: (B, C, D)}, epochs={place: 1}, expelled={place: (A,)}
@@ -154,7 +154,7 @@ def test_a_replaced_master_is_no_alarm_unless_it_has_returned_as_a_worker() -> N
     assert judge(returned, ()).message.startswith("a does not answer")
 
 
-def test_a_deleted_node_is_no_alarm_only_if_it_is_an_offline_worker() -> None:
+def test_the_summary_ignores_a_deleted_node_only_if_it_is_an_offline_worker() -> None:
     it = replace(HEALTHY, view=replace(VIEW, alive=frozenset((A, B, C, D))), deleted=frozenset((A, D, E)))
     assert judge(it, ()).message == "all 4 machines are ready"
     assert judge(replace(it, view=replace(VIEW, alive=frozenset((B, C, D)))), ()).message.startswith("a does not")

@@ -27,7 +27,7 @@ def test_the_first_executable_location_is_returned(tmp_path: Path) -> None:
     assert locate_program("example", PLACES, tmp_path) == first
 
 
-def test_a_program_is_searched_in_path_first_unless_a_root_directory_is_given(
+def test_a_program_is_looked_up_in_path_first_unless_a_root_directory_is_given(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     in_path = _program(tmp_path, "/somewhere/example")

@@ -43,7 +43,7 @@ print(early() is None, late() is None)
 """
 
 
-def test_the_garbage_collector_skips_startup_objects_and_frees_later_ones() -> None:
+def test_the_garbage_collector_skips_only_objects_created_during_startup() -> None:
     done = subprocess.run([sys.executable, "-c", CYCLES], capture_output=True, text=True, check=True)
     assert done.stdout.split() == ["False", "True"]
 

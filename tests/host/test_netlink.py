@@ -138,7 +138,7 @@ class TestInNamespace:
     @pytest.mark.parametrize(
         ("links", "change"), [(False, "address add 192.0.2.{}/24 dev eth0"), (True, "link set eth0 mtu 14{}")]
     )
-    async def test_a_burst_of_changes_wakes_the_monitor_once(self, links, change):
+    async def test_a_burst_of_network_changes_wakes_the_netlink_monitor_once(self, links, change):
         ip("link set eth0 down", "link set eth1 down")  # otherwise IPv6 autoconfiguration causes notifications
         with closing(netlink.Monitor(links=links)) as monitor:
             ip(*(change.format(number) for number in range(10, 15)))

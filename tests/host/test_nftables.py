@@ -105,7 +105,7 @@ def listed(chains: str) -> list[dict[str, Any]]:
 
 
 @pytest.mark.system
-def test_jumps_by_interface_and_source_address_are_followed() -> None:
+def test_nftables_jumps_that_depend_on_interface_or_source_address_are_followed() -> None:
     ruleset = listed(ZONES)
     expected = {
         Packet("udp", 7373, "eth0"): OPEN,

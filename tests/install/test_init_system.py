@@ -38,7 +38,7 @@ def test_without_an_init_system_the_error_suggests_kairos_start(tmp_path: Path, 
         find_init(tmp_path, must_run=must_run)
 
 
-def test_an_init_system_that_is_not_running_is_rejected_when_it_must_run(tmp_path: Path) -> None:
+def test_an_inactive_init_system_is_rejected_if_a_running_one_is_required(tmp_path: Path) -> None:
     (tmp_path / "usr/lib/systemd").mkdir(parents=True)
     (tmp_path / "usr/lib/systemd/systemd").touch()
     with pytest.raises(ServiceError, match="no init system runs"):

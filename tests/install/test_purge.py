@@ -90,7 +90,7 @@ class _Stuck(FakeEngine):
         await super().remove()
 
 
-async def test_a_full_removal_deletes_the_service_kubernetes_and_the_state(
+async def test_a_full_removal_deletes_the_agent_service_and_kubernetes_and_all_state(
     state: Path, tmp_path: Path, init: Any
 ) -> None:
     root, run = tmp_path / "root", tmp_path / "run"

@@ -58,7 +58,7 @@ current-context: kubernetes-admin@kubernetes
     ]
 
 
-def test_rewriting_a_kubeconfig_also_replaces_the_address_of_a_master() -> None:
+def test_rewriting_a_kubeconfig_also_replaces_a_masters_own_address() -> None:
     text = K3S.replace("127.0.0.1:6443", "10.1.0.8:6443")
     assert _server(rewrite_kubeconfig(text, SERVER, "home", masters=["10.1.0.8"])) == SERVER
 
@@ -69,7 +69,7 @@ def test_rewriting_a_kubeconfig_is_idempotent() -> None:
     assert rewrite_kubeconfig(once, "https://192.0.2.1:6443", "home") == once
 
 
-def test_rewriting_changes_only_the_server_if_the_context_is_named_default() -> None:
+def test_only_the_server_is_rewritten_if_the_context_is_named_default() -> None:
     assert rewrite_kubeconfig(K3S, SERVER, "default") == K3S.replace("https://127.0.0.1:6443", SERVER)
 
 
@@ -170,7 +170,7 @@ def test_the_server_address_prefers_the_elastic_ip_then_the_vpn_then_the_lan() -
 
 
 @given(st.text(alphabet=st.characters(exclude_categories=["Cs", "Cc"]), min_size=1, max_size=40), st.ip_addresses())
-def test_any_name_and_address_survive_the_rewriting(name: str, address: object) -> None:
+def test_rewriting_a_kubeconfig_works_with_any_cluster_name_and_address(name: str, address: object) -> None:
     server = server_address(str(address), None, None)
     config = yaml.safe_load(rewrite_kubeconfig(K3S, server, name))
     assert config["clusters"][0]["cluster"]["server"] == server

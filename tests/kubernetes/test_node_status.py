@@ -88,7 +88,7 @@ def test_a_certificate_without_a_node_name_is_rejected(tmp_path: Path) -> None:
         node_name(read_kubeconfig(tmp_path / "agent/kubelet.kubeconfig"))
 
 
-async def test_the_node_status_is_cached_when_ready_and_polled_otherwise(watched: Watched) -> None:
+async def test_the_node_status_is_cached_while_the_node_is_ready(watched: Watched) -> None:
     watched.answer = _answer("False", "no network yet")
     assert (await watched.after(0)).trouble == f"the node {NAME} is not Ready in Kubernetes: no network yet"
     watched.answer = _answer("True")
@@ -132,7 +132,7 @@ async def test_a_ready_node_stays_ready_during_a_short_api_server_outage(watched
     assert await watched.after(TRUSTED) == NodeHealth("the API server is unreachable (refused)")
 
 
-async def test_a_node_whose_kube_proxy_misses_services_is_not_ready(watched: Watched) -> None:
+async def test_a_node_is_not_ready_if_its_kube_proxy_has_missed_a_service(watched: Watched) -> None:
     watched.is_proxy_stale = True
     health = await watched.after(0)
     assert health.has_stale_proxy

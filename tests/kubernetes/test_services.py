@@ -67,7 +67,7 @@ async def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     return cluster
 
 
-async def test_kube_proxy_is_checked_once_for_each_new_service(cluster: Cluster) -> None:
+async def test_kube_proxy_is_checked_once_for_each_new_kubernetes_service(cluster: Cluster) -> None:
     cluster.change()
     assert await cluster.checks(6, INTERVAL / 2) == [False] * 6
     assert cluster.requests == ["list", "list", "watch", "list", "metrics", "list"]
@@ -115,7 +115,7 @@ async def test_a_clock_change_causes_no_false_alarm(cluster: Cluster, step: int,
 
 
 @pytest.mark.parametrize("text", ['{"type":"ERROR","object":{"metadata":{},"code":410}}', '{"code":403}', "[]", "{"])
-async def test_after_a_failed_watch_the_check_starts_over(cluster: Cluster, text: str) -> None:
+async def test_the_kube_proxy_check_restarts_after_a_failed_watch(cluster: Cluster, text: str) -> None:
     cluster.hears, cluster.answer = False, (200, text)
     cluster.change()
     assert await cluster.checks(3) == [False] * 3

@@ -32,7 +32,7 @@ def routed(*claims: PodClaim) -> dict[PeerId, tuple[Prefix, ...]]:
     return {peer: shares for peer, shares in assign_pods(OURS, claims).routes.items() if shares}
 
 
-def test_each_node_gets_the_packets_for_its_own_pods() -> None:
+def test_packets_for_a_pod_are_routed_to_the_node_that_runs_it() -> None:
     found = routed(claim(A, "10.42.1.0/24", "fd42:0:0:2::/64"), claim(B, "10.42.2.0/24"))
     assert found == {A: prefixes("10.42.1.0/24", "fd42:0:0:2::/64"), B: prefixes("10.42.2.0/24")}
 
@@ -103,7 +103,9 @@ def test_parsing_arbitrary_pod_networks_respects_the_limits_or_fails(value: Any)
     assert found is None or max(len(found.own), len(found.ranges)) <= MAX_SHARES
 
 
-def test_published_pod_networks_are_used_until_kubernetes_reports_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_reuses_its_published_pod_networks_until_kubernetes_reports_new_ones(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     host = SharedLedger().host(1)
     host.publish("vpn", {"pods": OURS.document})
     local = LocalPods(host, "kairos0", lambda tunnel: "")

@@ -25,7 +25,7 @@ def offer(peer: PeerId, *texts: str, is_alive: bool = True, is_router: bool = Fa
     return SubnetOffer(peer, prefixes(*texts), is_alive, is_router)
 
 
-def test_a_subnet_advertised_by_several_peers_goes_to_the_lowest_live_peer_id() -> None:
+def test_the_live_peer_with_the_lowest_id_routes_a_subnet_that_several_advertise() -> None:
     offers = [offer(peer, str(SITE), is_alive=peer != LOW) for peer in (HIGH, LOW, MIDDLE)]
     assignment = assign_subnets(offers, ALL)
     assert assignment.routes == {MIDDLE: (SITE,)}

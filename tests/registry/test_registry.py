@@ -267,7 +267,7 @@ def test_a_factory_that_fails_or_returns_the_wrong_type_is_a_plugin_error(instal
         plugins.get("engine", "number").create()
 
 
-def test_a_provider_factory_does_not_get_settings_from_another_config_section(install: Any) -> None:
+def test_a_provider_factory_gets_no_settings_from_another_config_section(install: Any) -> None:
     class Other(BaseModel):
         path: str = "wrong"
 

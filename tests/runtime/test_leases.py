@@ -111,7 +111,7 @@ def by_weight(member, address):
     return addresses.holders(member.leases.claims(), POOL)[address]
 
 
-async def test_an_address_confirmed_by_peers_cannot_be_taken_by_an_older_lease(site):
+async def test_an_address_confirmed_by_peers_is_kept_against_a_lease_with_more_renewals(site):
     async with site.member("witness") as witness, site.member("holder", witness) as holder:
         await holder.host.lease(POOL, FIRST)
         await site.remembered("witness", holder, FIRST)

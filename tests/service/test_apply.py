@@ -53,7 +53,7 @@ async def test_the_service_state_file_lists_the_written_files_and_the_started_se
         (replace(WANTED, name="other"), "restart other"),
     ],
 )
-async def test_a_service_is_restarted_only_if_its_startup_files_changed_or_on_request(
+async def test_a_service_is_restarted_only_on_request_or_if_its_startup_files_changed(
     disk: Disk, supervisor: FakeSupervisor, wanted: WantedService, order: str
 ) -> None:
     await converge_service(supervisor, disk, WANTED)
@@ -80,7 +80,7 @@ async def test_changing_an_ignored_part_of_a_service_file_causes_no_restart(
     assert supervisor.orders() == ["restart example"]
 
 
-async def test_switching_from_full_to_partial_file_comparison_causes_no_service_restart(
+async def test_comparing_only_part_of_a_service_file_does_not_itself_cause_a_restart(
     disk: Disk, supervisor: FakeSupervisor
 ) -> None:
     await converge_service(supervisor, disk, WANTED)

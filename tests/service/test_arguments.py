@@ -47,7 +47,7 @@ def test_an_unclosed_quote_is_refused() -> None:
         STRICT.parse(["--name='a"])
 
 
-def test_user_flags_replace_defaults_and_list_flags_accumulate_without_duplicates() -> None:
+def test_user_flags_replace_the_defaults_but_list_flags_accumulate() -> None:
     ours = STRICT.parse(["--name=a", "--label=x", "--debug"])
     theirs = STRICT.parse(["--label=y", "--label=x", "--name=b"])
     assert [str(argument) for argument in STRICT.merge(ours, theirs)] == [

@@ -105,7 +105,7 @@ async def test_stop_terminates_the_service_without_a_restart(tmp_path: Path, chi
     await child.stop("example")
 
 
-async def test_the_service_survives_a_killed_agent_and_the_next_agent_adopts_it(
+async def test_the_next_agent_adopts_a_service_that_survived_a_killed_agent(
     tmp_path: Path, child: ChildProcess
 ) -> None:
     _install(tmp_path, child, "echo up; exec sleep 60")

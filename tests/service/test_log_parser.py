@@ -45,7 +45,7 @@ def test_warnings_and_errors_before_the_last_start_or_recovery_are_ignored(log: 
     assert JOURNAL.last_complaint(log) is None
 
 
-def test_a_log_error_is_reported_until_restart_if_no_recovery_message_is_defined() -> None:
+def test_without_a_known_recovery_message_a_log_error_is_reported_until_restart() -> None:
     program = LogParser(program="example", start=JOURNAL.start, hopeless={}, join_token=JOURNAL.join_token)
     log = f"{START}\n{ERROR}\n{_line('info', 'example is up')}"
     assert program.last_complaint(log) == LogError("example says: connection refused", is_hopeless=False)

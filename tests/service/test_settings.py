@@ -48,7 +48,7 @@ def test_the_settings_repr_hides_environment_variables_and_arguments() -> None:
     assert "hidden" not in repr(settings)
 
 
-def test_a_disabled_block_counts_as_empty() -> None:
+def test_a_disabled_config_block_is_treated_as_empty() -> None:
     given = {"args": ["--debug"], "env": {"A": "b"}, "replace_args": True}
     assert Example.checked({**given, "enabled": False}).in_force == ServiceSettings()
     for enabled in (None, True):

@@ -83,7 +83,7 @@ async def test_vpn_addresses_are_stable_in_a_network_with_mixed_releases(lab: La
 
 
 @pytest.mark.timeout(600)
-async def test_enlarging_a_full_address_pool_as_advised_changes_no_existing_address(lab: Lab) -> None:
+async def test_enlarging_a_full_address_pool_changes_no_existing_address(lab: Lab) -> None:
     install_engine(lab)
     network, machines = Network.new(1), [await lab.add(f"node-{number}") for number in range(3)]
     agents = await launch(machines[:2], network, role="none", vpn={"subnet": "10.1.0.0/30"})

@@ -66,7 +66,7 @@ async def kubernetes_nodes(agent: Agent) -> str:
     return (await agent.machine.run("k3s", "kubectl", "get", "nodes", check=False)).stdout
 
 
-async def test_five_machines_form_one_cluster_and_a_sixth_joins_as_a_worker(lab: Lab) -> None:
+async def test_a_sixth_machine_joins_a_cluster_of_five_as_a_worker(lab: Lab) -> None:
     agents, network = await cluster(lab, 5)
     seen = await until(agents, lambda seen: all_see(5, seen), 10, "everybody sees everybody")
     assert roles(seen) == ["master", *["worker"] * 4]
@@ -137,7 +137,7 @@ async def test_get_kubeconfig_reports_that_there_is_no_cluster_yet(lab: Lab) -> 
     assert len(answer.stderr.strip().splitlines()) == 1
 
 
-async def test_configured_roles_are_used_and_role_none_runs_no_kubernetes(lab: Lab) -> None:
+async def test_each_machine_gets_its_configured_role_including_the_role_none(lab: Lab) -> None:
     install_engine(lab)
     network = Network.new(2)  # a node with role none does not count
     wishes = {"boss": "master", "hand": "worker", "guest": "none"}
@@ -160,7 +160,7 @@ async def test_two_machines_that_start_together_never_both_create_a_cluster(lab:
     assert roles(seen) == ["master", "worker"]
 
 
-async def test_two_equal_partitions_wait_and_form_one_cluster_after_healing(lab: Lab) -> None:
+async def test_two_equal_partitions_form_one_cluster_only_after_the_network_heals(lab: Lab) -> None:
     install_engine(lab)
     machines = [await lab.add(f"node-{number + 1}") for number in range(4)]
     await lab.partition(machines[:2], machines[2:])

@@ -105,9 +105,7 @@ async def operator(lab: Lab, tmp_path: Path) -> AsyncIterator[Operator]:
     assert errors == []
 
 
-async def test_the_dashboard_shows_five_machines_forming_a_cluster_and_manages_them(
-    lab: Lab, operator: Operator
-) -> None:
+async def test_the_dashboard_shows_and_manages_a_cluster_of_five_machines(lab: Lab, operator: Operator) -> None:
     network, nodes = Network.new(5), {f"node-{n}": await lab.add(f"node-{n}") for n in range(1, 6)}
     bridge = await operator.start("kairos", "bridge", KAIROS_TOKEN=network.token)
     await watch_it_form(operator, network, list(nodes.values()))
@@ -362,7 +360,7 @@ window.fetch = async (url, options) => url.endsWith("/overview")
 """Replaces the dashboard's event stream with a single overview."""
 
 
-async def test_with_kernel_wireguard_the_dashboard_refers_to_another_node_for_managing_phones(
+async def test_with_kernel_wireguard_the_dashboard_says_to_manage_phones_on_another_node(
     operator: Operator,
 ) -> None:
     page = operator.page

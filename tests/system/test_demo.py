@@ -144,7 +144,7 @@ def kept(tmp_path: Path, number: signal.Signals, *arguments: str) -> Iterator[Ke
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.thorough)])
-def test_the_demo_can_keep_running_for_shell_access_and_cleans_up_when_interrupted(
+def test_the_demo_can_keep_running_for_shell_access_until_it_is_interrupted(
     tmp_path: Path, number: signal.Signals
 ) -> None:
     with kept(tmp_path, number, "--engine", "fake", "--nodes", "1") as running:
@@ -156,7 +156,7 @@ def test_the_demo_can_keep_running_for_shell_access_and_cleans_up_when_interrupt
 @needs_root
 @pytest.mark.thorough
 @pytest.mark.timeout(900)
-def test_the_default_demo_runs_a_real_kubernetes_and_cleans_up_when_killed(tmp_path: Path) -> None:
+def test_the_default_demo_with_real_kubernetes_cleans_up_when_it_is_killed(tmp_path: Path) -> None:
     absent = [path for path in ("/lib/modules", "/opt/cni", "/usr/libexec/kubernetes") if not os.path.exists(path)]
     with kept(tmp_path, signal.SIGKILL) as running:
         assert "with Kubernetes v1.34.3 (kubeadm)" in running.printed
@@ -197,7 +197,7 @@ def test_the_demo_refuses_more_masters_than_machines() -> None:
     assert "--ha 2 needs at least 3 nodes, not 2" in stderr
 
 
-def test_an_unprivileged_user_gets_the_fake_engine_and_an_explanation() -> None:
+def test_the_demo_uses_the_fake_engine_for_an_unprivileged_user_and_says_why() -> None:
     script = HERE / "as_nobody.sh"
     command = ["unshare", "--mount", "sh", str(script), "chmod 0666 /dev/net/tun", sys.base_prefix]
     output = subprocess.run(

@@ -67,12 +67,12 @@ def test_no_wheel_has_a_direct_url_dependency(wheels: Path) -> None:
         assert not [need for need in metadata(wheel).get_all("Requires-Dist", []) if "@" in need], wheel.name
 
 
-def test_the_plugin_bundle_is_an_optional_extra_of_the_core_package(wheels: Path) -> None:
+def test_the_default_plugins_are_an_optional_extra_of_the_core_package(wheels: Path) -> None:
     needs = metadata(next(wheels.glob("kairos_core-*.whl"))).get_all("Requires-Dist", [])
     assert {need.partition("<")[0] for need in needs if need.endswith("extra == 'default'")} == BUNDLE
 
 
-def test_the_test_kit_is_an_extra_and_not_in_the_core_wheel(wheels: Path) -> None:
+def test_the_test_kit_is_an_optional_extra_outside_the_core_wheel(wheels: Path) -> None:
     (core,) = wheels.glob("kairos_core-*.whl")
     (need,) = (need for need in metadata(core).get_all("Requires-Dist", []) if need.startswith("kairos-testing"))
     assert need.endswith("extra == 'testing'")

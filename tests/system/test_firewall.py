@@ -69,7 +69,7 @@ def all_ready(seen: list[Status]) -> bool:
     return all(status["me"]["engine"] == "ready" for status in seen)
 
 
-async def test_the_firewall_allows_only_the_vpn_pods_replies_and_the_elastic_ip(lab: Lab) -> None:
+async def test_the_firewall_allows_only_vpn_pod_reply_and_elastic_ip_traffic(lab: Lab) -> None:
     node, neighbor = await asyncio.gather(lab.add("node"), lab.add("neighbor"))
     await shell(neighbor, "ip address add fd77::2/64 dev eth0 nodad", "ip address add 10.42.200.1/32 dev eth0")
     await shell(neighbor, *(f"ip route add {each} via {node.ipv4}" for each in ("10.1.0.0/24", "10.43.0.0/16")))
@@ -119,7 +119,7 @@ async def test_the_firewall_allows_only_the_vpn_pods_replies_and_the_elastic_ip(
     assert await asyncio.gather(*(connects(*each) for each in allowed)) == [True] * len(allowed)
 
 
-async def test_the_firewall_closes_the_ports_from_startup_until_it_is_disabled_or_removed(lab: Lab) -> None:
+async def test_the_firewall_keeps_ports_closed_from_startup_until_it_is_disabled_or_removed(lab: Lab) -> None:
     install_engine(lab, flannel=True)
     *machines, neighbor = await asyncio.gather(*map(lab.add, ("node-1", "node-2", "neighbor")))
     network = Network.new(2)

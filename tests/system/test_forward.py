@@ -47,7 +47,7 @@ async def says(process: Process, words: str, times: int = 1) -> None:
     print(f"{words!r} after {time.monotonic() - began:.1f} s")
 
 
-async def test_a_rootless_port_forward_survives_a_closed_port_and_a_target_power_cut(lab: Lab) -> None:
+async def test_a_rootless_port_forward_survives_a_closed_port_or_power_cut_on_its_target(lab: Lab) -> None:
     node, laptop, network = await lab.add("node"), await lab.add("laptop"), Network.new(1)
     agents, token = await launch([node], network, role="none"), {"KAIROS_TOKEN": network.token}
     await until(agents, lambda seen: seen[0]["me"]["address"], 90, "a VPN")

@@ -101,7 +101,7 @@ async def test_kairos_bridge_reports_a_missing_tunnel_between_two_other_machines
     await until([Agent(laptop)], lambda seen: not lacking(seen), 90, "no report")
 
 
-async def test_a_deleted_worker_is_no_alarm_and_no_worker_is_ready_without_a_master(lab: Lab) -> None:
+async def test_the_health_summary_ignores_a_deleted_worker_but_not_a_lost_master(lab: Lab) -> None:
     install_engine(lab)
     agents = await launch([await lab.add(f"node-{number}") for number in range(1, 5)], Network.new(4))
     seen = await until(agents, lambda all: {each["verdict"]["verdict"] for each in all} == {"ok"}, FORMED, "a cluster")
@@ -129,7 +129,7 @@ async def test_a_deleted_worker_is_no_alarm_and_no_worker_is_ready_without_a_mas
     assert await counted_ready() == [0, 0, 0, 0]
 
 
-async def test_two_etcd_members_raise_a_warning_until_its_advice_is_followed(lab: Lab) -> None:
+async def test_a_two_member_etcd_raises_a_warning_until_the_suggested_fix_is_applied(lab: Lab) -> None:
     install_engine(lab)
     agents = await launch([await lab.add(f"node-{number}") for number in range(1, 4)], Network.new(3, 1))
 
@@ -147,7 +147,7 @@ async def test_two_etcd_members_raise_a_warning_until_its_advice_is_followed(lab
 
 
 @pytest.mark.thorough
-async def test_a_replaced_master_is_no_alarm(lab: Lab) -> None:
+async def test_the_health_summary_does_not_report_a_master_that_was_replaced(lab: Lab) -> None:
     install_engine(lab)
     auto = {"ha": {"enable": True, "master_nodes": 2, "replace_after": 10}}
     agents = await launch([await lab.add(f"node-{number}") for number in range(1, 5)], Network.new(4), auto=auto)

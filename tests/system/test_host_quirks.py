@@ -31,7 +31,7 @@ async def ip(machine: Machine, batch: str) -> None:
         await machine.run("ip", *line.split())
 
 
-async def test_kubernetes_uses_the_reachable_interface_if_all_machines_share_a_default_address(
+async def test_kubernetes_uses_the_reachable_interface_if_all_machines_have_the_same_default_ip(
     lab: Lab,
 ) -> None:
     install_engine(lab)

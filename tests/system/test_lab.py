@@ -145,7 +145,7 @@ async def test_packet_loss_is_close_to_the_requested_rate(lab: Lab) -> None:
     assert await answers(one, two_.ipv4)
 
 
-async def test_a_power_cut_kills_everything_and_keeps_the_disk(lab: Lab) -> None:
+async def test_a_simulated_power_cut_kills_all_processes_but_keeps_the_disk(lab: Lab) -> None:
     one, two_ = await two(lab)
     await one.run("sh", "-c", "echo kept >/var/lib/kairos/file; echo lost >/run/file")
     sleeper = await one.start("sleep", "60")
@@ -161,7 +161,7 @@ async def test_a_power_cut_kills_everything_and_keeps_the_disk(lab: Lab) -> None
     assert await answers(two_, one.ipv4)
 
 
-async def test_kill_signals_the_process_and_not_its_children(lab: Lab) -> None:
+async def test_killing_a_lab_process_does_not_signal_its_children(lab: Lab) -> None:
     one = await lab.add("one")
     parent = await one.start("sh", "-c", "sleep 61 & echo $! >/run/child; wait")
     child = one.path("/run/child")

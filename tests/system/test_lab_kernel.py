@@ -77,7 +77,7 @@ async def test_with_a_real_k3s_each_machine_has_its_own_cgroups_and_removes_them
 
 
 @needs_cgroups
-async def test_a_container_machine_keeps_its_files_across_a_power_cut_and_off_the_host() -> None:
+async def test_a_container_machine_keeps_its_private_files_across_a_power_cut() -> None:
     name = secrets.token_hex(8)
     directories = ("/etc/kubernetes", "/var/lib/etcd", "/var/lib/containerd", "/opt/cni", "/usr/local/bin", "$HOME")
     files = " ".join(f"{directory}/{name}" for directory in directories)

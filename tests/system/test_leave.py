@@ -132,7 +132,7 @@ async def test_the_only_master_does_not_leave_unless_it_is_forced(lab: Lab) -> N
     await leaves_no_trace(master)
 
 
-async def test_the_role_none_removes_a_node_from_the_cluster_until_it_is_changed(lab: Lab) -> None:
+async def test_a_node_with_the_role_none_stays_out_of_the_cluster_until_its_role_changes(lab: Lab) -> None:
     agents, by_role = await formed(lab, 3, Network.new(3))
     master = by_role["master"]
     worker = by_role["worker"]

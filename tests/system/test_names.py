@@ -87,7 +87,7 @@ async def test_machine_names_and_dns_records_resolve_on_every_node_until_uninsta
     assert [machine.path("/etc/hosts").read_bytes() for machine in machines] == before
 
 
-async def test_a_dns_server_that_starts_later_gets_port_53_and_names_still_resolve(lab: Lab) -> None:
+async def test_names_still_resolve_if_another_dns_server_takes_port_53_later(lab: Lab) -> None:
     node, client = await lab.add("node"), await lab.add("client")
     agents = await launch([node, client], Network.new(2), role="none", dns=True)
     seen = await until(agents, lambda seen: all("attached" in each["milestones"] for each in seen), 90, "the VPN")
@@ -112,7 +112,9 @@ async def test_a_dns_server_that_starts_later_gets_port_53_and_names_still_resol
 
 
 @pytest.mark.timeout(300)
-async def test_coredns_forwards_to_masters_of_this_and_of_the_last_release(lab: Lab, released_kairos: Path) -> None:
+async def test_coredns_forwards_to_masters_that_run_the_current_or_the_last_release(
+    lab: Lab, released_kairos: Path
+) -> None:
     install_engine(lab)
     agents = [Agent(await lab.add("new")), Agent(await lab.add("old"), str(released_kairos))]
     network = Network.new(2, 1)

@@ -128,7 +128,7 @@ async def test_without_a_configured_node_count_partitions_wait_for_previously_se
     await ends_as_one(agents, agents, cluster_id)
 
 
-async def test_without_a_configured_node_count_one_of_two_separate_clusters_is_fenced(
+async def test_without_a_node_count_only_one_of_two_separate_clusters_accepts_new_nodes(
     lab: Lab,
 ) -> None:
     machines = await machines_of(lab, 5)

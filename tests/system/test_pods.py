@@ -218,7 +218,7 @@ async def test_pod_traffic_survives_a_drop_in_path_mtu(lab: Lab) -> None:
 
 @pytest.mark.thorough
 @pytest.mark.timeout(120 + 2 * AWAY)
-async def test_a_power_cut_affects_only_that_machines_pods_and_they_recover(lab: Lab) -> None:
+async def test_a_power_cut_affects_only_the_pods_of_that_machine(lab: Lab) -> None:
     agents = await cluster(lab, Network.new(3))
     async with PodPings(*lab.machines[:2]) as talk:
         await lab.machines[2].power_off()

@@ -102,7 +102,7 @@ async def test_two_sites_behind_symmetric_nat_get_a_direct_vpn_path_through_port
 
 
 @pytest.mark.thorough
-async def test_an_agent_releases_its_port_mappings_on_exit_and_gets_them_again_after_a_crash(lab: Lab) -> None:
+async def test_an_agent_releases_its_port_mappings_on_exit_and_renews_them_after_a_crash(lab: Lab) -> None:
     site = await add_site(lab, "shop")
     await serve_port_control(lab, "shop")
     [router], network = lab.machines, Network.new(2)

@@ -37,7 +37,7 @@ def is_well(seen: list[Status]) -> bool:
     return all(status["verdict"]["verdict"] == "ok" and status["cluster_id"] for status in seen)
 
 
-async def test_an_ordinary_user_sees_the_network_and_gets_the_kubeconfig(lab: Lab) -> None:
+async def test_a_non_root_user_can_get_the_kubeconfig_through_kairos_bridge(lab: Lab) -> None:
     install_engine(lab)
     node, laptop, network = await lab.add("node"), await lab.add("laptop"), Network.new(1)
     agents = await launch([node], network)

@@ -39,7 +39,7 @@ async def objects(machine: Machine, kind: str, namespace: str, count: int) -> li
             await asyncio.sleep(0.3)
 
 
-async def test_a_labelled_service_is_reachable_from_another_cluster_until_the_label_is_removed(lab: Lab) -> None:
+async def test_a_service_labelled_for_sharing_is_reachable_from_another_cluster(lab: Lab) -> None:
     install_fake_k3s(lab.programs)
     home, shop, network = await lab.add("home-1"), await lab.add("shop-1"), Network.new(1)
     agents = [*await launch([home], network, network_id="home"), *await launch([shop], network, network_id="shop")]

@@ -64,7 +64,7 @@ async def join(phone: Machine, text: str) -> str:
     return said["Address"].partition("/")[0]
 
 
-async def test_a_guest_reaches_every_node_until_it_is_removed(lab: Lab) -> None:
+async def test_a_wireguard_guest_reaches_every_node_until_it_is_removed(lab: Lab) -> None:
     install_engine(lab)
     machines = list(await asyncio.gather(*(lab.add(f"node-{number + 1}") for number in range(3))))
     phone = await lab.add("phone")

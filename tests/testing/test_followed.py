@@ -8,7 +8,7 @@ import os
 from kairos_testing.lab.forks import Followed, Fork
 
 
-async def test_wait_returns_if_the_process_exits_just_before_it_is_killed() -> None:
+async def test_waiting_for_a_process_returns_if_it_exits_just_before_being_killed() -> None:
     reading, writing = os.pipe()
     followed = Followed(Fork(reading))
     os.write(writing, b"%d\n0\n" % os.getpid())  # it started, and exited with 0

@@ -77,7 +77,7 @@ def test_the_benchmark_store_loads_entries_from_a_file_and_never_writes_it(tmp_p
 
 
 @pytest.mark.system
-async def test_gossip_only_processes_spread_a_write_and_detect_a_killed_peer() -> None:
+async def test_processes_that_run_only_gossip_spread_writes_and_detect_a_killed_peer() -> None:
     async with gossipers(3) as (one, two, three):
         for each in (two, three):
             each.say(join=[one.address])
@@ -92,7 +92,7 @@ async def test_gossip_only_processes_spread_a_write_and_detect_a_killed_peer() -
 
 
 @pytest.mark.system
-async def test_a_gossip_only_process_exits_when_its_standard_input_closes() -> None:
+async def test_a_process_that_runs_only_gossip_exits_when_its_standard_input_closes() -> None:
     async with gossipers(1) as (alone,):
         assert alone.process.stdin is not None
         alone.process.stdin.close()

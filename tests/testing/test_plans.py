@@ -33,7 +33,7 @@ def launch_of(name: str, number: int) -> Launch:
     return Launch(name, ("run", str(number)), {"TOKEN": SecretStr("t")}, (File("/vip.yaml", "kind: Pod"),))
 
 
-def test_the_engine_plan_table_shows_the_command_or_error_of_each_case() -> None:
+def test_the_table_of_kubernetes_configurations_shows_the_command_or_error_of_each() -> None:
     written = table({"one": ("a", 1), "two": ("b", -1)}, launch_of, described)
     assert written == "one\n    a: run 1\n    TOKEN=t\n    /vip.yaml 600\n\ntwo\n    refused: no number\n"
 
@@ -42,7 +42,7 @@ def test_the_description_of_a_start_command_includes_extra_lines_from_the_engine
     assert described(Launch("a"), "x", "y") == "    a: \n    x\n    y"
 
 
-def test_sample_engine_plans_are_generated_for_both_masters_and_workers() -> None:
+def test_sample_kubernetes_configurations_are_generated_for_masters_and_workers() -> None:
     of_master = dict(plans_of_master("k3s args", JOIN, DATASTORE))
     assert {name: plan.role for name, plan in of_master.items()} == {
         "master/ha vpn k3s args": Role.HA,

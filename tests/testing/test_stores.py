@@ -46,7 +46,7 @@ class LoadsOnce(MemoryStore):
 
 
 @pytest.mark.parametrize("broken", [DropsDeletes, PutsBeforeItDeletes, SavesInParts, ForgetsTheBucket, LoadsOnce])
-def test_the_check_catches_a_store_that_violates_the_contract(broken: type[MemoryStore]) -> None:
+def test_the_conformance_check_catches_a_faulty_store(broken: type[MemoryStore]) -> None:
     disk: dict[tuple[str, str], bytes] = {}
     with pytest.raises(AssertionError):
         check_ledger_store(lambda: broken(disk))

@@ -141,7 +141,7 @@ def test_invalid_delay_jitter_or_loss_is_rejected(cable: dict[str, int], said: s
         Cable(**cable)
 
 
-def test_the_test_kit_is_added_to_the_vm_disk_unless_a_project_provides_it(tmp_path: Path) -> None:
+def test_the_test_kit_is_added_to_the_vm_disk_unless_the_project_provides_it(tmp_path: Path) -> None:
     add_kit(tmp_path)
     fake = tmp_path / "kairos_testing/k3s/__main__.py"
     assert "def main(" in fake.read_text()

@@ -104,7 +104,7 @@ def test_random_messages_cause_no_error_and_no_traffic_amplification() -> None:
     assert member.drops["malformed"]
 
 
-def test_forged_secret_rotation_notices_cannot_interrupt_an_enrollment() -> None:
+def test_rotation_notices_from_another_host_cannot_interrupt_an_enrollment() -> None:
     client, member, noisy = Side(1), Side(2, BUNDLE), Side(3, BUNDLE[1:])
     question = client.answer(member.answer(UNREADABLE, client), member)
     for port in range(1, 50):

@@ -70,7 +70,7 @@ async def test_masters_renew_their_certificates_one_at_a_time(network):
     assert "renewal is automatic" in nodes[0].jobs["fleet"].facts()["certs"]
 
 
-async def test_a_machine_with_certificate_renewal_disabled_only_warns(network):
+async def test_a_machine_that_refuses_certificate_renewals_only_gets_an_expiry_note(network):
     (first, second), log = await masters(network, 2), []
     second._settings = FleetSettings(refuse=("certificates",)), BackupSettings()
     await restart_with(second, FakeCertificates(70, log))
@@ -131,7 +131,9 @@ async def test_a_master_does_not_restart_while_another_failed_with_its_new_argum
 
 
 @pytest.mark.parametrize("has_inventory", [True, False])
-async def test_a_restarting_master_does_not_wait_for_older_agents_or_workers(network, monkeypatch, has_inventory):
+async def test_a_restarting_master_waits_neither_for_a_worker_nor_for_an_older_agent(
+    network, monkeypatch, has_inventory
+):
     first, older, worker = await masters(network, 3)
     network.elect(first, older)
     worker.arguments_error = "unknown flag"

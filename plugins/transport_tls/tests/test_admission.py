@@ -84,14 +84,16 @@ async def test_a_tls_1_2_client_is_rejected(member, dial, hand_made, key):
 
 # With an IP address, the client sends no server name at all.
 @pytest.mark.parametrize("name", ["e1.kairos.invalid", "kairos.invalid", "example.com", "127.0.0.1"])
-async def test_an_unknown_tls_server_name_is_counted_as_an_unknown_network_key(member, dial, hand_made, key, name):
+async def test_an_unknown_tls_server_name_is_counted_as_a_drop_for_an_unknown_network_key(
+    member, dial, hand_made, key, name
+):
     with pytest.raises((ssl.SSLError, ConnectionError)):
         async with dial(hand_made(key, CLIENT), name=name):
             pass
     assert await member.host.saw_drop() == "unknown_key"
 
 
-async def test_a_client_without_a_certificate_is_rejected(member, dial, hand_made, key):
+async def test_a_tls_client_without_a_certificate_is_rejected(member, dial, hand_made, key):
     async with dial(hand_made(), key) as (reader, writer):
         writer.write(encode_frame(GREETING))
         assert await is_disconnected(reader)
@@ -321,7 +323,7 @@ async def test_both_ends_of_a_stream_set_tcp_nodelay_and_keepalive(friend, membe
         assert connection.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
 
 
-async def test_a_handshake_is_rejected_if_the_network_secret_changes_meanwhile(member, friend, dial, hand_made, key):
+async def test_a_handshake_is_rejected_if_the_network_secret_changes_during_it(member, friend, dial, hand_made, key):
     async with dial(hand_made(key, CLIENT), key) as (reader, writer):
         member.host._keyring.switch(b"new")
         writer.write(encode_frame(GREETING))

@@ -130,7 +130,7 @@ def test_a_transfer_resumes_after_an_outage():
     assert path.run(lambda: len(path.received[1]) == 500_000, 5)
 
 
-def test_a_receiver_that_does_not_read_buffers_at_most_its_window():
+def test_a_receiver_that_does_not_read_buffers_no_more_than_its_receive_window():
     path = VirtualPath(Faults(delay=0.01))
     path.reads[1] = False
     size = 5_000_000

@@ -31,7 +31,7 @@ def test_only_accepted_server_names_create_a_tls_context():
     assert len(contexts._pairs) == 4
 
 
-def test_concurrent_inbound_handshakes_do_not_share_an_initial_tls_context():
+def test_concurrent_inbound_handshakes_do_not_share_their_initial_tls_context():
     contexts = Contexts(RecordingHost("one"))
     first, second = contexts.enter(), contexts.enter()
     assert first is not second

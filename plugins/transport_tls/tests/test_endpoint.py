@@ -122,7 +122,7 @@ async def test_invalid_reliable_udp_datagrams_are_counted_as_drops(member, calle
     await member.host.saw_drop("replayed")
 
 
-async def test_a_stream_over_udp_reports_that_the_peer_is_reachable_by_udp(member, make_tls, no_tcp):
+async def test_a_stream_over_udp_marks_the_peer_as_reachable_by_udp(member, make_tls, no_tcp):
     async with running(make_tls(), RecordingHost("friend")) as (friend,):
         near, far = await friend.open_stream(member)
         assert (near.takes_datagrams, far.takes_datagrams) == (True, True)
@@ -154,7 +154,7 @@ async def test_a_peer_last_reached_over_udp_is_dialed_without_waiting_for_tcp(me
         await friend.open_stream(member)
 
 
-async def test_udp_is_used_when_a_middlebox_accepts_tcp_and_stalls(member, make_tls, monkeypatch):
+async def test_udp_is_used_when_a_middlebox_accepts_tcp_but_then_stalls(member, make_tls, monkeypatch):
     monkeypatch.setattr(dial_race, "HANDSHAKE_START", 0.1)
     async with running(make_tls(), RecordingHost("friend")) as (friend,):
         with socket.create_server(("127.0.0.1", 0)) as box:

@@ -32,7 +32,9 @@ def _created(role: str, capsys: pytest.CaptureFixture[str]) -> str:
     return capsys.readouterr().out.strip()
 
 
-def test_a_token_holds_the_server_the_ca_and_a_secret(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_k0s_token_contains_a_server_address_a_ca_and_a_secret(
+    root: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     token = open_token(_created("worker", capsys), "worker")
     assert (token.server, token.authority) == ("https://10.1.0.7:6444", "PEM")
     assert token.secret == "K10f00d::server:password"

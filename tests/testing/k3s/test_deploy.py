@@ -29,9 +29,7 @@ def store(tmp_path: Path) -> Store:
     return Store(tmp_path / "state.json", shared=False)
 
 
-def test_removing_an_object_from_a_manifest_deletes_it_but_deleting_the_file_does_not(
-    store: Store, tmp_path: Path
-) -> None:
+def test_deleting_a_manifest_file_keeps_its_objects_unlike_editing_it(store: Store, tmp_path: Path) -> None:
     deployer = Deployer(store, tmp_path / "a")
     deployer.look()
     write(tmp_path / "a", f"{VIP}---\n{ACCOUNT}")

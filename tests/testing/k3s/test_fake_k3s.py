@@ -290,7 +290,7 @@ def test_a_join_with_a_wrong_token_is_not_authorized(server: Node, make: Callabl
     agent.wait("server is not ready: failed to retrieve configuration from server: not authorized", times=2)
 
 
-def test_a_malformed_token_makes_a_server_exit_and_an_agent_retry(server: Node, make: Callable[[str], Node]) -> None:
+def test_with_a_malformed_token_a_server_exits_but_an_agent_retries(server: Node, make: Callable[[str], Node]) -> None:
     cut = f"K10{server.token[4:]}"
     done = make("b").run("server", "--node-ip=127.0.0.1", K3S_URL=server.url, K3S_TOKEN=cut)
     assert (done.returncode, "invalid token CA hash length" in done.stderr) == (1, True)
@@ -330,7 +330,9 @@ def test_a_kubelet_may_read_its_own_node_and_no_other(server: Node, make: Callab
             connection.close()
 
 
-def test_a_second_server_with_another_critical_setting_is_refused(server: Node, make: Callable[[str], Node]) -> None:
+def test_a_second_server_with_a_different_critical_setting_is_refused(
+    server: Node, make: Callable[[str], Node]
+) -> None:
     other = ["--cluster-cidr=10.52.0.0/16", "--disable=servicelb", "--flannel-backend=vxlan"]
     done = make("b").run("server", "--node-ip=127.0.0.1", *other, K3S_URL=server.url, K3S_TOKEN="secret-token")
     assert "critical configuration value mismatch between servers" in done.stderr
@@ -431,9 +433,7 @@ def test_a_rotated_token_takes_effect_when_the_server_restarts(server: Node, mak
     agent.wait("not authorized")
 
 
-def test_after_token_rotation_only_the_rotating_server_restarts_without_a_token_flag(
-    server: Node, second: Node
-) -> None:
+def test_after_a_token_rotation_other_servers_need_the_token_flag_to_restart(server: Node, second: Node) -> None:
     server.run("token", "rotate", f"--server={server.url}")
     assert len(server.token.rpartition(":")[2]) == 32
     started_again(server)

@@ -64,7 +64,7 @@ def test_a_cordon_is_replicated_and_is_cleared_when_the_node_is_deleted(stores: 
     assert [node["unschedulable"] for _, node, _ in two.nodes(10.0)] == [False]
 
 
-def test_a_removed_member_learns_of_its_removal_and_can_rejoin(stores: tuple[Store, Store]) -> None:
+def test_a_removed_etcd_member_learns_of_its_removal_and_can_rejoin(stores: tuple[Store, Store]) -> None:
     one, two = stores
     one.remove_member("b")
     one.merge(two.copy())

@@ -42,7 +42,7 @@ def test_the_trace_hash_is_equal_for_one_seed_and_differs_between_seeds() -> Non
     assert fingerprint(1) == fingerprint(1) != fingerprint(2)
 
 
-def test_a_partition_drops_packets_both_ways_and_a_blocked_link_one_way() -> None:
+def test_a_partition_drops_packets_in_both_directions_but_a_blocked_link_in_one() -> None:
     world, one, other = pair()
     world.part([one], [other])
     assert not world.network.carries(one.address, other.address)
