@@ -129,7 +129,7 @@ class _Endpoint:
             self._control,
             {name: _unquote(text) for name, text in request.path_params.items()},
             dict(request.query_params),
-            await _read(request) if operation.takes_body else b"",
+            await _read(request, operation.max_body or MAX_REQUEST_BODY) if operation.takes_body else b"",
             self._stopping,
             is_remote=is_remote(request),
         )
@@ -150,25 +150,25 @@ def _unquote(segment: str) -> str:
         raise Refusal(400, "bad_path", f"the path segment {segment!r} is not UTF-8") from None
 
 
-async def _read(request: Request) -> bytes:
+async def _read(request: Request, limit: int = MAX_REQUEST_BODY) -> bytes:
     """Read the request body. Raises Refusal if it is too slow or too large; Content-Length is checked first."""
     announced = request.headers.get("content-length", "0")
-    if len(announced) > 9 or int(announced) > MAX_REQUEST_BODY:
-        _refuse_size()
+    if len(announced) > 9 or int(announced) > limit:
+        _refuse_size(limit)
     body = bytearray()
     try:
         async with asyncio.timeout(SLOW_WRITER):
             async for chunk in request.stream():
                 body += chunk
-                if len(body) > MAX_REQUEST_BODY:
-                    _refuse_size()
+                if len(body) > limit:
+                    _refuse_size(limit)
     except TimeoutError:
         raise Refusal(408, "slow", f"the body did not arrive within {SLOW_WRITER:.0f} s") from None
     return bytes(body)
 
 
-def _refuse_size() -> NoReturn:
-    raise Refusal(413, "too_large", f"the body is larger than {MAX_REQUEST_BODY} bytes")
+def _refuse_size(limit: int = MAX_REQUEST_BODY) -> NoReturn:
+    raise Refusal(413, "too_large", f"the body is larger than {limit} bytes")
 
 
 async def _no_route(request: Request, error: Exception) -> Response:

@@ -62,6 +62,7 @@ class Route:
     is_secret: bool = False
     media: str = "application/json"
     is_static: bool = field(default=False, kw_only=True)  # a file of a web page: needs no token, not in openapi.json
+    max_body: int | None = field(default=None, kw_only=True)  # bytes of the request body, instead of 64 KiB
 
     @property
     def takes_body(self) -> bool:

@@ -151,6 +151,13 @@ def test_a_second_host_header_with_a_foreign_name_is_refused() -> None:
         Authenticator("t", Path("f")).check_origin(headers)
 
 
+def test_a_route_can_accept_a_larger_body_than_the_others(agent: ServedNode) -> None:
+    path = f"/api/v1/blobs/{'0' * 64}"
+    assert agent.ask("PUT", path, b" " * (1 << 20)).status != 413
+    head = f"PUT {path} HTTP/1.1\r\nHost: x\r\nContent-Length: {(1 << 20) + 1}\r\n\r\n".encode()
+    assert b" 413 " in _exchange(agent, head, tcp=False).splitlines()[0]
+
+
 def test_an_oversized_body_is_refused_with_or_without_content_length(agent: ServedNode) -> None:
     announced = agent.ask("PUT", "/api/v1/ledger/b/k", b'"' + b"x" * MAX_REQUEST_BODY + b'"')
     assert (announced.status, announced.code) == (413, "too_large")

@@ -141,5 +141,5 @@ ROUTES = (
     Route("GET", "/api/v1/blobs/{sha256}", _download, "A file on this node", is_secret=True, media=_BYTES),
     Route("POST", "/api/v1/blobs/{sha256}/fetch", _fetch_blob, "Fetch a file to this node", Document, Document),
     Route("GET", "/api/v1/inventory", _inventory, "What each machine runs, by peer ID", Document),
-    Route("PUT", "/api/v1/blobs/{sha256}", _upload, "Upload a piece of a file", Document, Document),
+    Route("PUT", "/api/v1/blobs/{sha256}", _upload, "Upload a piece of a file", Document, Document, max_body=1 << 20),
 )

@@ -21,8 +21,8 @@ from kairos_fleet.blobs.store import Blob
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import commit, file_digest, private
 
-PIECE = 45_000
-"""Bytes per upload request. In base64, they must fit into the 64 KiB of a request body."""
+PIECE = 750_000
+"""Bytes per upload request. In base64, they must fit into the 1 MiB that the route accepts."""
 
 _FIND_KEY = "Name the key's file in $KAIROS_OPERATOR_KEY, or type its recovery phrase into: kairos operator recover"
 
