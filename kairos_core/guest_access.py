@@ -29,7 +29,7 @@ _RULE = re.compile(r"(?:\[(?P<ipv6>.+)\]|(?P<target>[^:]+)):(?P<ports>[^:/]+)(?:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AccessRule:
-    """A rule that lets a guest reach a target. Without ports, it allows all protocols; ports default to TCP and UDP."""
+    """A rule that lets a WireGuard client reach a target: with all protocols, or on ports (default: TCP and UDP)."""
 
     target: str | IPv4Network | IPv6Network
     ports: PortRanges | None = None
@@ -45,7 +45,7 @@ class AccessRule:
 
 @dataclass(frozen=True, slots=True)
 class GuestAccess:
-    """A VPN guest's access rules. `rules` is None if the guest is unrestricted, as when an older Kairos added it."""
+    """The access rules of a WireGuard client (guest). `rules` is None if the client is unrestricted."""
 
     rules: tuple[AccessRule, ...] | None = None
 
@@ -59,7 +59,7 @@ class GuestAccess:
 
     @classmethod
     def of(cls, guest: Mapping[str, Any]) -> GuestAccess:
-        """Read the access rules from a guest's `allow` field (ledger or signed order). Invalid rules allow nothing."""
+        """Read a WireGuard client's access rules from its `allow` field. Invalid rules allow nothing."""
         if "allow" not in guest:
             return cls()
         texts, rules = guest["allow"], []
@@ -70,7 +70,7 @@ class GuestAccess:
 
     @property
     def is_restricted(self) -> bool:
-        """Whether nodes must filter the guest's packets."""
+        """Whether nodes must filter the packets of this WireGuard client."""
         return self.rules is not None
 
     @property
@@ -84,7 +84,7 @@ class GuestAccess:
         return {"allow": self.texts} if self.is_restricted else {}
 
     def check_routes(self, routes: Iterable[str]) -> None:
-        """Raise ValueError if a restricted guest offers a default route: its packets could have any source address."""
+        """Raise ValueError if a restricted WireGuard client offers a default route: it could use any source address."""
         if self.is_restricted and any(route.endswith("/0") for route in routes):
             raise ValueError(
                 "a WireGuard guest with a default route cannot have access rules. Add --allow all, or remove that route"
@@ -92,13 +92,13 @@ class GuestAccess:
 
 
 def read_guests(entry: Mapping[str, Any]) -> dict[Any, Any]:
-    """Return all guests in a node's `vpn-peers` ledger entry, keyed by name. The guests are not validated."""
+    """Return the WireGuard clients (guests) in a node's `vpn-peers` ledger entry, by name, without validation."""
     groups = (entry.get(field) for field in ("peers", "restricted"))
     return {name: guest for group in groups if isinstance(group, Mapping) for name, guest in group.items()}
 
 
 def write_guests(guests: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
-    """Return the fields of a `vpn-peers` ledger entry that lists the given guests.
+    """Return the fields of a `vpn-peers` ledger entry that lists the given WireGuard clients (guests).
 
     Restricted guests have their own field. Versions that cannot enforce rules do not read it, and so do not serve them.
     """

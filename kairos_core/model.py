@@ -181,7 +181,7 @@ class Attachment:
     carries_pods: bool = False
 
     def merged(self, later: Attachment) -> Attachment:
-        """Return a copy of these network settings, with unset fields taken from `later` and the manifests of both."""
+        """Merge two sets of network settings: `later` fills in the unset fields, and the manifests are combined."""
         return Attachment(
             interface=self.interface or later.interface,
             made=self.made if self.interface else later.made,
@@ -223,7 +223,7 @@ class NodePlan:
     revocations: int = 0  # for masters: when it increases, the engine rotates the worker token if it can
 
     def check(self) -> None:
-        """Raise EngineError if no Kubernetes engine could run this engine plan, whatever its settings are."""
+        """Raise EngineError if this Kubernetes configuration is invalid for every engine."""
         if self.role is Role.NONE:
             raise EngineError(
                 "the engine plan has the role 'none', which runs no Kubernetes, so the plan cannot be applied. "

@@ -32,7 +32,7 @@ def is_within(prefix: Prefix, whole: Prefix) -> bool:
 
 
 def is_almost_default(prefix: Prefix) -> bool:
-    """Return True for a default route or a part of one, such as a VPN's 0.0.0.0/1. It is wider than any network."""
+    """Return True for a default route, or for a very wide part of one, such as a VPN's 0.0.0.0/1."""
     return prefix.prefixlen < (8 if prefix.version == 4 else 16)
 
 

@@ -153,7 +153,7 @@ class VpnSettings(Settings):
 
     @property
     def accepted(self) -> tuple[Prefix, ...]:
-        """The networks within which this node accepts routes. In `approved` mode, the agent filters routes first."""
+        """The networks within which this node accepts subnet routes. In `approved` mode, routes also need approval."""
         return DEFAULT_ROUTES if self.accept_routes == "approved" else self.accept_routes
 
     @property

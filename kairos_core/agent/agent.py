@@ -297,7 +297,7 @@ class Node:
         return [*works, self._dial_seeds(seeds, sessions)]
 
     async def _run_if_not_clone(self, work: Callable[[], Work]) -> None:
-        """Run a task only after clone detection has confirmed that this machine may use its node identity."""
+        """Run a task only after confirming that this machine is not a disk clone with another node's identity."""
         await self.twins.is_certain.wait()
         await work()
 

@@ -224,7 +224,7 @@ def guards_routes(config: Config) -> bool:
 
 
 def make_spec(config: Config, keyring: Keyring, durable: DurableState, kind: str, engine: Provider | None) -> Spec:
-    """Return this node's settings for role assignment. A node without an engine gets no role, and nobody awaits it."""
+    """Return this node's settings for role assignment. Without a Kubernetes engine, the election ignores the node."""
     p2p = network_block(config)
     token = parse_token(p2p.network_token.get_secret_value())
     automatic = p2p.auto.enabled

@@ -37,7 +37,7 @@ CHECK_INTERVAL = 30.0
 
 
 def port_filter_of(config: Config, plugins: PluginRegistry, previews: Iterable[tuple[NodePlan, Preview]]) -> PortFilter:
-    """Return the firewall's port filter for the engine plans, even if `p2p.vpn.firewall` is off. Raises KairosError."""
+    """Return the filter for Kubernetes' ports, even if `p2p.vpn.firewall` is off. Raises KairosError."""
     p2p, listed = network_block(config), list(previews)
     offers = plugins.select(Kind.NETWORK, selected_names(Kind.NETWORK, config, p2p, plugins))
     overlays = (offer for offer in offers if feature_of(offer) == "overlay" and is_used_by_kubernetes(offer, p2p))

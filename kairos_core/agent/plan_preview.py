@@ -38,7 +38,7 @@ def possible_roles(config: Config, plugins: PluginRegistry) -> tuple[Role, ...]:
 def preview_roles(
     config: Config, plugins: PluginRegistry, roles: Iterable[Role]
 ) -> tuple[tuple[NodePlan, Preview], ...]:
-    """Return the engine plan and its preview for each possible role except `none`. Raises PluginError, EngineError."""
+    """Preview the Kubernetes configuration of each possible role except `none`. Raises PluginError, EngineError."""
     offer = engine_offer(config, plugins)
     if offer is None:
         raise PluginError(
@@ -49,7 +49,7 @@ def preview_roles(
 
 
 def plans_of(config: Config, plugins: PluginRegistry, roles: Iterable[Role]) -> tuple[NodePlan, ...]:
-    """Return the engine plan for each role that this machine can get, except `none`. Raises PluginError."""
+    """Return the Kubernetes configuration for each possible role except `none`. Raises PluginError."""
     attachment = preview_attachment(config, plugins)
     return tuple(plan_of(config, role, attachment) for role in roles if role is not Role.NONE)
 
@@ -64,7 +64,7 @@ def preview_attachment(config: Config, plugins: PluginRegistry) -> Attachment:
 
 
 def plan_of(config: Config, role: Role, attachment: Attachment) -> NodePlan:
-    """Return the engine plan for a role. Values from other machines appear as placeholders in brackets."""
+    """Return the Kubernetes configuration for a role. Values from other machines are placeholders in brackets."""
     p2p = network_block(config)
     database = p2p.auto.ha.external_db
     joins = role in (Role.HA, Role.WORKER) and p2p.auto.enabled

@@ -154,7 +154,7 @@ class ElectionFile:
         self._file, self._marker = file, marker
 
     def load(self) -> DurableState:
-        """Return the saved election state. On the agent's first start, return a new state with a random incarnation id.
+        """Return the saved election state. On the agent's first start, return a new state with a random disk ID.
 
         If the file is missing although this machine took part before, the state requires voter recovery. Raises
         StoreError.

@@ -118,7 +118,7 @@ class TunnelMeter:
         self._counters: dict[tuple[str, str], tuple[int, int]] = {}
 
     def read(self, states: Mapping[str, Mapping[str, Any]]) -> dict[str, dict[str, Traffic]]:
-        """Return the tunnel traffic by network plugin and peer ID. All VPN guests are counted under the key ""."""
+        """Return the tunnel traffic by network plugin and peer ID. WireGuard clients (guests) share the empty key."""
         before, self._counters = self._counters, {}
         for network, state in states.items():
             for member in members_of(state):

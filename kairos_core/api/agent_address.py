@@ -74,7 +74,7 @@ def find_endpoints(explicit: str | None, environment: Mapping[str, str]) -> tupl
 
 
 def user_run_directory(environment: Mapping[str, str]) -> Path | None:
-    """Return the socket directory for a bridge that runs without root, or None if the user has no runtime directory.
+    """Return the socket directory for `kairos bridge` without root; None if the user has no runtime directory.
 
     Source: XDG Base Directory Specification, which calls a relative path invalid.
     """

@@ -10,7 +10,7 @@ from kairos_core.api.schema import shape
 
 @shape(title="Member")
 class MemberShape:
-    """A member that would get the next network secret. `is_new` is True if no rotation or approval included it yet."""
+    """A member that would get the next network secret. `is_new` is True if no signed order has included it yet."""
 
     peer: str
     name: str

@@ -77,7 +77,7 @@ class SubjectShape:
 
 @shape(title="ClusterChange", extra="forbid")
 class ClusterChange:
-    """The changes in the generation that follows generation `after`. Nodes are given by name or peer id.
+    """A request to restore, pause or add masters to a cluster at generation `after`. Nodes are names or peer IDs.
 
     `restore` becomes the only master, with the snapshot that a job offers as `origin`. The nodes in `add` become
     additional masters. `pause` stops all API servers until the next generation.

@@ -163,7 +163,7 @@ def _p2p(given: dict[str, Any]) -> Iterator[tuple[str, Any]]:
 
 
 def _subnet_in(token: str) -> str:
-    """Return the VPN's address pool that a token from `kairos create-config` names, or ""."""
+    """Return the VPN address pool that `kairos create-config` has stored in the token, or "" if there is none."""
     from kairos_core.crypto.token import parse_token
     from kairos_core.errors import ConfigError
 

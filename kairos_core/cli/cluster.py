@@ -18,7 +18,7 @@ Do this only if the master is permanently lost and has no backup. To keep the da
 
 
 class _ClusterGroup(click.Group):
-    """Also has the commands that plugins register as `cluster.NAME`."""
+    """The command group `kairos cluster`, including the subcommands that plugins register as `cluster.NAME`."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         from kairos_core.cli.plugin_commands import plugin_command_names

@@ -17,7 +17,7 @@ SEALING_TIMEOUT, POLL_INTERVAL = 15.0, 0.1
 
 
 def fetch_granted(client: ApiClient, query: Mapping[str, str] | None = None) -> str | None:
-    """Grant `kairos bridge` the kubeconfig, and return it. Return None if a grant cannot help. Raises ControlError."""
+    """Sign a permission for `kairos bridge` and fetch the kubeconfig. None if that cannot help. Raises ControlError."""
     status, book = client.get("status"), read_book(client)
     me = status["me"]
     if book is None or me["kind"] != "operator" or not status["cluster_id"] or book.get(OPERATOR, me["peer"]):

@@ -23,7 +23,7 @@ BRIDGE_RUN = Path("/run/kairos-bridge")
 
 @dataclass(frozen=True, slots=True)
 class LocalAgent:
-    """The agent of this machine. `status` is None if it is stopped, or if this user may not ask it."""
+    """The agent of this machine. `status` is None if the agent is stopped, or if this user may not query it."""
 
     status: Mapping[str, Any] | None
 
@@ -45,7 +45,7 @@ class LocalAgent:
         return cls(None)
 
     def bridge_flags(self, p2p: Mapping[str, Any], sections: Collection[str]) -> dict[str, Any]:
-        """Return a bridge's settings: `p2p` from its flags, with a name, ports and an interface of its own."""
+        """Return the settings for `kairos bridge`, with a name, ports and an interface that differ from the agent's."""
         from kairos_core.config import plain_hostname
 
         own: dict[str, Any] = {"transport": {"port": 0}} if "p2p.transport" in sections else {}
@@ -67,7 +67,7 @@ class LocalAgent:
 
 
 def without_tunnel(config: Config) -> Config:
-    """Return a bridge's configuration without a VPN and DNS names, which the agent provides for the whole machine."""
+    """Turn off the VPN and DNS in the configuration of `kairos bridge`, because the local agent provides both."""
     from kairos_core.agent.assembly import network_block
 
     p2p = network_block(config)

@@ -86,7 +86,7 @@ def _find(signer: Signer, text: str) -> Subject:
 
 
 def _body(signer: Signer, subject: Subject) -> dict[str, Any]:
-    """Return the body of a revocation order. It is dated now (the agent's clock), or at the node's first revocation."""
+    """Return the body of a signed order that revokes a node. A repeated revocation keeps the date of the first."""
     at = subject.get("time", time.time())  # older agents do not report it
     if held := signer.book.get(REVOKE, subject["peer"]):
         at = min(at, revoked_at(held))
@@ -106,7 +106,7 @@ def _check(subject: Subject, *, force: bool) -> None:
 
 
 def _plan(signer: Signer, without: set[PeerId]) -> RotationPlan | None:
-    """Prepare a rotation of the network secret. Return None on failure, so an attacker cannot block the revocation."""
+    """Prepare a rotation of the network secret. Return None on failure, so that the revocation still goes ahead."""
     try:
         return plan_rotation(signer, without)
     except ControlError as error:

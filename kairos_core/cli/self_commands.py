@@ -1,4 +1,4 @@
-"""`kairos self`: tests this installation, and switches between the installed versions of the archive."""
+"""`kairos self`: tests this installation, and switches between the installed versions of Kairos."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def deactivate(context: click.Context, prefix: Path | None) -> None:
 
 @contextmanager
 def _versions(directory: Path | None, prefix: Path | None) -> Iterator[tuple[Versions, Path]]:
-    """Yield the machine's versions and the running tree. Converts OSError to ServiceError."""
+    """Yield the installed Kairos versions and the running version's directory. Turns OSError into ServiceError."""
     from kairos_core.install.versions import Versions, home_of, running_tree
 
     tree = running_tree()

@@ -125,11 +125,11 @@ class Signer:
         return dict(self.client.get("drafts", "nodes", node))
 
     def confirm(self, draft: Mapping[str, Any]) -> None:
-        """Send a signed order that confirms this cluster for its cluster generation. Raises ControlError."""
+        """Sign and send an order that declares this cluster to be the valid one. Raises ControlError."""
         self.send(self.sign(GENERATION, draft["subject"], unpack(b64decode(draft["body"]))))
 
     def confirm_undisputed(self) -> None:
-        """If all nodes are in one cluster, sign an order that confirms it, so a rival cannot block new machines.
+        """If all nodes are in one cluster, confirm it by a signed order, so no second cluster can block new nodes.
 
         The administrator did not request this order, so its serial decreases with time and is below those of `sign`. It
         therefore never replaces an earlier order, even one that an attacker withholds from the agent.

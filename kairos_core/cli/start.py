@@ -169,13 +169,13 @@ def operator_keys(config: Config) -> list[Identity]:
 
 
 def _print_dashboard_link(endpoint: str, token_file: Path) -> None:
-    """Print the dashboard's link if the API listens on TCP. The link has the API token, so only a terminal gets it."""
+    """Print the dashboard's link if the API listens on TCP. Print only to a terminal: the link has the API token."""
     if endpoint.startswith("http") and sys.stderr.isatty():
         print(f"Open {endpoint}/#token={token_file.read_text().strip()}", file=sys.stderr)
 
 
 def _wait_for_rejoin(state: Path, notifier: Notifier) -> None:
-    """Sleep while the `left` marker file exists. If the agent exited instead, the init system would restart it."""
+    """Sleep until `kairos join` lets this machine rejoin. If the agent exited, the init system would restart it."""
     from kairos_core.agent.state_directory import has_left, left_mark
 
     if not has_left(state):

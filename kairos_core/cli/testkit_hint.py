@@ -28,7 +28,7 @@ def missing_kit(needed_by: str) -> str:
 
 
 def _git_source() -> str | None:
-    """Return the git URL and commit from which kairos-core was installed, or None. PEP 610 keeps secrets out of it."""
+    """Return the git URL and commit from which kairos-core was installed, or None. The URL has no secrets (PEP 610)."""
     for core in distributions(name="kairos-core"):
         match json.loads(core.read_text("direct_url.json") or "{}"):
             case {"url": url, "vcs_info": {"vcs": "git", "commit_id": commit}}:

@@ -75,7 +75,7 @@ def create_config(interval: int, nodes: int | None, no_operator_key: bool, appro
 
 
 def new_cloud_config(nodes: int, avoid: Iterable[IPv4Network] = ()) -> str:
-    """Return what `kairos create-config --nodes` prints, and tell the user about the operator key as that does.
+    """Return a new cloud-config, and print the operator key notice, as `kairos create-config --nodes` does.
 
     The VPN subnet overlaps neither this machine's routes nor the networks in `avoid`. Raises ConfigError.
     """

@@ -1,1 +1,1 @@
-"""Decides what a node must do in its cluster: reads a view of the ledger and returns actions. No I/O."""
+"""Decides what a node must do in its cluster: reads the cluster state from the ledger and returns actions. No I/O."""

@@ -23,7 +23,7 @@ def capacity(pool: IPv4Network) -> int:
 
 
 def pool_for(nodes: int) -> IPv4Network:
-    """Return a VPN address pool with two addresses per node, leaving room for `kairos bridge`, guests and new nodes."""
+    """Return a VPN address pool with two addresses per node. The spare ones are for VPN clients and new nodes."""
     pool = DEFAULT_SUBNET
     while capacity(pool) < 2 * nodes:
         pool = pool.supernet()

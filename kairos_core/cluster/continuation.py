@@ -1,4 +1,4 @@
-"""Continues a cluster in a new generation: to restore it, to pause its API, or to give it more masters. No I/O.
+"""Changes an existing cluster without a new election: restores it, pauses its API, or adds masters. No I/O.
 
 Such a generation keeps the cluster ID, so workers keep their pods. It has no election: with an operator key it is a
 signed order; without one it is an entry in the bucket `continuations`, which any member may write and all repeat.
@@ -44,7 +44,7 @@ PAUSED = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Change:
-    """What an administrator wants to change in the next generation. An empty change ends a pause."""
+    """An administrator's change to a cluster: restore it, add masters, or pause its API. An empty change unpauses."""
 
     restore: tuple[PeerId, str] | None = None
     """The node that becomes the only master, and the origin of the snapshot that it restores."""
@@ -54,28 +54,28 @@ class Change:
 
 
 def has_current_data(decision: Decision, durable: DurableState) -> bool:
-    """Return True if this disk has the cluster's control plane, and no restore has replaced its data since."""
+    """Return True if this node's disk has the cluster's control plane data, and no restore has superseded it."""
     return durable.served == decision.cluster_id and durable.origin == decision.origin
 
 
 def is_outdated(decision: Decision, durable: DurableState) -> bool:
-    """Return True if this disk has a control plane of the cluster whose data a restore has replaced."""
+    """Return True if this node's disk has control plane data from before the cluster's latest restore."""
     return durable.served == decision.cluster_id and durable.origin != decision.origin
 
 
 def must_restore(decision: Decision, durable: DurableState) -> bool:
-    """Return True if the first master of a continued cluster lacks the data, and so would start an empty cluster."""
+    """Return True if the first master of an existing cluster lacks the data, and so would start an empty cluster."""
     return decision.continues is not None and not has_current_data(decision, durable)
 
 
 def withdrawn_secrets(view: View, decision: Decision) -> list[Publication]:
-    """Return the deletions of an outdated master's secrets, which nodes would read again once it is a master."""
+    """Return ledger deletions for an outdated master's secrets, so that nodes never use these secrets again."""
     names = (SERVER_TOKEN, WORKER_TOKEN, JOIN_TOKEN, KUBECONFIG)
     return [Publication(buckets.SECRETS, f"{decision.cluster_id}/{name}/{view.me}", None) for name in names]
 
 
 def draft(view: View, decision: Decision, change: Change, serial: int) -> Decision:
-    """Return the next generation of a cluster. Of two with the same number, the one with the higher `serial` wins.
+    """Return the cluster's description with the change applied. If two changes compete, the higher `serial` wins.
 
     Raises ControlError if a node could not take its new role.
     """
@@ -109,7 +109,7 @@ def draft(view: View, decision: Decision, change: Change, serial: int) -> Decisi
 
 
 def _current_masters(view: View, decision: Decision) -> list[PeerId]:
-    """Return the masters, beginning with the one that is first master in the next generation. Raises ControlError."""
+    """Return the cluster's masters, beginning with the one that will be the first master. Raises ControlError."""
     masters = roles.masters(view, decision)
     listed = [peer for peer in dict.fromkeys((decision.init, *roles.ha_masters(view, decision))) if peer in masters]
     is_kept = decision.init not in roles.assigned(view, decision).expelled
@@ -135,7 +135,7 @@ def _check_can_be_master(view: View, decision: Decision, peer: PeerId) -> None:
 
 
 def _check_versions(view: View, decision: Decision, following: Decision) -> None:
-    """Raise ControlError if an online node is too old for its part.
+    """Raise ControlError if an online node runs a Kairos version that is too old for this change to the cluster.
 
     An old master would create an empty cluster, or keep serving outdated data. An old worker follows a signed order,
     but does not read the bucket `continuations`.

@@ -129,7 +129,7 @@ def _since(before: float | None, moment: Moment) -> float:
 def _generation(
     view: View, spec: Spec, local: LocalState, decision: Decision | None, moment: Moment
 ) -> tuple[tuple[Publication, ...], float]:
-    """Return the ledger entry with this node's vote for a cluster generation, and the time of the next check.
+    """Return this node's ledger vote on keeping or replacing the cluster, and the time of the next check.
 
     Every node republishes a later generation, so that it outlives the entry of its first author.
     """
@@ -152,7 +152,7 @@ def _generation(
 
 
 def _follow(base: Actions, view: View, spec: Spec, decision: Decision, moment: Moment) -> Actions:
-    """Return the actions to join the elected cluster, or to fence this node if a rival cluster takes precedence."""
+    """Return the actions to join the elected cluster, or to block joins if a second cluster takes precedence."""
     durable = base.local.durable
     if durable.runs != decision.cluster_id and is_disputed(view, decision):
         return replace(base, phase="waiting", message=DISPUTED)
@@ -173,7 +173,7 @@ def _follow(base: Actions, view: View, spec: Spec, decision: Decision, moment: M
 
 
 def _fence(base: Actions, view: View, rival: Decision) -> Actions:
-    """Fence this node of a losing cluster: Kubernetes keeps running, no node may join, and the status shows the fix."""
+    """Isolate this node after a split brain: Kubernetes keeps running, no node may join, the status shows the fix."""
     assert base.decision is not None
     ours = base.decision.cluster_id
     publish = [p for p in base.publish if p.bucket not in (buckets.CLUSTERS, buckets.ASSIGNMENTS)]
@@ -211,7 +211,7 @@ def _take_role(base: Actions, view: View, spec: Spec, decision: Decision, moment
 
 
 def _restore(base: Actions, view: View, spec: Spec, decision: Decision) -> Actions:
-    """Make the first master restore its snapshot. It gets no engine plan until it has saved that this is done."""
+    """Make the first master restore its snapshot. Kubernetes starts only after the node has saved that result."""
     local, cluster_id = base.local, decision.cluster_id
     failure = local.engine if local.engine.state is EngineState.FAILED else None
     base = replace(base, local=replace(local, engine=failure or EngineStatus(EngineState.STARTING)))
@@ -262,7 +262,7 @@ def _start(base: Actions, view: View, spec: Spec, decision: Decision, moment: Mo
 
 
 def _wait_for_earlier_masters(base: Actions, view: View, decision: Decision, moment: Moment) -> Actions:
-    """Make additional masters join one at a time, as etcd requires; wait TURN seconds at most."""
+    """Make additional masters join one at a time, as etcd requires. The wait is limited to TURN seconds."""
     before = [view.nodes[peer].name for peer in roles.joining_before(view, decision, view.me) if peer in view.nodes]
     since = moment.now if base.local.queued is None else base.local.queued
     if not before or moment.now >= since + TURN:

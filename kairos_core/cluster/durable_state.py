@@ -46,7 +46,7 @@ class DurableState:
 
     @classmethod
     def after_loss(cls, incarnation: str) -> DurableState:
-        """Return the initial state of a voter that lost its Paxos promises. It may vote only after voter recovery."""
+        """Return the initial state of a node that lost its Paxos promises. It must recover them before it votes."""
         return cls(incarnation, Ballots(recovery=Recovery()), generation=0)
 
     @property
@@ -56,7 +56,7 @@ class DurableState:
 
 
 def in_generation(durable: DurableState, generation: int) -> DurableState:
-    """Return the node's state for a new cluster generation, without earlier ballots or intent to create a cluster.
+    """Return the node's state for a new election (cluster generation), without its earlier votes and intentions.
 
     The node never votes or initialises in those again. The cluster on its disk stays until it joins another.
     """
@@ -70,7 +70,7 @@ def in_generation(durable: DurableState, generation: int) -> DurableState:
 
 
 def forgotten(durable: DurableState, published_incarnation: str) -> DurableState:
-    """Return the node's state, with voter recovery started if the ledger shows that its disk was replaced.
+    """Return the node's state. If the ledger shows that the node's disk was replaced, start recovering its votes.
 
     With a fresh election file the promises of the earlier disk are lost, and the node must recover. Otherwise the state
     does not change.
@@ -86,7 +86,7 @@ def _new_incarnation(draw: Callable[[], float]) -> str:
 
 
 def fenced_off(before: DurableState, after: DurableState, draw: Callable[[], float]) -> DurableState:
-    """Assign a new disk ID (incarnation) when voter recovery starts, so that the node never creates a cluster twice.
+    """Give a node that lost its votes a new disk ID (incarnation), so that it never creates a cluster twice.
 
     A node that still has its intent keeps its incarnation, and continues with the cluster on its disk.
     """

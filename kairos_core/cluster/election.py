@@ -126,7 +126,7 @@ def _with_late_vote(view: View, rules: Rules, ballots: Ballots) -> Ballots:
 
 
 def is_stranded(view: View, rules: Rules) -> bool:
-    """Return True if a voter that lost its promises cannot recover, because too few other voters exist.
+    """Return True if this node has lost its Paxos state and cannot recover it, because too few other voters exist.
 
     This happens when the quorum needs every voter, such as two of two.
     """

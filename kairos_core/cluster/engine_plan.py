@@ -1,4 +1,4 @@
-"""Builds a node's engine plan, and chooses the join tokens in it. No I/O."""
+"""Builds a node's desired Kubernetes configuration (the engine plan), and chooses its join tokens. No I/O."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kairos_core.settings import SecretStr
 
 
 def with_plan(base: Actions, view: View, spec: Spec, decision: Decision, join: Join | None) -> Actions:
-    """Add the engine plan for this node's role to the actions. `join` is None for the first master."""
+    """Add this node's Kubernetes configuration (engine plan) to the actions. `join` is None on the first master."""
     attachment, role = base.local.attachment, base.role
     assert attachment is not None
     assert role is not None

@@ -22,7 +22,7 @@ DISPUTED = f"members claim different clusters. Confirm yours by naming a node th
 
 
 def is_disputed(view: View, decision: Decision) -> bool:
-    """Return True if members disagree about the elected cluster, and no signed order has confirmed a cluster yet."""
+    """Return True if members disagree on which cluster was elected, and the administrator has not confirmed one."""
     is_open = view.mandate is not None and view.confirmed is None
     return is_open and any(claim != decision for claim in view.claims.values())
 

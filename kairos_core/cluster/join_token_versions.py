@@ -52,7 +52,7 @@ def own_token(text: SecretStr, before: JoinToken | None, others: Iterable[JoinTo
 
 
 def newest(tokens: Mapping[PeerId, JoinToken], me: PeerId, init: PeerId) -> JoinToken | None:
-    """Return the most recently rotated join token. In a tie, prefer other masters' tokens, the first master's most."""
+    """Return the most recently rotated join token. In a tie, prefer the first master's, then another master's."""
     if not tokens:
         return None
     return tokens[min(tokens, key=lambda peer: (-tokens[peer].rotation, peer == me, peer != init, peer))]

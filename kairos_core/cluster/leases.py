@@ -1,4 +1,4 @@
-"""Address leases: each node writes its own claims to the ledger, and all nodes compute the same holder of an address.
+"""Leases VPN addresses: each node requests addresses in the ledger, and all nodes compute the same winner.
 
 The key of a claim is `<address>/<peer id>`. If several peers claim one address, the best `Standing` wins, which is
 based on the election and on what other nodes have seen. A claim's own weight (epoch, renewals, hash) only breaks ties.
@@ -37,12 +37,12 @@ class Holding(NamedTuple):
 
     @property
     def key(self) -> str:
-        """The key of the claim in the ledger."""
+        """The ledger key under which this peer claims this VPN address."""
         return f"{self.address}/{self.peer}"
 
 
 class Standing(NamedTuple):
-    """The rank of a claim among competing claims to one VPN address. Ranks are compared field by field."""
+    """The priority of a node's claim to a VPN address that several nodes want. Compared field by field."""
 
     is_master: bool = False
     is_node: bool = True
@@ -152,7 +152,7 @@ def standings(
 def holders(
     claims: Iterable[Claim], pool: IPv4Network, support: Mapping[Holding, Standing] | None = None
 ) -> dict[IPv4Address, PeerId]:
-    """Return the holder of each claimed address in the pool. `support` gives the ranks of competing claims."""
+    """Return the peer that holds each claimed VPN address. `support` ranks the peers that claim the same address."""
 
     def rank(claim: Claim) -> tuple[Standing, tuple[int, int, bytes]]:
         return (support or {}).get(claim.holding, Standing()), claim.weight
@@ -166,7 +166,7 @@ def holders(
 
 
 def without_guests(held: Mapping[IPv4Address, PeerId], claims: Iterable[Claim]) -> dict[IPv4Address, PeerId]:
-    """Return the addresses that nodes lease for themselves, without those that they lease for guests."""
+    """Return the VPN addresses that nodes use themselves, without those leased for WireGuard clients (guests)."""
     guests = {(claim.address, claim.peer) for claim in claims if claim.guest}
     return {address: peer for address, peer in held.items() if (address, peer) not in guests}
 

@@ -14,7 +14,7 @@ from kairos_core.settings import SecretStr
 
 @dataclass(frozen=True, slots=True)
 class Restore:
-    """The restore of the snapshot with this origin. In a completed one, the plan has the snapshot's join tokens."""
+    """A snapshot restore; `origin` is its ID. After the restore, `plan` contains the snapshot's join tokens."""
 
     origin: str
     plan: NodePlan

@@ -67,7 +67,7 @@ def _reported_removed(view: View, decision: Decision, authors: Collection[PeerId
 
 
 def missing(view: View, decision: Decision) -> set[PeerId]:
-    """Return the unreachable masters, and the masters that came back after a failed removal but are not ready.
+    """Return the masters that are unreachable, or that returned after a failed removal and are not ready.
 
     The removal may have deleted such a master's etcd member before it failed; then it must be replaced.
     """
@@ -112,7 +112,7 @@ def last_request(view: View, durable: DurableState) -> Entry:
 
 
 def withdrawn(view: View, decision: Decision) -> tuple[Entry, ...]:
-    """Return the ledger deletions that withdraw a replaced master's requests to leave, once that node is a worker."""
+    """Return ledger deletions for the leave requests of a replaced master that has now become a worker."""
     asked = (place for place, departure in view.departures.items() if place[1] == view.me and departure.stays)
     entries = [(buckets.DEPARTURES, f"{cluster_id}/{peer}", None) for cluster_id, peer in asked]
     if view.me not in roles.masters(view, decision):

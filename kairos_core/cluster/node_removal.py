@@ -168,7 +168,7 @@ def _is_done(view: View, cluster_id: str, peer: PeerId, asked: Departure) -> boo
 
 
 def with_secrets_of(farewell: RemovalStatus, earlier: RemovalStatus | None) -> RemovalStatus:
-    """Copy the names of exposed Secrets from a node's earlier removal status, because the node's pods are now gone."""
+    """Copy the list of Secrets that a removed node could read from its earlier status, since its pods are gone."""
     lists = [each.secrets for each in (farewell, earlier) if each and each.secrets is not None]
     if not lists:
         return farewell

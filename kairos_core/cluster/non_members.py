@@ -13,7 +13,7 @@ from kairos_core.trust.secret_rotation import SecretRotation
 
 
 class NonMembers:
-    """Hides the ledger entries of non-members, using `PeerFilter`. Inactive until a network secret version exists."""
+    """Hides the ledger entries of peers that lack the network secret. Inactive until a signed order sets a secret."""
 
     def __init__(self, holder: SecretRotation, ledger: Ledger, screen: PeerFilter) -> None:
         self._rotation, self._ledger, self._filter = holder, ledger, screen

@@ -1,4 +1,4 @@
-"""Reads cluster settings from signed orders, and proposes a replacement cluster (a new generation). No I/O."""
+"""Reads cluster settings from the administrator's signed orders, and proposes a replacement cluster. No I/O."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs Paxos over the ledger to decide, once per cluster generation, which node initialises the cluster.
+"""Runs Paxos over the ledger to elect the node that initialises a new cluster (the first master).
 
 Every message is an entry that one node writes and that only grows, so gossip may lose, repeat and reorder them:
 
@@ -60,14 +60,14 @@ class Ballot:
 
 @dataclass(frozen=True, slots=True)
 class Continuation:
-    """Marks a generation that continues the previous cluster instead of creating one; see `continuation`."""
+    """Marks a cluster change, such as a restore, that keeps the existing cluster instead of electing a new one."""
 
     origin: str = ""  # the ID of the latest restore; "" if the cluster was never restored
     is_paused: bool = False  # all API servers are stopped
 
     @classmethod
     def decode(cls, content: Mapping[str, Any]) -> Continuation:
-        """Decode a continuation from a ledger value. Raises ValueError, KeyError or TypeError."""
+        """Decode a cluster's restore ID and pause flag from a ledger value. Raises ValueError, KeyError, TypeError."""
         origin = content["origin"]
         if not (isinstance(origin, str) and len(origin) <= 64 and (origin.isalnum() or not origin)):
             raise ValueError("the ID of a restore must have at most 64 letters and digits")
@@ -90,7 +90,7 @@ class Decision:
 
     @property
     def origin(self) -> str:
-        """The ID of the restore that the cluster's data comes from, or "" if it was never restored."""
+        """The ID of the cluster's most recent restore from a snapshot, or "" if it was never restored."""
         return self.continues.origin if self.continues else ""
 
     @property
@@ -239,5 +239,5 @@ def proven(registers: Mapping[PeerId, VoterRegister], quorum: int) -> list[tuple
 
 
 def read_quorum(quorum: int, voters: int) -> int:
-    """Return how many voters a Paxos proposer must hear from to reach at least one member of every possible quorum."""
+    """Return how many voters a Paxos proposer must hear from, so that they overlap with every possible quorum."""
     return max(quorum, voters - quorum + 1)

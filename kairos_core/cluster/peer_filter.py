@@ -34,7 +34,7 @@ class PeerFilter:
         return self.hidden != before
 
     def entries(self, entries: Iterable[Entry]) -> Iterable[Entry]:
-        """Filter out the ledger entries of hidden peers. Shared (`lww`) entries stay, unless `is_revoked_value`."""
+        """Filter out the ledger entries of hidden peers. Shared entries stay, except values from revoked machines."""
         if not self.hidden:
             return entries
         return (

@@ -50,7 +50,7 @@ def authorized_view(view: View, decision: Decision | None) -> View:
 
 
 def following_confirmed_cluster(local: LocalState, view: View) -> LocalState:
-    """Switch the local state to the cluster that a signed order confirms, unless this node runs a different cluster."""
+    """Switch this node to the cluster that the administrator has confirmed, unless the node runs another cluster."""
     durable, confirmed = local.durable, view.confirmed
     decided = durable.ballots.decided
     if confirmed is None or confirmed == decided or confirmed.generation != durable.generation:
@@ -70,7 +70,7 @@ def leaving_if_revoked(local: LocalState, view: View) -> LocalState:
 
 
 def operators(view: View) -> frozenset[PeerId]:
-    """Return the `kairos bridge` peers that get the kubeconfig: those with a grant, or all without an operator key."""
+    """Return the `kairos bridge` peers that get the kubeconfig. If an operator key is set, they need a signed grant."""
     if view.mandate is not None:
         return view.mandate.operators
     return frozenset(peer for peer, node in view.nodes.items() if node.kind == "operator")
@@ -96,7 +96,7 @@ def is_served(view: View, decision: Decision | None) -> bool:
 
 
 def generation_to_support(view: View, decision: Decision | None, unserved: float | None, outage: float) -> int:
-    """Return the cluster generation that this node votes for. It votes for a requested one only after an outage.
+    """Return the cluster generation number to vote for. A node votes to replace its cluster only after an outage.
 
     `unserved` is the seconds without a ready master. Without a decision there is nothing to lose, so the wait is only
     SETTLE, the time that a new node needs to learn of an existing cluster.

@@ -35,7 +35,7 @@ class Assignment:
 
 
 def order(peers: Iterable[PeerId], generation: int) -> list[PeerId]:
-    """Sort peers by a hash that changes with each cluster generation, so that no machine is always first."""
+    """Sort peers by a hash that differs for each new cluster, so that no machine is always first."""
     return sorted(peers, key=lambda peer: _rank(peer.public_key, generation))
 
 
@@ -45,7 +45,7 @@ def _rank(public_key: bytes, generation: int) -> bytes:
 
 
 def initialisers(view: View, generation: int) -> list[PeerId]:
-    """Rank the nodes that may become first master. Nodes with no set role qualify only if none is set to master.
+    """Rank the candidates for first master. If no node has the role master, nodes without a set role qualify.
 
     The site with the most machines comes first, because the other masters are chosen from the same site.
     """
@@ -65,7 +65,7 @@ def first_ha(view: View, init: PeerId, wanted: int, generation: int) -> tuple[Pe
 
 
 def _nearest(view: View, peers: Sequence[PeerId], master: PeerId) -> list[PeerId]:
-    """Put the nodes at a master's site first, because etcd is only as fast as the links between most masters."""
+    """Sort nodes so that those at a master's site come first, because etcd needs fast links between masters."""
     home = view.nodes[master].site if master in view.nodes else ""
     return sorted(peers, key=lambda peer: view.nodes[peer].site != home) if home else list(peers)
 
@@ -178,7 +178,7 @@ def is_first_come(view: View, decision: Decision) -> bool:
 def _fill_by_orders(
     kept: tuple[PeerId, ...], view: View, decision: Decision, others: Sequence[PeerId], wanted: int
 ) -> tuple[PeerId, ...]:
-    """Fill vacant master positions with the nodes named in signed orders, even workers; see `is_first_come`."""
+    """Fill vacant master positions with the nodes that the administrator's signed orders name, even workers."""
     assert view.mandate is not None
     named = list(filter(view.mandate.may_lead, others))
     full = _fill(kept, view, named, wanted, decision.cluster_id)

@@ -164,7 +164,7 @@ class View:
 
     @property
     def confirmed(self) -> Decision | None:
-        """The cluster that a signed order or a continuation has set for the current generation, if any."""
+        """The cluster that is set without an election, by a signed order or a change such as a restore; else None."""
         cluster = self.mandate.cluster if self.mandate else self.continued
         return cluster if cluster and cluster.generation == self.generation else None
 

@@ -49,7 +49,7 @@ EVER = float("inf")
 
 @dataclass(frozen=True, slots=True)
 class Electorate:
-    """Defines who may start a new cluster generation: a quorum of members, or any one master.
+    """Defines who may replace the cluster with a new one: a quorum of members, or any one master.
 
     With an `OrderedState` (the network has an operator key), only signed orders start generations and set roles.
     """
@@ -147,7 +147,7 @@ class ViewBuilder:
         return stale
 
     def _latest(self, least: int, electorate: Electorate) -> int:
-        """Return the current cluster generation. The result is never below `least`, which this node has reached."""
+        """Return the cluster's generation number (at least `least`). It grows if the cluster is replaced or changed."""
         if mandate := electorate.mandate:
             return max(1, least, mandate.cluster.generation if mandate.cluster else 1)
         asked = {peer: number for peer, number in self._asked.items() if number <= least + GENERATION_REACH}
@@ -216,7 +216,7 @@ class ViewBuilder:
 
 
 def _continuation_rank(decision: Decision) -> tuple[int, int, bytes]:
-    """Return the sort key by which all nodes choose the same one of several continuations."""
+    """Return the sort key for competing cluster changes, such as two restores, so that all nodes pick the same one."""
     return decision.generation, decision.round, pack(decision.encode())
 
 

@@ -46,7 +46,7 @@ def is_outranked(state: Ballots, published: VoterRegister | None) -> bool:
 def recover(
     me: PeerId, state: Ballots, registers: Mapping[PeerId, VoterRegister], seen: Iterable[Ballot], enough: int
 ) -> Ballots:
-    """Run one step of voter recovery and return the new state. Publish the state's ballot as a Paxos prepare.
+    """Run one step of recovering lost Paxos votes. The caller must publish the returned ballot as a Paxos prepare.
 
     `registers` are those in the ledger; `enough` is the read quorum.
     """

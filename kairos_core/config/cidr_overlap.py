@@ -16,7 +16,7 @@ Network: TypeAlias = IPv4Network | IPv6Network
 
 @dataclass(frozen=True, slots=True)
 class KubernetesRange:
-    """A pod or service CIDR of Kubernetes. The field `who` says which; `way_out` names the setting that changes it."""
+    """A pod or service CIDR of Kubernetes. `who` says which of the two; `way_out` is the setting that changes it."""
 
     engine: str
     who: str

@@ -40,7 +40,7 @@ def apply_edgevpn_env(tree: Migration) -> None:
 
 
 def _apply_dht(tree: Migration, node: YamlNode) -> str:
-    """Apply `EDGEVPNDHT`, and return why it has no effect, if so. Either this or `disable_dht` turns the DHT off."""
+    """Turn the DHT off if `EDGEVPNDHT` is false. If the variable has no effect, return the reason."""
     value, setting = (node.text or "").strip().lower(), tree.root.at(_DISABLE_DHT)
     if value in _FALSE or node.value is False:
         tree.root = with_node(tree.root, _DISABLE_DHT, replace(node, value=True, text="true"))

@@ -33,7 +33,7 @@ _TEXT = (
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Key:
-    """Describes one key of a settings model: the type of its value, and whether a repr may show the value."""
+    """One key of a settings model: the type of its value, and whether the value may be displayed."""
 
     annotation: Any
     repr: bool

@@ -61,7 +61,7 @@ def _move(tree: Migration, old: Path, new: Path) -> None:
 
 
 class _Block:
-    """Migrates a deprecated configuration block: its keys move to `p2p`, except installer and add-on (bundle) keys."""
+    """Moves the keys of a deprecated configuration block to `p2p`. Keys for the installer and for add-ons stay."""
 
     def __init__(self, tree: Migration, name: str, node: YamlNode) -> None:
         self._tree, self._name, self._node = tree, name, node

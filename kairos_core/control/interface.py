@@ -129,13 +129,13 @@ class Control(ABC):
 
     @abstractmethod
     async def new_generation(self, *, force: bool = False) -> int:
-        """Abandon the cluster and start a new election. Save the request, and return the new cluster generation.
+        """Abandon the cluster and start a new election. Save the request; return the new cluster's generation number.
 
         Without `force`, raises ControlError while a master of the cluster is alive and ready.
         """
 
     async def continue_cluster(self, change: Change, *, after: int, dry_run: bool = False) -> Mapping[str, Any]:
-        """Draft the generation after `after`, which keeps the cluster and changes its masters. Raises ControlError.
+        """Draft a change to the cluster's masters. `after` is its current generation number. Raises ControlError.
 
         Without an operator key the generation begins now, unless `dry_run` is set. With one, the draft must be signed.
         """

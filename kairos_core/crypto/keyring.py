@@ -31,7 +31,7 @@ JOIN = "join"
 
 @dataclass(frozen=True, slots=True)
 class NetworkKey:
-    """The network's key for one epoch (key period). Its public name `label` is, for example, `e493827` or `join`.
+    """The network's encryption key for one period (epoch). `label` is its public name, such as `e493827` or `join`.
 
     After a rotation the label has a suffix (`e493827-5f0c21d9a6b3`): no two keys of a network share a label.
     """
@@ -108,7 +108,7 @@ class Keyring:
         )
 
     def accepted(self, unix_now: float) -> tuple[NetworkKey, ...]:
-        """Return the accepted keys in order of preference: current epoch, next epoch, previous epoch, join key."""
+        """Return the accepted keys, best first: those of the current, next and previous period, then the fixed key."""
         now = self.epoch(unix_now)
         keys = self._accepted.get(now)
         if keys is None:  # needed for each datagram, and constant for an epoch
@@ -119,7 +119,7 @@ class Keyring:
         return keys
 
     def key(self, epoch: int | None) -> NetworkKey:
-        """Return the key of the given epoch, or the time-independent join key if the epoch is None."""
+        """Return the key of the given rotation period (epoch). For None, return the fixed key used for joining."""
         if epoch is None:
             label, salt = JOIN, b"clock-free join"
         else:

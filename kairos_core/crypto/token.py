@@ -92,7 +92,7 @@ class Terms:
 
     @property
     def expected(self) -> int | None:
-        """The number of nodes that the election waits for: `nodes` if consistent with the quorum, else 2*quorum-1."""
+        """The number of nodes that the election waits for: `nodes`, or 2*quorum-1 if `nodes` contradicts the quorum."""
         if self.quorum is None or (self.nodes is not None and self.nodes // 2 + 1 == self.quorum):
             return self.nodes
         return 2 * self.quorum - 1

@@ -1,1 +1,1 @@
-"""What the engines share for snapshots: the formats of etcd and SQLite, and a snapshot's directory."""
+"""Snapshot code shared by the Kubernetes engines: the etcd and SQLite formats, and a snapshot's directory."""

@@ -59,7 +59,7 @@ class BoltFile:
 
     @property
     def size(self) -> int:
-        """The number of bytes in use. etcd allocates more than that."""
+        """The number of bytes that the database uses. The file is larger, because etcd allocates space in advance."""
         return self._meta.pages * self._meta.page_size
 
     def entries(self, bucket: bytes) -> Iterator[Entry]:
@@ -73,7 +73,7 @@ class BoltFile:
             raise ValueError("a page is damaged") from None
 
     def replace_buckets(self, buckets: Mapping[bytes, Mapping[bytes, bytes]]) -> None:
-        """Replace the content of small top-level buckets. Not atomic, so use it only on a copy."""
+        """Replace the content of small top-level bbolt buckets. This is not atomic, so use it only on a copy."""
         _write_root(self._file, self._meta, list(self._walk(self._read(self._meta.root), set())), buckets)
 
     def _meta_at(self, offset: int) -> _Meta | None:

@@ -17,7 +17,7 @@ def version_numbers(version: str) -> tuple[int, ...] | None:
 
 
 def check_restorable(snapshot: Snapshot, engine: str, installed: str | None) -> None:
-    """Raise EngineError unless this version of an engine can restore a snapshot. None checks only the engine.
+    """Raise EngineError if this engine cannot restore the snapshot. If the version is None, skip the version check.
 
     A restore on a newer version is an upgrade, which must not skip a minor version.
     Source: kubernetes.io, releases/version-skew-policy.

@@ -37,7 +37,7 @@ class SnapshotFiles:
     @classmethod
     @asynccontextmanager
     async def create(cls, directory: Path, kind: str) -> AsyncIterator[SnapshotFiles]:
-        """Begin a snapshot in a new or empty directory: add data and keys, then `finish`. A failure empties it."""
+        """Begin a snapshot in a new or empty directory. Add data and keys, then call `finish`. A failure empties it."""
         with datastore_errors("take a snapshot"):
             files = cls(directory, kind)
             await finish_in_thread(files._begin)
@@ -49,7 +49,7 @@ class SnapshotFiles:
 
     @classmethod
     async def verified(cls, directory: Path, snapshot: Snapshot) -> SnapshotFiles:
-        """Check that the files are complete, and contain the described cluster. Raises EngineError."""
+        """Open a snapshot, and verify that its files are complete and match its description. Raises EngineError."""
         try:
             with datastore_errors("restore this backup"):
                 if snapshot.kind not in _FORMATS:
@@ -61,23 +61,23 @@ class SnapshotFiles:
         return files
 
     async def add_database(self, database: Path) -> None:
-        """Add the data from the file of a SQLite database, which may be in use, or of a stopped etcd."""
+        """Add data to the snapshot from a database file: SQLite (even while in use), or that of a stopped etcd."""
         await finish_in_thread(sqlite.copy if self.kind == "sqlite" else etcd.copy_stopped, database, self._data)
 
     async def add_running_etcd(self, authority: Path, certificate: Path, key: Path) -> None:
-        """Add the data of the etcd on this machine, which admits this client certificate."""
+        """Add the data of this machine's running etcd to the snapshot, using the given client certificate."""
         context = ssl.create_default_context(cafile=authority)
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Kubernetes' authorities lack extensions that it demands
         context.load_cert_chain(certificate, key)
         await finish_in_thread(etcd.download, context, self._data)
 
     def add_etcd_snapshot(self, file: Path) -> None:
-        """Add the data by moving an etcd snapshot, which must be on the same file system."""
+        """Move an etcd snapshot file into the snapshot directory. Both must be on the same file system."""
         file.chmod(0o600)
         file.replace(self._data)
 
     def add_keys(self, base: Path, required: Iterable[str], optional: Iterable[str] = ()) -> None:
-        """Add small files by their paths below a directory."""
+        """Copy key files into the snapshot. Their paths are relative to the given directory."""
         for name in required:
             self.write(name, (base / name).read_bytes())
         for name in optional:
@@ -85,7 +85,7 @@ class SnapshotFiles:
                 self.write(name, (base / name).read_bytes())
 
     def write(self, name: str, content: bytes) -> None:
-        """Add a small file."""
+        """Write a small file into the snapshot."""
         _write_private(self._path(name), content)
 
     async def finish(self, engine: str, version: str, node_name: str) -> Snapshot:
@@ -104,7 +104,7 @@ class SnapshotFiles:
             raise ValueError(f"the backup lacks {', '.join(missing)}")
 
     def check_space(self, directory: Path, copies: int) -> None:
-        """Raise ValueError unless a directory, which need not exist yet, has room for copies of the data."""
+        """Raise ValueError if a directory lacks space for copies of the snapshot's data. It need not exist yet."""
         existing = next(path for path in (directory, *directory.parents) if path.exists())
         needed, free = copies * self._data.stat().st_size + SPARE_SPACE, shutil.disk_usage(existing).free
         if free < needed:
@@ -121,7 +121,7 @@ class SnapshotFiles:
         await finish_in_thread(sync_to_disk, target, target.parent)
 
     def export_keys(self, base: Path, names: Iterable[str]) -> list[Path]:
-        """Write those of the named files that the snapshot has below a directory, and return their paths."""
+        """Copy the named key files from the snapshot to a directory, skipping missing ones. Return the new paths."""
         found = {base / name: content for name in names if (content := self.read(name))}
         for path, content in found.items():
             _write_private(path, content)

@@ -26,7 +26,7 @@ async def finish_in_thread(work: Callable[P, T], *args: P.args, **kwargs: P.kwar
 
 @contextmanager
 def datastore_errors(action: str) -> Iterator[None]:
-    """Turn OSError, and ValueError for damaged data, into EngineError. `action` completes the word "cannot"."""
+    """Turn OSError and ValueError (damaged data) into an EngineError whose message says "cannot <action>"."""
     try:
         yield
     except OSError as error:

@@ -21,7 +21,7 @@ BUSY_TIMEOUT = 30.0
 
 
 def copy(database: Path, target: Path) -> None:
-    """Take a snapshot without blocking writers. A copy of the file would miss the writes in its write-ahead log."""
+    """Take a snapshot without blocking writers. A plain file copy would miss the data in the write-ahead log."""
     with _open(database, "mode=ro") as connection:
         connection.execute("SELECT MAX(id) FROM kine").fetchall()  # VACUUM alone does not notice a truncated file
         connection.execute("VACUUM INTO ?", (str(target),))

@@ -41,7 +41,7 @@ def uid_of(stored: bytes | None) -> str:
 
 
 def protobuf_field(message: bytes, wanted: int) -> bytes:
-    """Return a field of bytes, or b"". The message may have only such fields and integers. Raises ValueError."""
+    """Return a bytes field of a protobuf message, or b"". Supports only bytes and integers. Raises ValueError."""
     position = 0
     while position < len(message):
         tag, position = _varint(message, position)

@@ -37,7 +37,7 @@ class _Flow:
 def examine_forwarding(
     ruleset: Ruleset | None, vpn: VpnSettings | None, previews: Sequence[tuple[NodePlan, Preview]]
 ) -> Iterator[Finding]:
-    """Yield findings on the routes, sysctls and firewall rules that forwarded traffic needs, if there is any."""
+    """If this machine forwards traffic, check the required routes, sysctls and firewall rules, and yield findings."""
     flows: list[_Flow] = []
     for offered in vpn.offered if vpn else ():
         assert vpn is not None
@@ -67,7 +67,7 @@ def _sysctls(versions: set[int]) -> Iterator[Finding]:
 
 
 def _pod_flows(ranges: Sequence[str]) -> Iterator[_Flow]:
-    """Yield the traffic between this node's pods and another node's, once the kernel has routes to both."""
+    """Yield sample traffic flows between local and remote pods, if the kernel has routes to both."""
     routes = [each for each in netlink.routes() if each.kind == netlink.UNICAST]
     subnets = {each.own.network: each.interface for each in netlink.interface_addresses() if not each.is_lone}
     for whole in (ip_network(each, strict=False) for each in ranges):
@@ -94,7 +94,7 @@ def _host(network: Prefix) -> str:
 
 
 def _member(vpn: VpnSettings, offered: Prefix) -> str:
-    """Return a sample address of another node, in the IP version of an offered route."""
+    """Return a sample address of another node, with the same IP version as an advertised subnet route."""
     if offered.version == 4:
         return _host(vpn.pool)
     addresses = (each for each in netlink.interface_addresses() if each.interface == vpn.interface)

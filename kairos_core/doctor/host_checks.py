@@ -86,7 +86,7 @@ def look(documents: Sequence[Document], state: Path) -> MachineFacts:
 def examine_machine(
     machine: MachineFacts, config: Config, previews: Sequence[tuple[NodePlan, Preview]] = ()
 ) -> Iterator[Finding]:
-    """Run the core's checks on this machine and yield the findings. `previews` has an engine plan for each role."""
+    """Run the core's checks on this machine; yield the findings. `previews` has each role's Kubernetes settings."""
     yield _lan(machine)
     yield from _node_ip(machine, config, previews)
     yield _clock(machine)
@@ -160,7 +160,7 @@ def _discoveries(config: Config, plugins: PluginRegistry) -> Iterator[Finding]:
 
 
 def possible_previews(config: Config, plugins: PluginRegistry) -> tuple[tuple[NodePlan, Preview], ...]:
-    """Return the engine plan and its preview for each role that this machine may get; empty on an error."""
+    """Return the Kubernetes configuration and its preview for each possible role of this machine; empty on error."""
     try:
         return preview_roles(config, plugins, possible_roles(config, plugins))
     except KairosError:  # `examine_plugins` reports it
@@ -208,7 +208,7 @@ async def _health(engine: Engine) -> Finding | None:
 
 
 def _plans(config: Config, plugins: PluginRegistry) -> tuple[NodePlan, ...]:
-    """Return the engine plans for this machine's possible roles. Empty on an error, which another check reports."""
+    """Return the Kubernetes configuration for each possible role. Empty on an error, which another check reports."""
     try:
         return plans_of(config, plugins, possible_roles(config, plugins))
     except KairosError:
@@ -267,7 +267,7 @@ def _firewall(machine: MachineFacts, config: Config, previews: Sequence[tuple[No
 
 
 def _of_others(machine: MachineFacts) -> Sequence[Mapping[str, Any]] | None:
-    """Return the firewall rules without the tables of Kairos, which drop only what the configuration forbids."""
+    """Return the firewall rules of other software. Kairos' own rules drop only what the configuration forbids."""
     return machine.ruleset and [entry for entry in machine.ruleset if not is_of_kairos(entry)]
 
 

@@ -40,7 +40,7 @@ def lasting_directory(root: Path = Path("/")) -> str:
 
 
 def examine_image(files: Iterable[Path], root: Path = Path("/")) -> Iterator[Finding]:
-    """On an upstream Kairos image, report configuration files that a reboot erases or upstream's agent also reads."""
+    """On an upstream Kairos OS image, report configuration files that a reboot erases or that two agents read."""
     files = list(files)
     lost = [str(file) for file in files if os.path.isfile(root / _IN_MEMORY / _below(file, root / "etc"))]
     if lost:

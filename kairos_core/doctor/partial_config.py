@@ -18,14 +18,14 @@ from kairos_core.registry.registry import load_plugins
 
 @dataclass(frozen=True, slots=True)
 class SettingText:
-    """The value of a setting as one line of YAML, and the same for display, with `***` for secrets."""
+    """A setting's value as one line of YAML, and a copy for display in which secrets are replaced by `***`."""
 
     yaml: str = field(repr=False)
     shown: str
 
 
 def read_partial_config(file: Path) -> tuple[dict[tuple[str, ...], SettingText], list[str]]:
-    """Return the scalars and lists that a file sets, by their current names, and warnings. Raises ConfigError."""
+    """Return the settings in a cloud-config file (old key names updated), and warnings. Raises ConfigError."""
     base = ("the machine's own files", f"p2p: {{network_token: {format_token(new_token(secrets.choice))}}}")
     documents, sections = [base, *read_documents([file])], load_plugins().sections()
     settings, warnings = effective_settings(documents, sections)

@@ -33,7 +33,7 @@ def examine_routes(vpn: VpnSettings) -> Iterator[Finding]:
 
 
 def _diverted(vpn: VpnSettings, routes: Iterable[netlink.Route]) -> Iterator[netlink.Route | None]:
-    """Yield the kernel's routes that miss the VPN, for both ends of the pool and each part that another table has."""
+    """Look up sample addresses of the VPN pool in the kernel, and yield each route that bypasses the VPN."""
     own = {each.own.ip for each in netlink.interface_addresses()}
     inside = (each.destination for each in routes if each.table not in (netlink.MAIN_TABLE, netlink.LOCAL_TABLE))
     samples = {vpn.pool[1], vpn.pool[-2]} | {each[min(1, each.num_addresses - 1)] for each in inside}

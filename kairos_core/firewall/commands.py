@@ -1,4 +1,4 @@
-"""Writes the commands that let traffic through a chain, for the program that manages the chain. No I/O.
+"""Generates the firewalld, ufw, iptables or nft commands that allow traffic through a firewall chain. No I/O.
 
 Sources: firewall-cmd(1), ufw(8), iptables(8), nft(8); docs.docker.com, "Packet filtering and firewalls".
 """
@@ -16,7 +16,7 @@ Ruleset = Sequence[Mapping[str, Any]]
 
 @dataclass(frozen=True, slots=True)
 class Allowance:
-    """The traffic to allow: `ports` ("2379-2380/tcp") on the interface `lan`, all from `interface` and `networks`."""
+    """The traffic to allow: `ports` ("2379-2380/tcp") on interface `lan`; anything from `interface` and `networks`."""
 
     ports: tuple[str, ...] = ()
     interface: str = ""

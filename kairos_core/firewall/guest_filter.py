@@ -1,4 +1,4 @@
-"""Enforces the access rules of VPN guests with an nftables table. Works with any VPN plugin. Source: nft(8).
+"""Enforces the access rules of WireGuard clients (guests) with nftables, for any VPN plugin. Source: nft(8).
 
 A guest has a tunnel to every node, so every node filters. The VPN checks source addresses, so they identify the guest.
 """
@@ -38,14 +38,14 @@ _PING = {4: "icmp type echo-request", 6: "icmpv6 type echo-request"}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FilteredGuest:
-    """A restricted guest: its rules, and all addresses and networks from which the VPN accepts its packets."""
+    """A WireGuard client (guest) with restricted access: its rules, and the source addresses that it may use."""
 
     access: GuestAccess
     sources: frozenset[Prefix]
 
 
 class GuestFilter:
-    """Filters guests on one VPN interface with nftables. So that errors block guests, a VPN plugin repeats two steps:
+    """Filters WireGuard clients (guests) with nftables. To block them on errors, a VPN plugin repeats two steps:
 
     1. Accept no source address from the guests that `blocked` returns, and wait until that is in effect.
     2. Call `load`, also after each check of `kernel`, and every few seconds. If it returns True, start again.
@@ -60,7 +60,7 @@ class GuestFilter:
         ula: IPv6Network | None,
         kernel: KernelReconciler | None = None,
     ) -> None:
-        """Set up the guest filter. `address` is this node's VPN address; `ula` is the VPN's IPv6 prefix."""
+        """Set up the filter for WireGuard clients. `address` is this node's VPN address; `ula` is the IPv6 prefix."""
         self._settings, self._address = settings, address
         self._own = [ip_network(address), *([ip_network(ula.network_address + int(address))] if ula else [])]
         self._file = state_directory / (TABLE_PREFIX + re.sub(r"[^A-Za-z0-9]", "_", settings.interface))
@@ -71,11 +71,11 @@ class GuestFilter:
         """Whether the nftables table may be in the kernel. An earlier agent process may have loaded it."""
 
     def blocked(self, guests: Mapping[bytes, FilteredGuest]) -> set[bytes]:
-        """Return the public keys of the guests that the VPN must block because their filter rules are not loaded."""
+        """Return the public keys of the WireGuard clients to block, because their filter rules are not loaded."""
         return {key for key, guest in guests.items() if not guest.sources <= self._covered}
 
     async def load(self, guests: Mapping[bytes, FilteredGuest]) -> bool:
-        """Load the guests' nftables rules; return True if the blocked guests changed. `examine()` reports errors."""
+        """Load the WireGuard clients' rules; return True if the blocked clients changed. `examine()` reports errors."""
         if not (guests or self.is_in_use):
             return False
         before, sources = self._covered, frozenset(each for guest in guests.values() for each in guest.sources)
@@ -92,11 +92,11 @@ class GuestFilter:
         return self._covered != before
 
     def describe(self, access: GuestAccess) -> dict[str, Any]:
-        """Return the fields that describe a guest's access in the network plugin's state."""
+        """Return the status fields that describe what a WireGuard client (guest) may access."""
         return {"allow": access.texts, "blocked": access.is_restricted and bool(self._error)}
 
     def examine(self) -> Iterator[Finding]:
-        """Yield a finding while guests are blocked because their rules cannot be loaded."""
+        """Yield a finding while WireGuard clients are blocked because their firewall rules cannot be loaded."""
         if self._error:
             remedy = INSTALL_NFT if find_nft() is None else "use a kernel with nf_tables and connection tracking"
             remedy = "see the finding 'kernel state'" if self._error == _CONTESTED else remedy
@@ -114,7 +114,7 @@ class GuestFilter:
                 logger.warning("%s. As root, run: nft delete table inet %s", error, file.name)
 
     async def _apply(self, guests: Collection[FilteredGuest]) -> str:
-        """Load or delete the table. Return why it is not loaded, or ""."""
+        """Load or delete the nftables table that filters WireGuard clients. Return why it is not loaded, or ""."""
         script = self._make_script(guests) if guests else ""
         if script and (not self._file.exists() or self._file.read_text() != script):
             self._file.touch(0o600)
@@ -127,7 +127,7 @@ class GuestFilter:
         return "" if self._kernel.has_table(self.table) else self._kernel.table_failures.get(self.table, _CONTESTED)
 
     def _make_script(self, guests: Collection[FilteredGuest]) -> str:
-        """Return the nft commands that create the guest filter table.
+        """Return the nft commands that create the table that filters WireGuard clients (guests).
 
         Priority -150 is after connection tracking and before DNAT, so rules see the address that the guest asked for.
         An allowed packet returns, so where the sources of two guests overlap, it must pass the rules of both.

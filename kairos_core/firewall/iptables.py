@@ -40,7 +40,7 @@ def read_all_rules() -> list[Entry] | None:
 
 
 def convert(saved: str, family: str, program: str, *, is_legacy: bool = False) -> Iterator[Entry]:
-    """Convert the output of iptables-save. Each chain gets the key `command`, which edits its table. No I/O."""
+    """Convert iptables-save output to nft's JSON. A chain's `command` key names the program that edits it. No I/O."""
     table, name, chains = "", "", set[str]()
     for line in saved.splitlines():
         if line.startswith("*"):
@@ -116,7 +116,7 @@ def _match(option: str, value: str, family: str) -> tuple[Entry, Any] | None:
 
 
 def _replaced(ruleset: Sequence[Entry], converted: Sequence[Entry]) -> list[Entry]:
-    """Replace nft's view of each chain that iptables manages."""
+    """Replace the chains that nft has listed with the versions from iptables, where iptables manages them."""
     managed = set(map(_chain_of, converted))
     return [*(entry for entry in ruleset if _chain_of(entry) not in managed), *converted]
 
@@ -141,7 +141,7 @@ def _has_legacy_tables(family: str) -> bool:
 
 
 def _save(program: str, *, is_legacy: bool) -> tuple[str, str] | None:
-    """Return the name of the installed program for one variant of iptables, and its rules; None without any."""
+    """Return the command name of one iptables variant and its iptables-save output; None if it has no rules."""
     for name in (program, f"{program}-{'legacy' if is_legacy else 'nft'}"):
         path = shutil.which(f"{name}-save") or shutil.which(f"{name}-save", path="/usr/sbin:/sbin")
         try:

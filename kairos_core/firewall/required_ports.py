@@ -66,7 +66,7 @@ def examine_firewall(ruleset: Ruleset | None, ufw: str, openings: RequiredPorts,
 def examine_packets(
     check: str, ruleset: Ruleset, packets: Sequence[tuple[str, Packet]], allowed: Allowance, ufw: str = ""
 ) -> Finding:
-    """Follow named sample packets through the loaded rules. The remedy covers every chain that drops one of them."""
+    """Test sample packets against the firewall rules. The suggested fix covers every chain that drops one."""
     names: dict[Passage, dict[str, None]] = {each: {} for each in Passage}
     blockers: list[Blocker] = []
     for name, packet in packets:

@@ -203,7 +203,7 @@ class AntiEntropy:
             self._stream(current, tuple(held), lacking, now)
 
     def _yield_to(self, member: MemberState, now: float) -> None:
-        """Delay our ledger comparison while the peer runs one. If both began, the node with the lower tag goes on."""
+        """Delay our ledger comparison while the peer runs one. If both have begun, the lower short ID continues."""
         times, due = self._backoff.get(member.peer, (0, 0.0))
         self._backoff[member.peer] = (times, max(due, now + CELLS_TIMEOUT))
         if self._current is not None and self._current.member is member and member.tag < self._ours:

@@ -120,7 +120,7 @@ class FailureDetector:
         self._relayed.test(member, source)
 
     def receive_push(self, member: MemberState, source: Address, now: float) -> None:
-        """Probe the address from which a PUSH message came, unless its sender is already known to be alive.
+        """Probe the sender of pushed ledger entries (a PUSH message), unless the sender is known to be alive.
 
         The addresses that a member behind a NAT publishes in the ledger may be unreachable from here.
         """
@@ -227,7 +227,7 @@ class FailureDetector:
             self._schedule(member)
 
     def _compare(self, sender: MemberState, ping: Ping, now: float) -> None:
-        """Probe a member if the checksum in a received ping shows that the sender disagrees on whether it is alive."""
+        """Probe a member if a ping's membership checksum shows that the sender and this node disagree on its state."""
         member = self._table.odd_one(ping.nonce, ping.census)
         if member is not None and member is not sender and not member.alive:
             member.witness = sender
@@ -402,5 +402,5 @@ class FailureDetector:
 
 
 def _update_of(member: MemberState) -> MembershipUpdate | None:
-    """Return the update that declares a member suspect or dead, so that it can object. None if it is neither."""
+    """Return the update that tells a member that it is suspect or dead, so that it can object; otherwise None."""
     return member.update if member.life in (Life.SUSPECT, Life.DEAD) else None

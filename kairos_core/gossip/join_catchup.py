@@ -1,4 +1,4 @@
-"""Helps a new peer catch up: for one second after the peer joins, this node tells it the ID of each new ledger entry.
+"""Helps a new peer catch up: for one second after it joins, this node sends it the IDs of new ledger entries.
 
 The new peer has our ledger, but few nodes know it yet, so new entries reach it only by chance (`dissemination`).
 Without these announcements, two peers that join through the same node at the same time would miss each other.

@@ -187,7 +187,7 @@ class Membership:
         return self.living(at - 1), self.living(at % len(self._ring))
 
     def census(self, nonce: int) -> bytes:
-        """Return a checksum (XOR of short IDs) of a sample of the live nodes, including this one, picked by the nonce.
+        """Return a checksum of the live nodes' short IDs, including this node's. The nonce selects a sample of nodes.
 
         The nonce's lowest three bits are the sample's depth; the other bits, with a 1 appended, are a factor. A tag is
         in the sample if tag x factor modulo 2^64 is below 2^(64 - depth). Takes 0.1 us per live node.

@@ -1,4 +1,4 @@
-"""Defines the order of probes. All nodes use the same order, so every live member is probed in each turn. No I/O.
+"""Defines the order of probes. All nodes use the same order, so each round probes every live member. No I/O.
 
 If each node shuffles independently, as in SWIM, a member goes unprobed for a whole turn with a chance of 1/e, and for
 three with 5 %. Here the wall clock numbers the turns, and in each turn every node probes the member at the same
@@ -18,7 +18,7 @@ from kairos_core.model import Address
 
 
 def distances(turn: int, peers: int) -> tuple[int, ...]:
-    """Return the members to probe as offsets (0 to `peers` - 1) in the ring of peers: the target, then fallbacks."""
+    """Return the next member to probe and its fallbacks, as offsets (0 to `peers` - 1) in the sorted ring of peers."""
     number, at = divmod(turn, peers)
     order = _round(number, peers)
     return order[at:] + order[:at]
@@ -46,7 +46,7 @@ WITNESS_MISSES = 4
 def ask_for_help(
     member: MemberState, nonce: int, send: Callable[[Datagram, Address], None], drawn: Iterable[MemberState] = ()
 ) -> None:
-    """Ask other peers to probe a member for us. Its usual helper and each random peer in `drawn` get one request."""
+    """Ask other peers to probe a member for this node: the member's usual helper, and the random peers in `drawn`."""
     for helper in dict.fromkeys((member.witness, *drawn)):
         if helper is not None and helper.alive and helper.address is not None:
             send(Probe(nonce, member.tag), helper.address)

@@ -104,7 +104,7 @@ class Republisher:
         return held is not None and held.id == entry.id and _is_young(entry, unix_now)
 
     def _republishers(self, unix_now: float) -> dict[OriginalHash, list[int]]:
-        """Return the short IDs of the nodes that republish each entry. This node's own copies always count."""
+        """Return the short IDs of the nodes that republish each offline author's entry, including this node."""
         republishers: dict[OriginalHash, list[int]] = {}
         tags: dict[PeerId, int] = {}
         for entry, hashes in self._batches.values():
@@ -133,7 +133,7 @@ class Republisher:
         return (bisect_left(ring, self._tag) - bisect_left(ring, self._position(entry))) % len(ring)
 
     def _first(self, tags: list[int], entry: Entry) -> int:
-        """If several nodes republish the same entry, return the tag of the node that must continue to do so."""
+        """If several nodes republish the same ledger entry, return the short ID of the one that must continue."""
         if len(tags) == 1:
             return tags[0]
         at = self._position(entry)
@@ -155,7 +155,7 @@ def _is_young(entry: Entry, unix_now: float) -> bool:
 
 
 def _repack(mine: Mapping[str, tuple[OriginalHash, ...]], wanted: Mapping[OriginalHash, Entry]) -> dict[str, Any]:
-    """Return the batches of republished entries to rewrite, by name, so that each entry is in exactly one batch.
+    """Regroup the republished ledger entries so that each is in exactly one batch. Return the changed batches.
 
     A batch is repacked if half of its originals are no longer wanted, or if it is half empty and more are waiting.
     """

@@ -1,4 +1,4 @@
-"""Syncs two ledgers over a stream: builds the messages of the connecting peer (the caller) and of the listener.
+"""Builds the messages with which two peers sync their ledgers over a stream.
 
 The caller OFFERs the IDs of all its entries. The listener sends the ENTRIES that the caller lacks, and WANTs those that
 it lacks itself. The caller sends those, then DONE. Both ledgers end as the union. A caller that already knows the

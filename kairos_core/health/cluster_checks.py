@@ -186,7 +186,7 @@ def _further_masters(it: ClusterFacts) -> Finding | None:
 
 
 def _spares(it: ClusterFacts) -> Finding | None:
-    """Check that a spare node can replace a lost master. This applies only where other nodes may not be promoted."""
+    """Check that a spare node can replace a lost master, in a cluster where only approved nodes become masters."""
     mandate, decision = it.view.mandate, it.actions.decision
     if mandate is None or decision is None or not decision.masters:
         return None

@@ -1,4 +1,4 @@
-"""Reports two masters, and high latency between masters, because etcd needs a majority of them for every write."""
+"""Warns about etcd with only two masters, or with slow links between masters: each write needs a majority."""
 
 from __future__ import annotations
 

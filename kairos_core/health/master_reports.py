@@ -16,7 +16,7 @@ MAX_DELETED = 256
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MasterReport:
-    """The offline machines whose Node is deleted from Kubernetes, and whether the datastore is external."""
+    """A master's report: the offline machines whose Kubernetes Node was deleted, and if the datastore is external."""
 
     deleted: frozenset[PeerId] = frozenset()
     has_external_datastore: bool = False

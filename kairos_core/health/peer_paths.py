@@ -55,7 +55,7 @@ def explain_path(facts: PathFacts) -> PeerPath:
 
 
 def _opening(facts: PathFacts, endpoint: Address) -> str:
-    """Return why a path needs no hole punching, or "" if it may need it."""
+    """Return why the path to a peer works without NAT hole punching, or "" if it may need hole punching."""
     if facts.is_near:
         return SAME_NETWORK
     if endpoint.is_ipv6:
@@ -98,7 +98,7 @@ def _side_with(reachability: str, facts: PathFacts) -> str:
 
 
 def examine_paths(paths: Iterable[tuple[str, PeerPath]]) -> Iterator[Finding]:
-    """Yield one finding for all peers reached in the same way for the same reason. `paths` holds (name, path) pairs."""
+    """Group peers by how and why they are reached, and yield one finding per group. `paths` has (name, path) pairs."""
     groups: dict[PeerPath, list[str]] = {}
     for name, path in sorted(paths):
         if path.kind:

@@ -43,7 +43,7 @@ _HOST_NAME = re.compile(r"\w[\w.-]*")
 
 
 class MachineState(StrEnum):
-    """A machine's state. The status, the dashboard, the API and the metrics all take "ready" from here."""
+    """The state of a machine. The status, the dashboard, the API and the metrics share this definition of "ready"."""
 
     ARRIVING = "arriving"  # in the ledger, but has not had time to answer yet
     WAITING = "waiting"
@@ -130,7 +130,7 @@ class Situation:
 
     @property
     def lacks_master(self) -> bool:
-        """True if no master serves. False if no master is known, as with workers of a cluster outside Kairos."""
+        """True if no master has a ready API server. False if no master is known, as in a cluster outside Kairos."""
         return bool(self.decision or self.masters) and not self.serving
 
     @property
@@ -179,14 +179,14 @@ def machine_states(it: Situation) -> dict[PeerId, MachineState]:
 
 
 def current_engine(reported: str, state: MachineState) -> str:
-    """Return a machine's last reported engine state, or "unknown" if that report is out of date or disproved."""
+    """Return a machine's last reported Kubernetes state, or "unknown" if the report is outdated or contradicted."""
     is_offline = state in (MachineState.ARRIVING, MachineState.SILENT, MachineState.REMOVED, MachineState.UNKNOWN)
     is_disproved = reported == EngineState.READY and state is not MachineState.READY
     return "unknown" if reported and (is_offline or is_disproved) else reported
 
 
 def _state(view: View, peer: PeerId, running: MachineState) -> MachineState:
-    """Return the state of a machine that is not silent: `running` if it reports that Kubernetes is ready."""
+    """Return the state of a machine that is not considered offline: `running` if it reports Kubernetes as ready."""
     if peer not in view.alive:
         return MachineState.ARRIVING
     report = view.reports.get(peer, Report())
@@ -196,7 +196,7 @@ def _state(view: View, peer: PeerId, running: MachineState) -> MachineState:
 
 
 def _by_state(it: Situation) -> defaultdict[MachineState, set[PeerId]]:
-    """Group the machines by state. A machine that is configured without Kubernetes has nothing to wait for: ready."""
+    """Group the machines by state. A machine that is configured without Kubernetes counts as ready."""
     states, groups = machine_states(it), defaultdict[MachineState, set[PeerId]](set)
     for peer in it.nodes:
         groups[MachineState.READY if states[peer] is MachineState.IDLE else states[peer]].add(peer)

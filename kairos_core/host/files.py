@@ -31,7 +31,7 @@ def read_documents(paths: Sequence[Path] = (), defaults: Sequence[Path] = DEFAUL
 
 
 def with_applied(documents: Sequence[tuple[str, str]], state: Path = Path("/var/lib/kairos")) -> list[tuple[str, str]]:
-    """Append the settings from `kairos apply`, if there are any, to this machine's own files. Raises ConfigError."""
+    """Append the settings from `kairos apply`, if any, to this machine's configuration files. Raises ConfigError."""
     file = state / APPLIED_SETTINGS
     return [*documents, *(read_documents([file]) if documents and os.path.exists(file) else ())]
 

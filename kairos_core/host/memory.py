@@ -52,7 +52,7 @@ def expect_large_buffers() -> None:
 
 
 def give_back() -> None:
-    """Return free memory to the operating system with malloc_trim(3). musl lacks it and does so automatically."""
+    """Return free memory to the operating system with malloc_trim(3). With musl, this happens automatically."""
     gc.collect()  # objects in reference cycles hold memory too
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if trim is not None:

@@ -215,7 +215,7 @@ def create_interface(name: str, kind: str) -> None:
 def configure_interface(
     name: str, *, mtu: int | None = None, alias: str | None = None, up: bool | None = None, index: int = 0
 ) -> None:
-    """Change an interface. None leaves a setting unchanged. If `index` selects the interface, it gets the name."""
+    """Change an interface; None leaves a setting unchanged. If `index` is given, rename that interface to `name`."""
     flags = {} if up is None else {"flags": _IFF_UP * up, "change": _IFF_UP}
     new_name = None if dict(socket.if_nameindex()).get(index) == name else name  # older kernels rename only when down
     _request(_LINK, _CHANGE, **flags, index=index, IFLA_IFNAME=new_name, IFLA_MTU=mtu, IFLA_IFALIAS=alias)

@@ -30,7 +30,7 @@ _ACCEPTED, _REFUSED, _CONTINUE = "accept", "drop", "continue"
 
 @dataclass(frozen=True, slots=True)
 class Packet:
-    """The first packet of a connection, to this machine or through the interface `out`. "" means unknown."""
+    """The first packet of a connection to this machine, or forwarded to interface `out`. Empty fields are unknown."""
 
     protocol: str
     port: int

@@ -24,7 +24,7 @@ def services() -> list[Installation]:
 
 
 def activate(versions: Versions, source: Path, *, test: bool, restart: bool) -> Iterator[str]:
-    """Install a tree and switch to it; yield the steps done. Idempotent. Raises ServiceError, OSError.
+    """Install and activate an unpacked Kairos version; yield the steps. Idempotent. Raises ServiceError, OSError.
 
     If the self-test fails, nothing changes. Without `restart`, the next `kairos install` restarts the services.
     """
@@ -53,7 +53,7 @@ def activate(versions: Versions, source: Path, *, test: bool, restart: bool) -> 
 
 
 def run_self_test(tree: Path) -> None:
-    """Run the self-test of a tree. Raises ServiceError if it fails, and OSError if the tree cannot run here."""
+    """Run an unpacked Kairos version's self-test. Raises ServiceError on failure, OSError if it cannot run here."""
     done = subprocess.run([tree / "bin/kairos", "self", "test"], capture_output=True, text=True, check=False)
     if done.returncode:
         reason = done.stderr.strip().removeprefix("Error: ") or f"exit code {done.returncode}"

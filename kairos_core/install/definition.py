@@ -22,7 +22,7 @@ ENVIRONMENT_TEXT = """\
 
 @dataclass(frozen=True, slots=True)
 class ServiceFile(File):
-    """A file of the service. If `yours` is set, Kairos writes the file once, and later only corrects its mode."""
+    """A file of the service. If `yours` is set, the user may edit it: Kairos later corrects only its mode."""
 
     mode: int = 0o644
     yours: bool = False
@@ -81,7 +81,7 @@ def has_record(text: str) -> bool:
 
 
 def records_program(text: str, executable: str) -> bool:
-    """Return True if Kairos wrote this service file, of an agent or a relay, for this executable."""
+    """Return True if Kairos wrote this service file, and the service runs the given executable."""
     start = _RECORD + json.dumps({"program": [executable]}).removesuffix("}")
     return any(line.startswith(start) for line in text.splitlines())
 

@@ -161,7 +161,7 @@ def installed_init(root: Path = Path("/")) -> Init | None:
 
 
 def find_init(root: Path, *, must_run: bool) -> Init:
-    """Return the running init system. Unless `must_run` is set, an installed one (as in an OS image) is also accepted.
+    """Return the running init system. If `must_run` is False, also accept one that is only installed, as in an image.
 
     Raises ServiceError when there is none.
     """

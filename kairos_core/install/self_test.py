@@ -48,7 +48,7 @@ def self_test() -> Iterator[str]:
 
 
 def _import_all(tree: Path) -> int:
-    """Import the archive's Kairos modules and Python's compiled modules, which an agent would import only on demand."""
+    """Import all bundled Kairos modules and Python's compiled modules. An agent imports these only on demand."""
     names = [module.name for module in pkgutil.iter_modules(map(str, tree.glob("lib/*/lib-dynload")))]
     site = tree / "lib/python3/dist-packages"
     for file in sorted(site.glob("kairos_*/**/*.py")):
@@ -79,7 +79,7 @@ class _Host(TransportHost):
         self.accepted.put_nowait(stream)
 
     def dropped(self, drop: str) -> None:
-        """Ignore the drop: a failed handshake makes `connect` raise an error."""
+        """Ignore a report of dropped traffic. If the handshake fails, `connect` raises an error anyway."""
 
 
 async def _exchange(plugins: PluginRegistry) -> None:

@@ -17,14 +17,14 @@ from kairos_core.registry.loader import plain
 
 
 class PluginDirectory:
-    """The directory with the third-party plugins of all versions. pip treats it as a user's package directory."""
+    """The directory of third-party plugins, shared by all Kairos versions. pip installs there with `--user`."""
 
     def __init__(self, tree: Path) -> None:
         self._tree, self._directory = tree, home_of(tree) / "plugins"
 
     @classmethod
     def of_this_archive(cls, pip_command: str) -> PluginDirectory:
-        """Raises PluginError if Kairos does not run from an archive, with the pip command to use instead."""
+        """Return the plugin directory of this Kairos. If pip or uv installed Kairos, raise PluginError."""
         tree = running_tree()
         if tree is None:
             raise PluginError(
@@ -59,7 +59,7 @@ class PluginDirectory:
         return names
 
     def remove(self, names: Sequence[str]) -> None:
-        """Remove distributions from the directory. Raises PluginError."""
+        """Uninstall Python packages from the plugin directory. Raises PluginError."""
         installed = self._installed()
         for name in names:
             if plain(name) not in installed:

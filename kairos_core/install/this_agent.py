@@ -22,7 +22,7 @@ def is_service() -> bool:
 
 
 def restart_agent() -> None:
-    """Make the agent that calls this shut down and start again. Kubernetes keeps running. Returns immediately."""
+    """Make the current agent process shut down and start again. Kubernetes keeps running. Returns immediately."""
     os.kill(os.getpid(), signal.SIGTERM if is_service() else RESTART_SIGNAL)
 
 

@@ -1,4 +1,4 @@
-"""A change of the agent's program or settings that is undone unless the restarted agent confirms it in time.
+"""A trial is an agent upgrade or settings change that is rolled back unless the restarted agent confirms it in time.
 
 The directory `trial` in the state directory has a copy of what the change replaces, and one empty file that is named
 after the step. Each step is one rename, so the agent and the watchdog never both decide, even across a power cut:
@@ -31,7 +31,7 @@ _SILENT = f"the restarted agent did not work within {TIMEOUT} s"
 
 
 class TrialStep(StrEnum):
-    """The steps of a trial."""
+    """The states of a trial: a change to the agent that is rolled back unless it is confirmed."""
 
     PENDING = "pending"
     CONFIRMED = "confirmed"
@@ -40,7 +40,7 @@ class TrialStep(StrEnum):
 
 
 class Trial:
-    """The trial of the agent with this state directory; there is at most one. Methods block, and raise OSError.
+    """A change to the agent that is rolled back unless confirmed. One at a time. Methods block, and raise OSError.
 
     Call `begin`, make the change, and call `restart_agent`. Then call `confirm` or `fail`, and finally `close`.
     """
@@ -51,18 +51,18 @@ class Trial:
 
     @property
     def is_open(self) -> bool:
-        """True from `begin` until `close`."""
+        """True while a change to the agent is being tested: from the call of `begin` until `close`."""
         return self._directory.is_dir()
 
     @property
     def step(self) -> TrialStep | None:
-        """The current step, or None if there is no trial."""
+        """The state of the change that is being tested, or None if there is no such change."""
         # A rename only moves forward in this order, so a concurrent one is not missed.
         return next((step for step in TrialStep if (self._directory / step).exists()), None)
 
     @property
     def notes(self) -> Mapping[str, Any]:
-        """The notes that were given to `begin`."""
+        """The caller's own data about the tested change, as passed to `begin`."""
         return dict(self._record()["notes"])
 
     @property
@@ -73,7 +73,7 @@ class Trial:
         return _SILENT
 
     def begin(self, paths: Sequence[Path], notes: Mapping[str, Any]) -> None:
-        """Save these text files or symbolic links, and start the watchdog. Also raises ServiceError."""
+        """Back up these text files or symlinks, and start the rollback watchdog. Raises OSError, ServiceError."""
         self.close()
         self._directory.mkdir(0o700)
         saved = {str(path): _save(path) for path in paths}
@@ -90,18 +90,18 @@ class Trial:
                 write_whole(self._directory / "reason", problem.encode())
 
     def confirm(self) -> bool:
-        """Keep the change. Return False if the trial has already failed."""
+        """Confirm the tested change, so that it is not rolled back. Return False if the change has already failed."""
         return self._advance(TrialStep.PENDING, TrialStep.CONFIRMED)
 
     def fail(self, problem: str = "") -> None:
-        """Have the change undone and the agent restarted, unless the trial is already decided."""
+        """Trigger a rollback of the tested change and an agent restart, unless it is confirmed or rolled back."""
         self.reject(problem)
         if self.step is TrialStep.FAILED:
             # `kairos uninstall` may have removed the watchdog during the trial.
             (self._start_watchdog if is_service() else restart_agent)()
 
     def reject(self, problem: str = "") -> bool:
-        """Mark a pending trial as failed, and return True if it was pending."""
+        """Mark the tested change as failed if it is still unconfirmed. Return True if it was marked."""
         if problem:
             self.report(problem)
         return self._advance(TrialStep.PENDING, TrialStep.FAILED)
@@ -116,7 +116,7 @@ class Trial:
         self._advance(TrialStep.FAILED, TrialStep.UNDONE)
 
     def close(self) -> None:
-        """Remove the watchdog and the saved files. Also raises ServiceError."""
+        """Remove the rollback watchdog and the backup files. Raises OSError, ServiceError."""
         if self.is_open:
             from kairos_core.install import trial_service  # noqa: PLC0415
 
@@ -144,7 +144,7 @@ class Trial:
 
 @contextmanager
 def watched(state: Path) -> Iterator[None]:
-    """Wrap the run of an agent: an error fails a pending trial. Without a service, also do the watchdog's work."""
+    """Roll back an unconfirmed change if the agent fails. An agent that is not a service also acts as the watchdog."""
     trial = Trial(state)
     is_own_watchdog = trial.is_open and not is_service()
     if is_own_watchdog and trial.step is TrialStep.FAILED:

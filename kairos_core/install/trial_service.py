@@ -1,4 +1,4 @@
-"""Installs and removes the service `kairos-trial`, which runs `trial_watchdog`. It exists only during a trial."""
+"""Installs and removes `kairos-trial`, a temporary watchdog service that rolls back a failed change to the agent."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class OpenRcWatchdog(OpenRcInit):
 
 
 def install(state: Path) -> None:
-    """Start the watchdog now, and at each boot. An installed one keeps its program. Raises ServiceError, OSError."""
+    """Start the rollback watchdog now and at each boot, reusing any installed one. Raises ServiceError, OSError."""
     init = _watchdog_for(find_init(Path("/"), must_run=True))
     installation = Installation(init, is_live=True)
     service = installation.installed() or AgentService(

@@ -21,7 +21,7 @@ POLL = 0.5
 
 
 def watch(trial: Trial, agent: Init, timeout: float = TIMEOUT) -> None:
-    """Wait until a trial is decided. If it fails, undo the change and restart the agent. Raises OSError."""
+    """Wait until a change to the agent is confirmed or fails. On failure, roll back and restart. Raises OSError."""
     deadline = time.monotonic() + timeout
     while trial.is_open and trial.step in (None, TrialStep.PENDING):
         if time.monotonic() >= deadline:

@@ -1,4 +1,4 @@
-"""Tells how the running agent was installed, and lets it install another archive. Functions here block."""
+"""Reports how the running agent was installed, and installs other Kairos versions. These functions block."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def describe_installation() -> tuple[str, str]:
 
 
 class AgentVersions(Versions):
-    """The versions beside the running archive. Raises ServiceError, OSError."""
+    """The Kairos versions that are installed next to the running version. Methods raise ServiceError, OSError."""
 
     def __init__(self) -> None:
         tree = running_tree()
@@ -38,7 +38,7 @@ class AgentVersions(Versions):
         super().__init__(home_of(tree), Path("/usr/local"))
 
     def unpack(self, archive: Path, build: str) -> None:
-        """Add the version in a verified archive, if it passes its self-test. Does not switch to it."""
+        """Unpack a Kairos version from a verified archive; keep it if its self-test passes. Does not activate it."""
         from kairos_core.install.activation import run_self_test  # noqa: PLC0415
 
         with self.locked():

@@ -1,4 +1,4 @@
-"""The versions of the self-contained archive on a machine, and the switch between them.
+"""Manages the Kairos versions that were installed from self-contained archives, and switches between them.
 
     /opt/kairos/0.2.0-1a2b3c4d5e6f/   an unpacked archive ("tree"), named after its file BUILD; never modified
     /opt/kairos/current, previous     links to two of the trees, each replaced by one rename
@@ -44,17 +44,17 @@ def running_tree() -> Path | None:
 
 
 def build_of(tree: Path) -> str:
-    """Return the name that identifies a tree's version and contents."""
+    """Return the build name of an unpacked Kairos archive. The name identifies its version and contents."""
     return (tree / "BUILD").read_text().strip()
 
 
 def home_of(tree: Path) -> Path:
-    """Return the directory of versions that contains a tree, or the default one if the tree was only unpacked."""
+    """Return the parent directory of an installed Kairos version; the default directory if it is only unpacked."""
     return tree.parent if tree.name == build_of(tree) else DEFAULT_HOME
 
 
 class Versions:
-    """The directory of installed versions, and the prefix with the links to the current one. Raises OSError."""
+    """Manages the installed Kairos versions, and the symlinks to the current version. Methods raise OSError."""
 
     def __init__(self, home: Path, prefix: Path) -> None:
         self.home, self._prefix = home, prefix
@@ -62,7 +62,7 @@ class Versions:
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """Wait until no other process changes the versions."""
+        """Lock the directory of installed versions against other processes, waiting for the lock if necessary."""
         self.home.mkdir(parents=True, exist_ok=True)
         descriptor = os.open(self.home, os.O_RDONLY)
         try:
@@ -72,11 +72,11 @@ class Versions:
             os.close(descriptor)
 
     def target(self, link: str) -> Path | None:
-        """Return the tree of `current` or `previous`, or None if there is none."""
+        """Return the version directory to which the symlink `current` or `previous` points, or None."""
         return self.home / os.readlink(self.home / link) if (self.home / link / "BUILD").exists() else None
 
     def add(self, source: Path) -> Path:
-        """Copy a tree here, unless it is here already, and return the copy. After a crash, it is complete or absent."""
+        """Copy an unpacked Kairos version into place atomically, unless it is installed already. Return its path."""
         tree, partial = self.home / build_of(source), self.home / ".partial"
         if not tree.exists():
             shutil.rmtree(partial, ignore_errors=True)
@@ -90,7 +90,7 @@ class Versions:
         return tree
 
     def link(self) -> None:
-        """Link the command and the manuals under the prefix. Raises ServiceError if the command is a regular file."""
+        """Create symlinks to `kairos` and its manuals. Raises ServiceError if `bin/kairos` is a regular file."""
         command = self._prefix / LINKED[0]
         if command.exists() and not command.is_symlink():
             raise ServiceError(
@@ -102,7 +102,7 @@ class Versions:
                 _replace_link(self._prefix / name, self.home / "current" / name)
 
     def switch(self, tree: Path) -> None:
-        """Make a tree the current one, and the current one the previous one."""
+        """Point the symlink `current` to this version, and `previous` to the version that was current before."""
         old = self.target("current")
         # A package manager deletes the old tree when it upgrades its package.
         if old and old != tree and not ((old / PACKAGED).exists() and (tree / PACKAGED).exists()):
@@ -111,7 +111,7 @@ class Versions:
         _sync(self.home)
 
     def unlink(self) -> None:
-        """Remove all links to the current version, including those of a bundle's providers."""
+        """Remove all symlinks to the current Kairos version, including the links to provider executables."""
         for link in (*(self._prefix / name for name in LINKED), *self._prefix.glob("bin/*")):
             if link.is_symlink() and link.readlink().is_relative_to(self.home / "current"):
                 link.unlink()
@@ -119,7 +119,7 @@ class Versions:
             (self.home / name).unlink(missing_ok=True)
 
     def prune(self) -> None:
-        """Delete the trees that no link, package or process uses."""
+        """Delete the installed Kairos versions that no symlink, package or process uses."""
         used = {self.target("current"), self.target("previous"), *_running_trees()}
         for path in self.home.iterdir():
             if path.name.startswith(".unpack.") and path.stat().st_mtime < time.time() - _ABANDONED_AFTER:

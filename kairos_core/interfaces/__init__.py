@@ -269,7 +269,7 @@ class Network(ABC):
         return {}
 
     async def order(self, order: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Handle an administrator's request and return the response, both in JSON types. Raises NetworkError.
+        """Handle an administrator's request to this network plugin; return the JSON response. Raises NetworkError.
 
         A plugin's CLI commands use this to reach its network in the running agent. The request is not a signed order.
         """
@@ -389,7 +389,7 @@ class Engine(ABC):
         return None
 
     def use_arguments(self, arguments: SecretStr) -> None:  # noqa: B027 - optional
-        """From the next `apply` on, use an earlier result of `arguments`, which may come from a previous agent."""
+        """Make the next `apply` use Kubernetes settings that `arguments` returned earlier, even before a restart."""
 
     def certificates(self) -> Certificates | None:
         """Return the object that reads and renews this machine's certificates, or None if the engine cannot."""

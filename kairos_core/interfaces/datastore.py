@@ -53,7 +53,7 @@ class Datastore(ABC):
 
     @abstractmethod
     async def snapshot(self, directory: Path) -> Snapshot:
-        """Write all that a restore needs into a new or empty directory, and verify the content.
+        """Write a complete snapshot of the datastore into a new or empty directory, and verify it.
 
         Called on a ready master. The API keeps serving, and memory use does not depend on the size of the data. After a
         failure, the directory is empty.
@@ -87,7 +87,7 @@ class Datastore(ABC):
 
     @abstractmethod
     async def restore(self, directory: Path, snapshot: Snapshot, plan: NodePlan) -> NodePlan:
-        """Make this machine the only master of the snapshot's cluster, and return the plan that starts that cluster.
+        """Restore a snapshot with this machine as the only master. Return the Kubernetes configuration to start.
 
         The machine may be a worker, a master, or without Kubernetes; its network must be attached. `plan` is a first
         master's, without `join` and `rejoin`. The result is that plan with the snapshot's `cluster_token` and

@@ -94,7 +94,7 @@ class DiscoveryResources:
 
     @property
     def is_needed(self) -> bool:
-        """True if Kubernetes keeps using this network after the agent exits, so another agent is expected soon."""
+        """True if Kubernetes keeps using this network after the agent exits. The agent is then expected to restart."""
         return False
 
     @property
@@ -128,7 +128,7 @@ class DiscoveryResources:
         """
 
     def lane(self, receive: Receive) -> AbstractContextManager[Send]:
-        """Let the BitTorrent DHT (KRPC, BEP 5) use the node's UDP socket, so that it sees the address peers can use.
+        """Share the node's UDP socket with the BitTorrent DHT (KRPC, BEP 5), so the DHT sees its external address.
 
         The context manager yields the send function. Inside it, `receive` gets each datagram whose first byte is `d`;
         it may raise ProtocolError, which is counted.

@@ -41,7 +41,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterInfo:
-    """The cluster that this node belongs to. Unlike `Member.role`, no worker can add itself to these lists of masters.
+    """This node's cluster. Its lists of masters can be trusted, unlike `Member.role`, which a worker can forge.
 
     `former_masters` were removed from the cluster or revoked during this generation. `origin` is the ID of the latest
     restore, if any. `has_data` is True if this node has a control plane with the cluster's current data. While the
@@ -93,7 +93,7 @@ class JobHost(ABC):
 
     @property
     def cluster(self) -> ClusterInfo | None:
-        """This node's cluster; None before the election, and while it is disputed."""
+        """This node's cluster; None before the election, and while nodes disagree about the result."""
         return None
 
     @property
@@ -107,7 +107,7 @@ class JobHost(ABC):
         return EngineState.ABSENT
 
     def engine_maintenance(self, message: str) -> AbstractAsyncContextManager[None]:
-        """Return a context in which the node applies no Kubernetes configuration, and reports `starting`.
+        """Return a context manager that holds back Kubernetes configuration changes. The node reports `starting`.
 
         Entering waits until the engine has a configuration. Leaving applies it again, and waits for that.
         """
@@ -115,7 +115,7 @@ class JobHost(ABC):
 
     @property
     def arguments_error(self) -> str:
-        """Why Kubernetes did not start with its new arguments, while it uses the previous ones; otherwise empty."""
+        """The error with which the new Kubernetes arguments failed; empty unless they were rolled back."""
         return ""
 
     @property
@@ -133,11 +133,11 @@ class JobHost(ABC):
         raise PluginError(f"the agent that runs this job cannot derive the secret {purpose!r}")
 
     def offer_snapshot(self, origin: str, directory: Path, snapshot: Snapshot) -> None:
-        """Provide the data for the restore with this origin. The node restores it only if a generation orders that."""
+        """Provide a snapshot for the restore with the ID `origin`. It is used only if that restore is ordered."""
         raise PluginError("the agent that runs this job cannot restore snapshots")
 
     async def prepare_growth(self) -> None:
-        """Call `Datastore.prepare_growth` on this master, while the node applies no plan. Raises KairosError."""
+        """Prepare this master's datastore for more masters; see `Datastore.prepare_growth`. Raises KairosError."""
         raise PluginError("the agent that runs this job cannot prepare the datastore for more masters")
 
     def redact(self, text: str) -> str:
@@ -216,7 +216,7 @@ class Job(ABC):
         """
 
     def restart_turn(self) -> AbstractAsyncContextManager[None]:
-        """Return a context that a running master enters before it restarts Kubernetes for a changed configuration.
+        """Return a context manager that waits until this master may restart Kubernetes with a new configuration.
 
         Entering may wait for other masters. The node leaves the context when Kubernetes is ready, or has failed.
         """

@@ -43,7 +43,7 @@ class TransportHost(ABC):
 
     @abstractmethod
     def network_keys(self) -> tuple[NetworkKey, ...]:
-        """Return the accepted encryption keys, best first: the current, next and previous key, then the join key.
+        """Return the accepted encryption keys, best first: the current, next and previous key, then the fixed key.
 
         Call this for each handshake: a secret rotation replaces all keys and their labels immediately.
         """

@@ -33,15 +33,15 @@ class Upgrader(ABC):
 
     @abstractmethod
     def release_name(self, version: str) -> str:
-        """Return the full name of a release, such as v1.34.3+k3s1 for 1.34.3. Also works on a laptop."""
+        """Return the full name of a release, such as v1.34.3+k3s1 for 1.34.3. Needs no installed engine."""
 
     @abstractmethod
     def release_files(self, version: str, architecture: str) -> Sequence[ReleaseFile]:
-        """Return the files of a release for amd64, arm64, arm or another architecture. Also works on a laptop."""
+        """Return the files of a release for a CPU architecture, such as amd64 or arm64. Needs no installed engine."""
 
     @abstractmethod
     async def installed(self) -> str | None:
-        """Return the name of the installed release, or None. If the parts differ, return the oldest."""
+        """Return the name of the installed release, or None. If its binaries differ in version, return the oldest."""
 
     def minor_upgrade_problem(self, installed: str) -> str:
         """Return why this machine must not move to the next minor version yet, and what to do; otherwise ""."""
@@ -49,20 +49,20 @@ class Upgrader(ABC):
 
     @abstractmethod
     async def stage(self, version: str, files: Mapping[str, Path]) -> None:
-        """Copy the files of a release, and check that they run here. Nothing that runs changes.
+        """Copy a release's files to this machine, and check that they can run. The running Kubernetes is not changed.
 
         `files` may be empty for the version that the last `switch` has replaced.
         """
 
     async def migrate(self, version: str) -> None:  # noqa: B027 - most engines do this when they start
-        """Update the cluster and this node's configuration for a staged version, while Kubernetes runs."""
+        """Prepare the cluster and this node's configuration for the new version, while Kubernetes is running."""
 
     @abstractmethod
     async def switch(self, version: str) -> None:
-        """Install a staged version, or the one that the last `switch` has replaced. Never called while `apply` runs.
+        """Install a version that `stage` has copied, or go back to the previous one. Never runs during `apply`.
 
         The next `Engine.apply` restarts Kubernetes. From now on, the engine ignores any version in its settings.
         """
 
     async def confirm(self, version: str) -> None:  # noqa: B027 - optional
-        """Wait until this version runs, if the engine's status could still describe the previous one."""
+        """Wait until this version runs. Needed only if the engine's status may still describe the old version."""

@@ -1,4 +1,4 @@
-"""Detects that another program keeps undoing a repair, and slows the repairs down. No I/O."""
+"""Detects that another program keeps undoing Kairos' network settings, and then repairs them less often. No I/O."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ QUIET = 30.0
 
 
 class Contention:
-    """Counts consecutive repairs by subject. `paused_until` is the earliest time for the next repair."""
+    """Counts repeated repairs of each kernel network setting. `paused_until` is the earliest time for the next one."""
 
     def __init__(self) -> None:
         self.paused_until = 0.0
         self._repairs: dict[str, tuple[int, float]] = {}  # the count, and the time of the last one
 
     def note(self, subject: str, now: float) -> bool:
-        """Record a repair. Return True if it starts a conflict."""
+        """Record a repair of a network setting. Return True when the repairs first exceed the tolerated number."""
         self._repairs = {key: value for key, value in self._repairs.items() if now - value[1] < QUIET}
         count = self._repairs.get(subject, (0, now))[0] + 1
         self._repairs[subject] = count, now
@@ -27,5 +27,5 @@ class Contention:
         return count == TOLERATED + 1
 
     def conflicts(self, now: float) -> list[str]:
-        """Return the subjects that another program keeps changing."""
+        """Return the names of the kernel network settings that another program keeps changing."""
         return [key for key, (count, last) in self._repairs.items() if count > TOLERATED and now - last < QUIET]

@@ -21,7 +21,7 @@ _IPV6_SUBNET_METRIC, _IPV6_DEFAULT_METRIC = 256, 1024
 
 
 class Action(Enum):
-    """What a change does. The value is the verb for messages."""
+    """The kind of change to the kernel's network configuration. The value is the verb that messages use."""
 
     ADD = "add"
     SET = "set"
@@ -30,7 +30,7 @@ class Action(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One request to the kernel."""
+    """One change to the kernel's network configuration, such as adding a route."""
 
     action: Action
     piece: Piece
@@ -41,7 +41,7 @@ class Change:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class History:
-    """What a reconciler has put into the kernel. This tells its own entries from those of other software."""
+    """The network settings that Kairos has made in the kernel, to distinguish them from those of other software."""
 
     links: frozenset[int] = frozenset()
     routes: frozenset[_Slot] = frozenset()
@@ -65,7 +65,7 @@ def describe(piece: Piece) -> str:
 
 
 def diff(desired: DesiredState, observed: ObservedState, history: History) -> list[Change]:
-    """Return the changes to make, in order. Some depend on the result of others, so repeat until there are none."""
+    """Return the kernel changes to make, in order. Some depend on others, so call this again until none remain."""
     sysctls = desired_sysctls(desired, observed, history.sysctls)
     return [
         *(Change(Action.SET, each) for each in sysctls if observed.sysctls.get(each.path, each.value) != each.value),
@@ -76,7 +76,7 @@ def diff(desired: DesiredState, observed: ObservedState, history: History) -> li
 
 
 def updated_history(desired: DesiredState, observed: ObservedState, history: History) -> History:
-    """Return the history after a reconciliation that ended in the observed state."""
+    """Return the updated record of the settings that Kairos has made in the kernel, after a reconciliation."""
     present = _by_slot(observed)
     wanted = {_slot(route): route for route in (*desired.routes, *_address_routes(desired, observed))}
     held = {slot for slot, route in wanted.items() if any(_is_own(each, route) for each in present.get(slot, ()))}
@@ -122,7 +122,7 @@ def _address_routes(desired: DesiredState, observed: ObservedState) -> Iterator[
 
 
 def _usable_routes(desired: DesiredState, observed: ObservedState) -> Iterator[Route]:
-    """Yield the desired routes that the kernel can hold now. A source address that the machine lacks is left out."""
+    """Yield the desired routes that can be added now. If this machine lacks a source address, omit that address."""
     indexes = {link.name: link.index for link in desired.links}
     names = {"", *(each.name for each in observed.interfaces if indexes.get(each.name, each.index) == each.index)}
     sources = {address.own.ip for each in observed.interfaces for address in each.addresses if address.is_stable}

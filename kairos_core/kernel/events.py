@@ -33,7 +33,7 @@ _OWN_RULE = struct.pack("=HHB", 5, _FRA_PROTOCOL, PROTOCOL)
 
 
 class Subscription:
-    """Passes each datagram of notifications to `receive` in the event loop, or None if some were lost."""
+    """Calls `receive` in the event loop with each netlink datagram, or with None if notifications were lost."""
 
     def __init__(self, source: tuple[int, tuple[int, ...]], receive: Callable[[bytes | None], None]) -> None:
         """Subscribe to ROUTING or NFTABLES. Raises OSError."""

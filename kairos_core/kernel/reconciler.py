@@ -64,7 +64,7 @@ class KernelReconciler:
         self._subscription: Subscription | None = None
 
     def want(self, part: str, state: DesiredState) -> None:
-        """Replace one part of the desired state, and apply it now. Tables follow in `running` or `load_tables`."""
+        """Set and apply one part of the desired state. nftables tables load later, in `running` or `load_tables`."""
         if state == self._parts.get(part, DesiredState()):
             return
         before, self._parts[part] = self._desired, state
@@ -85,13 +85,13 @@ class KernelReconciler:
         return name in self._desired.tables and self._tables.is_intact(name, self._desired.tables[name])
 
     def route_failures(self, interface: str) -> dict[Prefix, str]:
-        """Return the reason for each route on an interface that the kernel rejects, by destination."""
+        """Return the kernel's error for each rejected route of an interface, keyed by the route's destination."""
         failed = ((change.piece, reason) for change, reason in self.failures.items())
         return {r.destination: why for r, why in failed if isinstance(r, netlink.Route) and r.interface == interface}
 
     @asynccontextmanager
     async def running(self, after_check: Callable[[], object] = lambda: None) -> AsyncIterator[None]:
-        """Repair the kernel's state during the block, which leaves it in place. `after_check` follows each check."""
+        """Repair the network settings while the context is open, and call `after_check` after each check."""
         task = asyncio.create_task(self._run(after_check))
         try:
             yield
@@ -104,7 +104,7 @@ class KernelReconciler:
                 self._subscription = None
 
     def examine(self, explained: Container[str] = ()) -> Iterator[Finding]:
-        """Yield findings about conflicts and failures, except the tables and sysctls that are `explained`."""
+        """Yield findings about conflicts and failures. Skip the nftables tables and sysctls named in `explained`."""
         for contention in self._contention.values():
             for subject in contention.conflicts(time.monotonic()):
                 yield Finding(_CHECK, Severity.WRONG, f"another program keeps changing {subject}", _CONFLICT_REMEDY)
@@ -162,7 +162,7 @@ class KernelReconciler:
                 self._note_repair("", [describe(change.piece) for change in repaired])
 
     def _note_repair(self, table: str, subjects: Sequence[str]) -> None:
-        """Log a repair. Only the first subject counts as contested: a link that goes down takes its routes along."""
+        """Log a repair of network settings. Count only the first one: a link that goes down also loses its routes."""
         contention, now = self._contention[table], time.monotonic()
         if subjects[0] not in contention.conflicts(now):
             _log.warning("repaired %s after a change by another program", _summary(subjects))
@@ -170,7 +170,7 @@ class KernelReconciler:
             _log.warning("another program keeps changing %s; the agent now repairs it less often", subjects[0])
 
     def _converge(self) -> list[Change]:
-        """Apply the differences other than tables, and return the changes that were made."""
+        """Bring the kernel to the desired state, except for nftables tables. Return the changes that were made."""
         done: dict[Change, None] = {}
         failures: dict[Change, str] = {}
         for remaining in range(_ROUNDS, -1, -1):
@@ -220,7 +220,7 @@ def _observe(desired: DesiredState) -> ObservedState:
 
 
 def _try(change: Change) -> str:
-    """Make a change. Return the reason why the kernel rejected it, or ""."""
+    """Apply one change to the kernel. Return the reason why the kernel rejected it, or "" on success."""
     piece, is_deletion = change.piece, change.action is Action.DELETE
     try:
         match piece:

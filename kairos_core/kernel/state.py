@@ -26,7 +26,7 @@ class DesiredLink:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DesiredState:
-    """What a plugin wants of the kernel. The IPv6 parts are ignored wherever IPv6 is disabled or missing."""
+    """The network configuration that a plugin requests. IPv6 settings are ignored where IPv6 is unavailable."""
 
     links: tuple[DesiredLink, ...] = ()
     routes: tuple[Route, ...] = ()
@@ -46,13 +46,13 @@ class DesiredState:
 
     @classmethod
     def of_routes(cls, interface: str, sources: Mapping[Prefix, Ip | None]) -> DesiredState:
-        """Return the state in which these are Kairos' only routes on an interface, each with its source address."""
+        """Return a desired state with exactly these Kairos routes on an interface, each with its source address."""
         routes = tuple(Route(interface, prefix, source=source) for prefix, source in sources.items())
         return cls(routes=routes, exclusive=(interface,))
 
     @classmethod
     def union(cls, parts: Iterable[DesiredState]) -> DesiredState:
-        """Return the state that contains all of these parts."""
+        """Merge several desired network states into one."""
         merged: dict[str, Any] = {each.name: getattr(cls(), each.name) for each in fields(cls)}
         for part in parts:
             for name, value in merged.items():

@@ -93,7 +93,7 @@ def _advertised_interfaces(observed: ObservedState) -> set[str]:
 
 
 def _forwarding_interfaces(desired: DesiredState, observed: ObservedState) -> list[str]:
-    """Return the managed interfaces, and those that lead to the forwarded IPv4 networks. IPv4 forwards by interface."""
+    """Return the interfaces that need IPv4 forwarding: Kairos' own, and those that lead to forwarded networks."""
     names = {link.name for link in desired.links}
     routes = [each for each in observed.routes if each.table == MAIN_TABLE and each.destination.version == 4]
     for network in (each for each in desired.forwarded if each.version == 4):

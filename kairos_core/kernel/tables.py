@@ -13,7 +13,7 @@ from kairos_core.kernel.nft import delete_table, replace_table
 
 
 class Tables:
-    """The nftables tables of one reconciler. `wake` is called when one of them may have changed."""
+    """Manages Kairos' nftables tables. Calls `wake` when a table may have changed."""
 
     def __init__(self, wake: Callable[[], None]) -> None:
         self.loaded: dict[str, str] = {}

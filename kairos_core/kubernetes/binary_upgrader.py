@@ -1,4 +1,4 @@
-"""Changes the version of an engine whose release is a few binaries, and perhaps an archive of container images.
+"""Upgrades a Kubernetes engine whose release consists of binaries and an optional archive of container images.
 
 Each version is a directory next to the installed binaries. A switch only creates hard links and renames them, so it
 needs no disk space, and a power cut leaves each binary either old or new.
@@ -33,7 +33,7 @@ _IMAGES = "kairos-upgrade-"
 
 @dataclass(frozen=True, slots=True)
 class _Record:
-    """The version of the last switch, the version that it replaced, and the binaries that `remove` must delete."""
+    """The saved upgrade state: the installed version, the previous version, and the binaries to delete on removal."""
 
     version: str = ""
     previous: str = ""
@@ -60,11 +60,11 @@ class BinaryUpgrader(Upgrader):
 
     @property
     def ordered(self) -> str:
-        """The version of the last `switch`, or "". It outranks the engine's settings."""
+        """The version that the last upgrade or rollback installed, or "". It overrides the configured version."""
         return self._record().version
 
     def staged(self, version: str, name: str) -> Path:
-        """Return the path of a binary of a staged version."""
+        """Return the path at which `stage` stores one binary of the given version."""
         if not (_NAME.fullmatch(version) and _NAME.fullmatch(name)):
             raise EngineError(f"{name!a} of {version!a} is not a valid file of a {self.engine} release.")
         return self._binaries / version / name
@@ -93,7 +93,7 @@ class BinaryUpgrader(Upgrader):
             await finish_in_thread(self._install, version, replaced[0] if replaced else "")
 
     def provide_images(self, directory: str) -> None:
-        """Put the ordered version's images, if any, into the directory from which the engine imports them. Blocks."""
+        """Copy the container images of the last installed version, if any, to the engine's import directory. Blocks."""
         version, target = self.ordered, self.disk.path(directory)
         with datastore_errors("provide the container images"):
             for archive in (self._images / version).glob("[!.]*") if version else ():
@@ -139,7 +139,7 @@ class BinaryUpgrader(Upgrader):
                 shutil.rmtree(directory)
 
     async def _keep(self, name: str) -> str:
-        """Keep a copy of an installed binary for going back, and return its version; "" if there is no working one."""
+        """Back up an installed binary for a rollback, and return its version; "" if no working binary exists."""
         path = self.find(name)
         try:
             version = await self.version_of(name, path) if path else ""

@@ -1,4 +1,4 @@
-"""Force-deletes the pods of a node that is no longer trusted, or that a restore has replaced.
+"""Force-deletes the pods of a node that is no longer trusted, or that was replaced during a cluster restore.
 
 The Node authorizer lets a kubelet read the Secrets of every pod object that is bound to its node's name, whether or not
 the Node exists. Only that kubelet confirms a graceful deletion, and a drain skips the pods of DaemonSets.

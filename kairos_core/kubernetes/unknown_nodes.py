@@ -1,4 +1,4 @@
-"""Deletes Nodes that join after a revocation and match no Kairos member, because they may use a stolen join token."""
+"""Deletes unknown Kubernetes Nodes that join after a machine was revoked, since they may use a stolen join token."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NodeRestriction)."""
 
 
 class UnknownNodes:
-    """Deletes Kubernetes Nodes that match no Kairos member in two checks. A member may appear later than its Node."""
+    """Deletes a Kubernetes Node if two checks find no Kairos member for it. A member may appear after its Node."""
 
     def __init__(self) -> None:
         self._suspects: set[str] = set()

@@ -116,7 +116,7 @@ def is_kept(entry: Entry) -> bool:
 
 
 def written_at(entry: Entry) -> int:
-    """Return the Unix time at which a last-writer-wins value was written. Renewing the entry does not change it.
+    """Return the Unix time at which a shared (last-writer-wins) value was written. Renewals do not change this time.
 
     For entries from older versions, which have no `epoch`, this is the time of the signature.
     """

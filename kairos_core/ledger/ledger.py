@@ -179,7 +179,7 @@ class Ledger:
         self.archive.place(entry, unix_now)
 
     def _archive_republished(self, republished: Entry, unix_now: float) -> None:
-        """Archive entries that a member republishes for others. Stop at the first forgery to limit signature checks."""
+        """Archive the entries that a member republishes for offline authors. Stop at the first invalid signature."""
         for raw in originals_in(republished, self.held):
             try:
                 original = self._verifier.decode(raw, self.network)
@@ -223,7 +223,7 @@ class Ledger:
         return self._place(signed, unix_now)
 
     def _exceeded_local_limit(self, entry: Entry, current: Entry | None, original: Entry | None) -> str:
-        """Return the limit that a write by this node would exceed, or "". New values may not fill the ledger fully."""
+        """Return the limit that a write by this node would exceed, or "". New values must leave some space free."""
         demand, replaced = Demand.of(entry), Demand.of(current) if current else None
         is_again = original is not None and not original.is_deleted and original.value == entry.value
         if not is_again and (use := self.quota.refusal(demand, replaced)):

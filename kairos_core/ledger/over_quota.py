@@ -70,7 +70,7 @@ class OverQuota:
             self._toggle(stub.short_id, -1)
 
     def trim(self, quota: Quota, unix_now: float) -> None:
-        """Forget declined entries that have expired or now fit the quota. The node then fetches those that fit."""
+        """Forget declined entries that have expired or now fit the quota, so that the node can fetch them again."""
         over = [place for place, stub in self._stubs.items() if stub.expires_at <= unix_now]
         for place in over:
             self.remove(*place)

@@ -60,7 +60,7 @@ class Share:
 
 
 class Demand(NamedTuple):
-    """The ledger space that one entry uses, and its author. It is a tuple for speed: each received entry needs one."""
+    """The author of a ledger entry and the space that the entry uses. This is a tuple for speed."""
 
     author: PeerId
     is_value: bool
@@ -164,7 +164,7 @@ class Quota:
         return taken + demand.size - (current.size if current and is_counted else 0) > AUTHOR_BYTES
 
     def refusal(self, demand: Demand, current: Demand | None = None) -> Use | None:
-        """Return the limit that stops this node from setting a value. Writes that use no extra space always pass."""
+        """Return the quota limit that stops this node from setting a value. A write that adds no data is allowed."""
         is_new = current is None or current.is_trace
         if not demand.is_value or demand.is_trace or not (is_new or (current and demand.size > current.size)):
             return None

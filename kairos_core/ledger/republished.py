@@ -29,7 +29,7 @@ Held = Callable[[str, str], Entry | None]
 
 
 def weight(original: Entry) -> int:
-    """Return the bytes that a republished entry counts towards MAX_BATCH_BYTES."""
+    """Return the size of a republished ledger entry, as counted against the batch limit MAX_BATCH_BYTES."""
     return len(original.raw) + FRAME
 
 
@@ -59,7 +59,7 @@ def batches(originals: Iterable[Entry]) -> Iterator[list[Entry]]:
 
 
 def originals_in(entry: Entry, held: Held) -> Iterator[bytes]:
-    """Yield the original entries inside a republished batch. A split entry needs both halves stored. Never raises."""
+    """Yield the ledger entries in a republished batch. Skip a split entry that lacks one half. Never raises."""
     payload = _payload(entry)
     if isinstance(payload, list):
         yield from (original for original in payload if isinstance(original, bytes))

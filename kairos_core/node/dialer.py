@@ -98,7 +98,7 @@ class Dialer:
         return any(member.alive and member.address == address for member in self._gossip.membership.members.values())
 
     def is_wanted(self, dial: Dial) -> bool:
-        """Return True if a queued connection is still needed. It may not be if the peer is now in the ledger."""
+        """Return True if a queued connection is still needed. Gossip may have found the peer in the meantime."""
         if dial.errand is not None:
             return True
         if len(self._gossip.membership.members) > ENOUGH and dial.address != self._within_limit:

@@ -54,7 +54,7 @@ class Enrollment:
 
     @property
     def marks(self) -> Mapping[str, bytes]:
-        """The fields to add to this node's `peers` entry."""
+        """The enrollment fields to add to this node's entry in the ledger bucket `peers`."""
         return {PROOF: self.holder.proof(self._replica.me)}
 
     @property
@@ -69,7 +69,7 @@ class Enrollment:
         return is_taken
 
     def follow_orders(self, introduce: Callable[[], None]) -> None:
-        """If signed orders set a new network secret, switch to it, notify peers, and republish through `introduce`."""
+        """If signed orders set a new network secret, use it, notify peers, and call `introduce` to republish."""
         if not self._read_orders():
             return
         replica, now = self._replica, self._replica.now
@@ -124,7 +124,7 @@ class Enrollment:
             self._request_at, self._join_by = inf, now + INTRODUCTION
 
     def _join_at(self) -> float:
-        """Return when a newly approved machine may start to act. It must sync first, to see any existing cluster."""
+        """Return when a newly approved machine may act. It must first sync the ledger, to see any existing cluster."""
         return -inf if self._join_by < inf and self._replica.is_introduced else self._join_by
 
     def _update_members(self) -> None:

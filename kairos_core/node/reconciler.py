@@ -127,7 +127,7 @@ class Reconciler:
 
     @property
     def may_step(self) -> bool:
-        """Whether the controller may run: not during a save, nor before approval (it would form its own cluster)."""
+        """True if the controller may run. It must wait while state is being saved, and until this node is approved."""
         durable = self.actions.local.durable
         is_enrolled = self._replica.is_admitted or durable.ballots.decided or durable.leaving.value
         return self._deferred is None and bool(is_enrolled)
@@ -187,7 +187,7 @@ class Reconciler:
         self._replica.publish(GENERATIONS, f"{self.spec.rules.network_id}/{self._replica.me}", value)
 
     def continue_as(self, decision: Decision) -> None:
-        """Begin a generation that continues the cluster, in a network without an operator key. Raises ValueError."""
+        """Publish a cluster change, such as a restore, in a network without an operator key. Raises ValueError."""
         self._replica.publish(CONTINUATIONS, f"{self.spec.rules.network_id}/{self._replica.me}", decision.encode())
         self._replica.output.is_changed = True
 

@@ -35,7 +35,7 @@ class Replica:
     """The ledger and the gossip of one node. Its driver calls `tick` before each input, and `ready` after it."""
 
     def __init__(self, gossip: Gossip, clock: NetworkTime, *, carries: bool = False) -> None:
-        """Create the replica. If `carries` is set (on long-running nodes), it republishes offline authors' entries."""
+        """Create the replica. If `carries` is set, this node republishes the ledger entries of offline nodes."""
         self.gossip, self.ledger, self.me = gossip, gossip.ledger, gossip.identity.peer_id
         self.clock, self.now, self.unix_now = clock, 0.0, 0.0
         self.screen, self.dialler = PeerFilter(self.me), Dialer(gossip)
@@ -246,7 +246,7 @@ class Replica:
 
 
 def _left_behind(entry: Entry) -> Mapping[str, Any] | None:
-    """Return the part of a leaving node's ledger entry that must stay: its list of permanently removed VPN guests."""
+    """Return what must stay of a leaving node's ledger entry: its list of permanently removed WireGuard clients."""
     content = entry.content
     gone = content.get("dismissed") if entry.bucket == VPN_PEERS and isinstance(content, dict) else None
     return {"peers": {}, "dismissed": gone} if gone else None

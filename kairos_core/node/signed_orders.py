@@ -22,7 +22,7 @@ class SignedOrders:
     """Stores, publishes and applies the signed orders of one node."""
 
     def __init__(self, replica: Replica, book: OrderBook, obey: Callable[[], None]) -> None:
-        """Start with the saved signed orders in `book`. Each later change to these orders calls `obey` once."""
+        """Start with the saved signed orders in `book`. The callback `obey` runs after each later change to them."""
         self.book, self._replica, self._apply = book, replica, obey
         self._saved = self._applied = book.version
         self._paused_until, self._is_due = -inf, True

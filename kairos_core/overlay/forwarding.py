@@ -21,7 +21,7 @@ _log = logging.getLogger(__name__)
 
 
 def want_forwarding(kernel: KernelReconciler, settings: VpnSettings) -> None:
-    """Keep IP forwarding on for `p2p.vpn.routes` if `p2p.vpn.forward` is set. Otherwise log a warning if it is off.
+    """If `p2p.vpn.forward` is set, keep IP forwarding on for `p2p.vpn.routes`. Otherwise warn if forwarding is off.
 
     Forwarding makes the machine a router, so the administrator must opt in.
     """
@@ -38,7 +38,7 @@ def want_forwarding(kernel: KernelReconciler, settings: VpnSettings) -> None:
 
 
 def want_loose_reverse_path(kernel: KernelReconciler, tunnel: str) -> str:
-    """Keep the reverse path filter loose on the VPN's and flannel's interfaces. Return one where that fails, or "".
+    """Keep rp_filter loose on the VPN and flannel interfaces. Return an interface on which this failed, or "".
 
     While one of two nodes sends pods' packets through the VPN and the other still through flannel's tunnel, each
     receives them on another interface than its route back uses, and a strict filter drops them.

@@ -50,7 +50,7 @@ class Guest:
 
     @property
     def document(self) -> dict[str, Any]:
-        """The guest's fields as they are published in the ledger. Empty fields are omitted."""
+        """The WireGuard client's fields as they are published in the ledger. Empty fields are omitted."""
         fields: dict[str, Any] = {"key": self.key, "address": str(self.address), **self.access.document}
         fields |= {"endpoint": self.endpoint} if self.endpoint else {}
         fields |= {"routes": list(self.routes)} if self.routes else {}
@@ -59,7 +59,7 @@ class Guest:
 
 @dataclass(frozen=True, slots=True)
 class AdmittedGuest:
-    """A guest with its name and the node that added it."""
+    """A WireGuard client (guest), with its name and the node that added it."""
 
     name: str
     admitted_by: PeerId
@@ -67,7 +67,7 @@ class AdmittedGuest:
 
 
 def parse_guest(value: object) -> Guest:
-    """Parse a guest from a ledger entry or an admin request. Raises ValueError with a message for the user."""
+    """Parse a WireGuard client from a ledger entry or an admin request. Raises ValueError with a user message."""
     if not isinstance(value, Mapping):
         raise ValueError("a WireGuard guest must be a JSON object")
     key, keepalive = value.get("key"), value.get("keepalive", 0)
@@ -82,7 +82,7 @@ def parse_guest(value: object) -> Guest:
 
 
 def parse_guests(value: Mapping[str, Any]) -> dict[str, Guest]:
-    """Parse a node's `vpn-peers` entry. Raises ValueError if any part is malformed, which rejects all its guests."""
+    """Parse the WireGuard clients in a node's `vpn-peers` entry. Raises ValueError if any of them is malformed."""
     peers = read_guests(value)
     if not isinstance(value.get("peers"), Mapping) or len(peers) > MAX_GUESTS:
         raise ValueError(f"the field `peers` must be an object with at most {MAX_GUESTS} WireGuard guests")
@@ -92,7 +92,7 @@ def parse_guests(value: Mapping[str, Any]) -> dict[str, Guest]:
 
 
 def dismissed(entries: Mapping[PeerId, Mapping[str, Any]]) -> set[bytes]:
-    """Return the guests that other nodes removed, each as the ID of the node that added it plus the guest's key."""
+    """Return the WireGuard clients that other nodes removed, each as its adding node's ID plus its public key."""
     found: set[bytes] = set()
     for entry in entries.values():
         listed = entry.get("dismissed")
@@ -104,7 +104,7 @@ def dismissed(entries: Mapping[PeerId, Mapping[str, Any]]) -> set[bytes]:
 def admitted_guests(
     entries: Mapping[PeerId, Mapping[str, Any]], leases: Mapping[IPv4Address, PeerId], node_keys: Collection[object]
 ) -> tuple[dict[bytes, AdmittedGuest], frozenset[PeerId]]:
-    """Return the valid guests by public key, and the nodes whose entries are malformed.
+    """Return the valid WireGuard clients (guests) by public key, and the nodes whose entries are malformed.
 
     A guest is valid while its node leases its address. A key in `node_keys` is never a guest. If two nodes add the same
     key, the lower peer id wins.
@@ -126,7 +126,7 @@ def admitted_guests(
 
 
 def add_to_view(view: RosterView, admitted: Mapping[bytes, AdmittedGuest]) -> RosterView:
-    """Add a VPN entry, a lease and a link for each guest to a ledger snapshot. A guest's public key is its peer ID."""
+    """Add each WireGuard client to a ledger snapshot as a VPN peer with a lease. Its public key is its peer ID."""
     entries, leases, links = dict(view.entries), dict(view.leases), list(view.links)
     for key, admission in admitted.items():
         peer_id, peer = PeerId(key), admission.peer
@@ -139,7 +139,7 @@ def add_to_view(view: RosterView, admitted: Mapping[bytes, AdmittedGuest]) -> Ro
 
 
 def guest_psk(secret: bytes, key: bytes) -> bytes:
-    """Derive a separate pre-shared key for a guest, so that a lost phone does not reveal the network's key."""
+    """Derive a pre-shared key for one WireGuard client, so that a lost phone does not reveal the network's key."""
     return HKDF(SHA256(), length=32, salt=None, info=b"kairos vpn peer " + key).derive(secret)
 
 

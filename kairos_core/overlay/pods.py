@@ -106,7 +106,7 @@ def _valid_claims(claim: PodClaim, ours: PodPrefixes) -> tuple[Prefix, ...]:
 
 
 def _could_be_assigned(prefix: Prefix, ours: PodPrefixes) -> bool:
-    """Return True if Kubernetes could have assigned this pod network to another node, given that all have one size."""
+    """Return True if Kubernetes could have assigned this pod network to another node. All podCIDRs have one size."""
     sizes = {own.version: own.prefixlen for own in ours.own}
     is_size = sizes.get(prefix.version) == prefix.prefixlen < prefix.max_prefixlen
     is_given = any(whole != prefix and is_within(prefix, whole) for whole in ours.ranges)

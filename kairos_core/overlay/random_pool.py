@@ -17,7 +17,7 @@ Docker's and Podman's networks, of CGNAT (100.64.0.0/10), and of Google Cloud's 
 
 
 def random_pool(nodes: int = 1, avoid: Iterable[Prefix] | None = None) -> IPv4Network:
-    """Return a random VPN address pool for a new network, clear of the routes in `avoid` (default: this machine's).
+    """Return a random VPN address pool that overlaps no route in `avoid` (default: this machine's routes).
 
     Default routes do not count. If the routes cover every candidate, the pool overlaps only the widest of them.
     """

@@ -136,7 +136,7 @@ class Provider:
 
 
 def can_join(section: str, models: Sequence[Model]) -> bool:
-    """Return True if plugins may share a configuration section: it must be `p2p`, and their keys must differ."""
+    """Return True if plugins may share a configuration section. Only `p2p` can be shared, with distinct keys."""
     if section != "p2p" or not all(issubclass(model, Settings) for model in models):
         return False
     names = [field.name for model in models for field in settings_fields(cast("type[Settings]", model))]

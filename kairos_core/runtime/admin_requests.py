@@ -16,7 +16,7 @@ NEEDS_ORDER = "needs a signed order in this network. Run this where the operator
 
 
 async def request_generation(driver: GossipDriver, reconciler: ReconcilerDriver, *, force: bool) -> int:
-    """Ask all nodes to elect a new cluster; return its generation. Raises ControlError, StoreError."""
+    """Ask all nodes to elect a new cluster, and return its generation number. Raises ControlError, StoreError."""
     view, decision = reconciler.look(), reconciler.actions.decision
     if view.mandate is not None:
         raise ControlError(f"starting a new cluster generation {NEEDS_ORDER} kairos cluster new-generation")

@@ -80,7 +80,7 @@ class LocalPort:
         self._sockets.close()
 
     def _claim(self) -> bool:
-        """Bind the cluster's abstract socket; return False if another process has it. Raises OSError."""
+        """Lock the load balancer by binding an abstract socket; False if another process has it. Raises OSError."""
         name = f"\0kairos-api/{hashlib.sha256(self.cluster_id.encode()).hexdigest()}"
         try:
             self._sockets.enter_context(socket.socket(socket.AF_UNIX)).bind(name)

@@ -1,4 +1,4 @@
-"""Saves the engine arguments that last worked on this machine, and those that Kubernetes did not start with."""
+"""Saves the Kubernetes arguments that last worked on this machine, and the arguments that failed."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Working:
 
 @dataclass(frozen=True, slots=True)
 class Rejected:
-    """The digest of arguments that Kubernetes did not start with, and the engine's message."""
+    """The hash of the arguments with which Kubernetes failed to start, and the error message."""
 
     digest: str
     error: str
@@ -38,7 +38,7 @@ def digest_of(arguments: SecretStr) -> str:
 
 
 class ArgumentsRecord:
-    """Two files in the state directory. Methods block. A damaged file is ignored, and a write error is only logged."""
+    """Stores the working and the failed Kubernetes arguments in two files. Blocks. File errors are never raised."""
 
     def __init__(self, state: Path) -> None:
         self._working_file, self.rejected_file = state / "working-arguments.json", state / "rejected-arguments.json"
@@ -46,19 +46,19 @@ class ArgumentsRecord:
         self.rejected: Rejected | None = None
 
     def load(self) -> None:
-        """Read both files."""
+        """Read the working and the rejected Kubernetes arguments from their files."""
         if saved := _read(self._working_file, arguments=str, is_master=bool, setup=str):
             self.working = Working(SecretStr(saved["arguments"]), saved["is_master"], saved["setup"])
         if saved := _read(self.rejected_file, digest=str, error=str):
             self.rejected = Rejected(saved["digest"], saved["error"])
 
     def save_working(self, working: Working | None) -> None:
-        """Replace the working arguments; None deletes them."""
+        """Save the arguments with which Kubernetes has started. None deletes the file."""
         self.working = working
         _write(self._working_file, working and {**asdict(working), "arguments": working.arguments.get_secret_value()})
 
     def save_rejected(self, rejected: Rejected | None) -> None:
-        """Replace the rejected arguments; None deletes them."""
+        """Save the hash of the arguments with which Kubernetes failed to start. None deletes the file."""
         self.rejected = rejected
         _write(self.rejected_file, rejected and asdict(rejected))
 

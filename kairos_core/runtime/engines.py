@@ -40,7 +40,7 @@ APPLY_AGAIN = 10.0
 
 @dataclass(frozen=True, slots=True)
 class _Maintenance:
-    """The three moments of a maintenance: it may begin, it has ended, and the plan has been applied again."""
+    """The events of a maintenance window: it may begin, it has ended, and the configuration was applied again."""
 
     begun: asyncio.Event = field(default_factory=asyncio.Event)
     ended: asyncio.Event = field(default_factory=asyncio.Event)
@@ -90,7 +90,7 @@ class EngineRunner:
             self._request(plan=plan)
 
     def apply_again(self) -> None:
-        """Apply the current plan once more."""
+        """Apply the current Kubernetes configuration again."""
         if self._plan is not None:
             self._new_plan.set()
 
@@ -103,13 +103,13 @@ class EngineRunner:
             self._request(restore=request)
 
     def offer_snapshot(self, origin: str, directory: Path, snapshot: Snapshot) -> None:
-        """Provide the snapshot for the restore with this origin. It replaces any snapshot that was offered before."""
+        """Provide the snapshot for a restore. `origin` is the restore's ID. Replaces any earlier snapshot."""
         if origin not in self._snapshots and self._restore is not None:
             self._new_plan.set()
         self._snapshots = {origin: (directory, snapshot)}
 
     async def prepare_growth(self) -> None:
-        """Prepare this master's datastore for more masters; no plan is applied meanwhile. Raises EngineError."""
+        """Prepare the datastore for more masters. Configuration changes wait meanwhile. Raises EngineError."""
         async with self._changing:
             if self._plan is None or not self._plan.role.is_master:
                 raise EngineError("this machine is not a running master. See: kairos status")
@@ -118,14 +118,14 @@ class EngineRunner:
                 await self._datastore().prepare_growth(replace(self._plan, role=Role.CLUSTER_INIT))
 
     def _request(self, *, plan: NodePlan | None = None, restore: Restore | None = None) -> None:
-        """Replace the previous request, and forget its result."""
+        """Set the next operation for the Kubernetes engine, and forget the result of the previous one."""
         self._plan, self._restore, self.restored = plan, restore, None
         self._is_dismissing = self.is_dismissed = self._is_stopping = self.is_stopped = False
         self._new_plan.set()
 
     @contextlib.asynccontextmanager
     async def maintenance(self, message: str) -> AsyncIterator[None]:
-        """Apply no plan while the context is open, and apply the plan again afterwards. See `JobHost`."""
+        """Hold back Kubernetes configuration changes while the context is open, then reapply. See `JobHost`."""
         while self._plan is None or self.status.state is EngineState.ABSENT:  # noqa: ASYNC110 - rare, and short
             await asyncio.sleep(LOOK_STARTING)
         maintenance = _Maintenance()
@@ -288,7 +288,7 @@ class EngineRunner:
             await asyncio.gather(watching, return_exceptions=True)
 
     async def _watch(self) -> None:
-        """Copy the engine's status while it is `starting`. Other states may describe the previous configuration."""
+        """Report the engine's status only while it is `starting`; other states may be from the old configuration."""
         while True:
             await asyncio.sleep(LOOK_APPLYING)
             with contextlib.suppress(Exception):  # engine errors are reported when the plan is applied

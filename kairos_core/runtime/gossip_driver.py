@@ -59,7 +59,7 @@ class GossipDriver:
         *,
         carries: bool = False,
     ) -> None:
-        """Create the driver. If `carries` is set (on long-running nodes), it republishes offline authors' entries."""
+        """Create the driver. If `carries` is set, this node republishes the ledger entries of offline nodes."""
         self.gossip, self.ledger, self.clock = gossip, gossip.ledger, clock
         self.replica = Replica(gossip, clock, carries=carries)
         self.me, self.screen = self.replica.me, self.replica.screen
@@ -137,7 +137,7 @@ class GossipDriver:
         return self.gossip.is_shunned(peer, time.monotonic())
 
     def flush(self) -> Ready:
-        """Do the node's pending ledger work. Return the `Ready`, so the caller can run its actions and other saves."""
+        """Do the node's pending ledger work. Return the list of work (`Ready`), so that the caller can do the rest."""
         ready = self.replica.ready()
         if ready.entries:
             self._unsaved.update(ready.entries)

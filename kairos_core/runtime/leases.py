@@ -74,7 +74,7 @@ class Leases:
         self._outweighed: set[Holding] = set()
 
     def claims(self) -> list[Claim]:
-        """Return all claims to VPN addresses in the ledger."""
+        """Return all nodes' lease requests (claims) for VPN addresses from the ledger."""
         entries = list(self._driver.entries(LEASES))
         if entries != self._entries:  # readers ask after every change of the ledger, and few changes are leases
             self._entries, self._claims, self._undisputed = entries, leases.read_claims(entries), {}
@@ -95,7 +95,7 @@ class Leases:
         return held
 
     def node_addresses(self) -> dict[IPv4Address, PeerId]:
-        """Return the VPN addresses that members use themselves, excluding addresses leased for guests."""
+        """Return the VPN addresses that members use themselves, without those leased for WireGuard clients."""
         return leases.without_guests(self.holders(), self.claims())
 
     def reserved(self, pool: IPv4Network) -> dict[IPv4Address, PeerId]:
@@ -124,7 +124,7 @@ class Leases:
         return examine_pool(self.pool, in_use, len(self.reserved(self.pool)))
 
     def would_regain(self, address: IPv4Address) -> bool:
-        """Return True if this node can get its previous address back: it is free, or this node's claim would win."""
+        """Return True if this node can get its previous VPN address back: it is free, or this node has priority."""
         mine = Claim(address, self._driver.me, 0, 0)
         rivals = [claim for claim in self.claims() if claim.address == address]
         if not rivals:
@@ -174,7 +174,7 @@ class Leases:
         return address
 
     def outweigh(self, mine: Claim, rivals: Iterable[Claim]) -> None:
-        """Publish our address claim with more weight than rival claims. Older Kairos versions compare only weights."""
+        """Publish this node's claim to a VPN address with the highest weight. Older versions compare only weights."""
         epoch = max(claim.epoch for claim in (mine, *rivals)) + 1
         value = replace(mine, renewals=mine.renewals + 1).value
         self._driver.publish(LEASES, mine.holding.key, value, epoch=min(epoch, leases.MAX_EPOCH))
@@ -183,7 +183,7 @@ class Leases:
         return self.is_bridge if peer == self._driver.me else self._described(peer, "kind") == "operator"
 
     async def run(self) -> None:
-        """Track address holders, publish those that peers need, and defend this node's claims, until cancelled."""
+        """Track and publish who holds each VPN address, and defend this node's addresses, until cancelled."""
         async for _ in self._driver.changes():
             is_pending = True
             while is_pending:
@@ -219,7 +219,7 @@ class Leases:
     def _holder_during_grace(
         self, winner: PeerId, rivals: Sequence[Claim], standings: Mapping[Holding, Standing]
     ) -> PeerId:
-        """Return who holds a disputed address: its known holder while peers may confirm it, else the best claimant."""
+        """Return who holds a disputed VPN address: the known holder during the grace period, then the best claimant."""
         known = self._earliest(rivals)
         if known is None or winner == self._driver.me:
             return winner
@@ -233,7 +233,7 @@ class Leases:
         return next((each for each in self._remembered if each in holdings), None)
 
     def _defend(self, disputes: Mapping[IPv4Address, Sequence[Claim]]) -> None:
-        """Strengthen this node's address claims once per rival claim, so that two nodes cannot compete forever."""
+        """Raise this node's priority for a disputed VPN address. Do it once per rival claim, so that disputes end."""
         ours = {address: rivals for address, rivals in disputes.items() if self._driver.me in (c.peer for c in rivals)}
         standings = self._standings(ours)
         self._outweighed &= standings.keys()
@@ -297,7 +297,7 @@ class Leases:
         )
 
     def _publish(self, claims: Sequence[Claim], disputes: Mapping[IPv4Address, Sequence[Claim]]) -> None:
-        """Publish each disputed VPN address's earliest known holder, and the reservations that too few peers list."""
+        """Publish the first known holder of each disputed VPN address, and reserved addresses that few peers list."""
         me, claimed = self._driver.me, {claim.holding for claim in claims}
         witnessed = (self._earliest(rivals) for address, rivals in disputes.items() if self._is_witness(address))
         listed = [known for known in witnessed if known and known.peer != me]

@@ -1,4 +1,4 @@
-"""Publishes what this node knows as a master, such as deleted Nodes, and reads the same from the other masters."""
+"""Publishes facts that only masters know, such as deleted Kubernetes Nodes, and reads the other masters' reports."""
 
 from __future__ import annotations
 

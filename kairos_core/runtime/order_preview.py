@@ -30,7 +30,7 @@ class OrderPreview:
         self._network_id = reconciler.spec.rules.network_id
 
     def subject(self, peer: PeerId) -> dict[str, Any]:
-        """Describe the node that an order is about: its names, its cluster, and its removal status (`expulsion`)."""
+        """Describe the node that a signed order is about: its names, its cluster, and its removal status."""
         view, decision = self._reconciler.look(), self._reconciler.actions.decision
         node, masters = view.nodes.get(peer), roles.masters(view, decision) if decision else set()
         statuses = (row for (_, leaver, author), row in view.farewells.items() if leaver == peer and author in masters)
@@ -57,7 +57,7 @@ class OrderPreview:
         return self._described(view, decision)
 
     async def continue_cluster(self, change: continuation.Change, *, after: int, dry_run: bool) -> dict[str, Any]:
-        """Describe the generation that follows generation `after`, and continues the cluster with a change.
+        """Describe the cluster with a change, such as a restore. `after` must be its current generation number.
 
         Without an operator key it begins now, unless `dry_run` is set. Raises ControlError, StoreError.
         """
@@ -96,7 +96,7 @@ class OrderPreview:
         return self._described(view, draft)
 
     def _latest_claim(self, peer: PeerId) -> Decision | None:
-        """Return the last cluster that a node joined, even one that predates the operator key and is not in `View`."""
+        """Return the last cluster that the given node joined, even one from before the operator key was set."""
         claims = []
         for entry in self._driver.entries(DECISIONS):
             if (entry.author, entry.key.partition("/")[0]) == (peer, self._network_id):

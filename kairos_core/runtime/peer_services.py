@@ -46,7 +46,7 @@ _REFUSALS = {
 
 
 def is_admitted(driver: GossipDriver, peer: PeerId) -> bool:
-    """Return True if the peer is still a member. An open stream proves only that the peer was one when it connected."""
+    """Return True if the peer is still a member. Its membership may have ended after it opened the stream."""
     is_blocked = driver.is_shunned(peer) or peer in driver.screen.hidden
     return not is_blocked and driver.get(PEERS, str(peer)) is not None
 

@@ -239,7 +239,7 @@ class NodeTransportHost(TransportHost):
 
 
 class NodeNetworkHost(NetworkHost):
-    """The `NetworkHost` of a running node, one per network attachment. `guard` returns if an address lease is lost."""
+    """The node's interface to one network plugin (`NetworkHost`). `guard` returns when an address lease is lost."""
 
     def __init__(
         self, driver: GossipDriver, keyring: Keyring, state_directory: Path, around: NodeCallbacks = BARE
@@ -341,7 +341,7 @@ class NodeNetworkHost(NetworkHost):
                 await self._driver.introduced.wait()
 
     def _candidate(self, pool: IPv4Network, wanted: IPv4Address | None, guest: str) -> IPv4Address:
-        """Withdraw this node's lost address claims, and return the next VPN address to claim. Raises NetworkError."""
+        """Give up the VPN addresses that other nodes have won, and return the next one to try. Raises NetworkError."""
         me, held = self._driver.me, self.leases(pool)
         for address in self._claimed(pool, guest):
             if held.get(address) != me:
@@ -365,7 +365,7 @@ class NodeNetworkHost(NetworkHost):
         return own or addresses.free_address(pool, me, {**reserved, **held}) or self._leases.last_resort(pool)
 
     def _claim(self, pool: IPv4Network, address: IPv4Address, guest: str) -> bool:
-        """Publish a claim to an address, unless this node already has one. Return True if the claim is new."""
+        """Request a VPN address in the ledger. Return False if this node has already requested that address."""
         if address in self._claimed(pool, guest):
             return False
         # Older versions compare only weights. This keeps them from giving a node's address to a bridge.
@@ -377,7 +377,7 @@ class NodeNetworkHost(NetworkHost):
         return True
 
     def _claimed(self, pool: IPv4Network, guest: str) -> list[IPv4Address]:
-        """Return the addresses that this node claims for a guest, or for itself if `guest` is empty."""
+        """Return the VPN addresses that this node claims for a WireGuard client, or for itself if `guest` is empty."""
         mine = (claim for claim in self._leases.claims() if claim.peer == self._driver.me and claim.guest == guest)
         return [claim.address for claim in mine if claim.address in pool]
 

@@ -144,7 +144,7 @@ class ReconcilerDriver:
         return replace(seen, is_dismissed=runner.is_dismissed, is_stopped=runner.is_stopped)
 
     async def _flush(self) -> Ready:
-        """Save the node's state if the last input changed it, and return the next `Ready`. Raises StoreError."""
+        """Save the node's state if it has changed, and return the node's pending work (`Ready`). Raises StoreError."""
         try:
             ready = self._driver.flush()
             if ready.durable is None:

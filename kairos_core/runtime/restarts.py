@@ -1,4 +1,4 @@
-"""Makes a changed configuration safe: masters restart in turns, and failing arguments give way to the working ones.
+"""Applies configuration changes safely: masters restart one at a time, and failing arguments are rolled back.
 
 A master whose Kubernetes would restart keeps running with its previous arguments until the jobs give it a turn. The
 turn lasts until Kubernetes is ready again, or has failed with both the new and the previous arguments.
@@ -28,7 +28,7 @@ _NO_ARGUMENTS = SecretStr("")
 
 
 class SafeRestarts:
-    """Applies plans for the `EngineRunner`, and calls `apply_again` when the same plan must be applied once more."""
+    """Applies Kubernetes configurations for `EngineRunner`. Calls `apply_again` if one must be applied once more."""
 
     def __init__(
         self,
@@ -49,12 +49,12 @@ class SafeRestarts:
 
     @property
     def error(self) -> str:
-        """Why Kubernetes did not start with the configured arguments, while it uses the previous ones; else ""."""
+        """The error with which the configured Kubernetes arguments failed; empty unless they were rolled back."""
         rejected = self._record.rejected
         return rejected.error if rejected and self._previous and rejected.digest == digest_of(self._configured) else ""
 
     def examine(self) -> Sequence[Finding]:
-        """Return a finding while the configured arguments are rejected."""
+        """Return a health finding if Kubernetes failed to start with the configured arguments."""
         if not (error := self.error):
             return ()
         message = f"Kubernetes did not start with the new arguments, so it uses the previous ones: {error}"
@@ -62,7 +62,7 @@ class SafeRestarts:
         return (Finding("arguments", Severity.WRONG, message, remedy),)
 
     async def apply(self, plan: NodePlan) -> None:
-        """Apply a plan, but leave a restart of a running master for its turn. Raises the engine's errors."""
+        """Apply a Kubernetes configuration. A running master waits for its turn to restart. Raises engine errors."""
         RESTART_GATE.set(self._gate)
         await self._follow(plan)
         if not self._is_waiting:
@@ -80,7 +80,7 @@ class SafeRestarts:
         await self._apply_with(plan, self._previous)
 
     async def observe(self, status: EngineStatus) -> None:
-        """Record the engine's status after a plan was applied, and change the arguments if the start has failed."""
+        """Record the status of Kubernetes after a configuration change. Switch arguments if the start has failed."""
         if not self._setup or self._is_waiting or self._startup.has_succeeded:
             return
         self._startup.observe(status, self._clock())
@@ -94,7 +94,7 @@ class SafeRestarts:
             await self.end_turn()
 
     async def end_turn(self) -> None:
-        """Give up this master's turn, or stop waiting for it. Later restarts are not postponed."""
+        """Release this master's permission to restart, or stop waiting for it. Later restarts happen at once."""
         turn, self._turn = self._turn, None
         self._is_waiting = self._gate.is_closed = False
         if turn is not None:
@@ -108,12 +108,12 @@ class SafeRestarts:
 
     @property
     def _previous(self) -> SecretStr | None:
-        """The arguments that last worked in this role."""
+        """The Kubernetes arguments that last worked in this node's current role (master or worker)."""
         working = self._record.working
         return working.arguments if working and working.is_master == self._is_master else None
 
     async def _follow(self, plan: NodePlan) -> None:
-        """Close the gate at an agent's first plan, unless a boot, a new role or a new interface needs the restart."""
+        """When the agent starts, postpone a master's restart, except after a reboot or a new role or interface."""
         setup = f"{plan.role} {boot_id()} {plan.attachment.node_ip} {plan.attachment.made}"
         before, self._setup, self._is_master = self._setup, setup, plan.role.is_master
         if not before:
@@ -133,7 +133,7 @@ class SafeRestarts:
         await self._engine.apply(plan)
 
     async def _take_turn(self) -> None:
-        """Wait for the turn, have the plan applied again, and keep the turn until `end_turn` cancels this task."""
+        """Wait until this master may restart, reapply the configuration, and hold that permission until `end_turn`."""
         async with contextlib.AsyncExitStack() as turns:
             for job in self._jobs:
                 try:
@@ -169,5 +169,5 @@ class SafeRestarts:
         await self.end_turn()
 
     def _is_in_rollout(self) -> bool:
-        """Return True while a rollout tries a change here. It holds the turn, and undoes a failed change itself."""
+        """Return True while a rolling update tests a change on this node. The update does its own rollback."""
         return self._trial.is_dir()

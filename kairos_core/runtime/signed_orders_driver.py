@@ -91,7 +91,7 @@ class SignedOrdersDriver:
         return self._file.error
 
     def drafts(self, reconciler: ReconcilerDriver) -> OrderPreview:
-        """Return the `OrderPreview` that the administrator's commands query before they sign."""
+        """Return the object (`OrderPreview`) that gives CLI commands the data for an order before they sign it."""
         return OrderPreview(self._driver, reconciler)
 
     def give(self, raws: Sequence[bytes]) -> None:
@@ -119,7 +119,7 @@ class SignedOrdersDriver:
             await self._driver.until(self._orders.next_timer)
 
     async def sweep(self, reconciler: ReconcilerDriver) -> None:
-        """Wait for the first revocation, then delete unknown nodes from Kubernetes until cancelled."""
+        """Once any machine is revoked, keep deleting Kubernetes nodes that belong to no member, until cancelled."""
         async for _ in self._driver.changes():
             if self.book.revoked:
                 break

@@ -15,7 +15,7 @@ TIMEOUT = 300.0
 
 @dataclass(slots=True)
 class Startup:
-    """One start of Kubernetes. It ends when `has_succeeded` is True, or when `error` says why it has failed."""
+    """Tracks one attempt to start Kubernetes, until `has_succeeded` is True or `error` reports a failure."""
 
     has_succeeded: bool = False
     error: str = ""

@@ -47,7 +47,7 @@ _PASSED_ON = ("PATH", "HOME", "LANG")
 
 
 class ChildProcess(Supervisor):
-    """Runs services as child processes. It keeps pids in /run/kairos, logs in /var/log, commands in its state files."""
+    """Runs services as child processes. Pids are stored in /run/kairos, logs in /var/log, commands in state files."""
 
     def __init__(self, home: Home, root: Path = Path("/"), back_off: Sequence[float] = BACK_OFF) -> None:
         self._home, self._root, self._back_off = home, root, tuple(back_off)

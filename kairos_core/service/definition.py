@@ -52,7 +52,7 @@ class Service:
 
     @property
     def guard_command(self) -> tuple[str, ...]:
-        """A command that fails if `guard` forbids a start; empty without a guard."""
+        """A command that fails if the service must not start (see `guard`); empty if there is no such condition."""
         script = 'test ! -e "$1" || test -e "$2" || { echo "not starting: $2 is missing" >&2; exit 1; }'
         return ("/bin/sh", "-c", script, "sh", *self.guard) if self.guard else ()
 

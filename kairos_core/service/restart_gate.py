@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 @dataclass(slots=True)
 class RestartGate:
-    """While the gate `is_closed`, `converge_service` leaves a running service unchanged, and sets `has_postponed`."""
+    """Postpones restarts. If `is_closed` is set, `converge_service` skips the restart and sets `has_postponed`."""
 
     is_closed: bool = False
     has_postponed: bool = False

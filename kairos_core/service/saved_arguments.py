@@ -14,7 +14,7 @@ _OF_SERVICES = ("enabled", "env", "args", "replace_env", "replace_args")
 
 
 def encode_arguments(*blocks: Settings, also: tuple[str, ...] = ()) -> SecretStr:
-    """Return the keys of `ServiceSettings`, and those in `also`, of each configuration block that has them."""
+    """Encode the service settings (`args`, `env` and others) of configuration blocks as JSON. `also` adds more keys."""
     found = {
         type(block).__name__: {name: getattr(block, name) for name in (*_OF_SERVICES, *also) if hasattr(block, name)}
         for block in blocks
@@ -23,7 +23,7 @@ def encode_arguments(*blocks: Settings, also: tuple[str, ...] = ()) -> SecretStr
 
 
 def with_arguments(block: _S, arguments: SecretStr) -> _S:
-    """Return a configuration block with its values from the result of `encode_arguments`."""
+    """Return a copy of a configuration block with the settings that `encode_arguments` has saved."""
     saved = json.loads(arguments.get_secret_value()).get(type(block).__name__, {})
     values = {name: tuple(each) if isinstance(each, list) else each for name, each in saved.items()}
     if "env" in saved:

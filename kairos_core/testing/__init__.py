@@ -25,10 +25,10 @@ MOVED = {
 
 
 class AliasFinder(MetaPathFinder):
-    """Finds each module below this package in the kit."""
+    """An import hook that maps each module in `kairos_core.testing` to the same module in `kairos_testing`."""
 
     def find_spec(self, fullname: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        """Return the spec of an alias, or None for a name that is none."""
+        """Return the module spec for a name in `kairos_core.testing`, or None if it is not an alias."""
         inner = fullname.removeprefix(f"{__name__}.")
         if inner == fullname or (real := find_spec(f"{KIT}.{MOVED.get(inner, inner)}")) is None:
             return None
@@ -37,13 +37,13 @@ class AliasFinder(MetaPathFinder):
 
 
 class AliasLoader(Loader):
-    """Loads a module of the kit in place of its alias."""
+    """Loads a module of `kairos_testing` under its alias in `kairos_core.testing`."""
 
     def __init__(self, real: ModuleSpec) -> None:
         self._real = real
 
     def exec_module(self, module: ModuleType) -> None:
-        """Replace the empty alias by the real module: an import returns what `sys.modules` holds afterwards."""
+        """Put the real module into `sys.modules` in place of the empty alias, so that the import returns it."""
         sys.modules[module.__name__] = import_module(self._real.name)
 
     def get_code(self, fullname: str) -> CodeType | None:

@@ -1,4 +1,4 @@
-"""Hides unapproved guests and routes from network plugins. No I/O.
+"""Hides unapproved WireGuard clients (guests) and subnet routes from network plugins. No I/O.
 
 The node applies the filter, so that signed orders also take effect in plugins that do not support them.
 """
@@ -37,12 +37,12 @@ class Approvals:
         return entries
 
     def guest(self, name: object, key: object) -> Order | None:
-        """Return the signed order that approves the guest with this name and public key (bytes or base64)."""
+        """Return the signed approval of the WireGuard client with this name and public key (bytes or base64)."""
         order = self.book.get(GUEST, b64encode(key).decode() if isinstance(key, bytes) else str(key))
         return order if order is not None and name and order.body.get("name") == name else None
 
     def _with_guests(self, entry: Mapping[str, Any]) -> dict[str, Any]:
-        """Remove unapproved guests from a ledger entry. A signed order's `allow` field overrides the node's setting."""
+        """Remove unapproved WireGuard clients from a ledger entry. The `allow` field of an approval takes priority."""
         guests = {
             name: {**_with_routes(guest, order), **({"allow": order.body["allow"]} if "allow" in order.body else {})}
             for name, guest in read_guests(entry).items()

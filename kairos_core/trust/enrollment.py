@@ -100,7 +100,7 @@ class _Transfer:
 
 
 def enrollment_key(keyring: Keyring) -> NetworkKey:
-    """Return the enrollment key, which depends neither on time nor on secret rotation."""
+    """Return the key that encrypts enrollment messages. The key never changes, even if the network secret does."""
     return NetworkKey("door", keyring.secret("door"), b"")
 
 
@@ -153,7 +153,7 @@ class EnrollmentProtocol:
         self._send(_HEAD.pack(EnrollmentMessageType.NOTICE, self._cookie(address), self._digest, 0), address, now)
 
     def knock(self, me: PeerId, name: str, now: float) -> None:
-        """Send an enrollment request to each member that responded recently. Each replies with its orders' digest."""
+        """Send an enrollment request to each recently seen member. Each replies with a hash of its signed orders."""
         for address in self.doors(now):
             head = _HEAD.pack(EnrollmentMessageType.KNOCK, self._servers[address][0], self._digest, 0)
             self._send(head + me.public_key + name.encode()[:MAX_NAME], address, now)

@@ -100,7 +100,7 @@ class OrderPublisher:
                 self._due.pop(raw, None)
 
     def _is_exempt(self, entry: Entry, unix_now: float) -> bool:
-        """Return True if even a full ledger must accept this entry. At most two entries per signed order qualify."""
+        """Return True if a full ledger must still accept this entry. Each signed order may have two such entries."""
         raw = _order_in(entry)
         if raw is None or entry.author == self._me:
             return raw is not None

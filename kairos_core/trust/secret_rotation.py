@@ -31,7 +31,7 @@ class SecretRotation:
     """Tracks the network secrets that a node has. Call `update` at startup and after new signed orders are saved."""
 
     def __init__(self, keyring: Keyring, book: OrderBook, terms: Terms, *identities: Identity) -> None:
-        """Set up rotation. `identities` decrypt secrets: the node's key and, in `kairos bridge`, the operator key."""
+        """Set up rotation. `identities` are the decryption keys: the node's, and in `kairos bridge` the operator's."""
         self.book, self.lineage, self.is_waiting = book, SecretHistory(), False
         self.eras: tuple[str, ...] = ()
         """The IDs of the secret versions that form the current secret; empty until the first rotation or approval."""
@@ -65,7 +65,7 @@ class SecretRotation:
         }
 
     def proof(self, peer: PeerId, operator: PeerId | None = None) -> bytes:
-        """Return the proof that a peer has the current secret and trusts `operator` (default: our operator key)."""
+        """Return proof that a peer has the current network secret and trusts the key `operator` (default: ours)."""
         subject = (operator or self.book.operator).public_key + peer.public_key
         return hmac.digest(self.keyring.current_secret("membership"), subject, "sha256")[:16]
 

@@ -77,7 +77,7 @@ class SecretVersion:
 
     @cached_property
     def bridges(self) -> frozenset[PeerId]:
-        """The recipients that ran `kairos bridge`. They are temporary, so the next secret version may omit them."""
+        """The `kairos bridge` peers that got this secret. They are temporary, so the next rotation may omit them."""
         return frozenset(
             peer for seal in self.seals if seal.body.get("bridges") for peer in _peers(seal.body.get("to"))
         )
@@ -127,7 +127,7 @@ def has_inherited_secret(book: OrderBook) -> bool:
 
 
 def orders_to_adopt(book: OrderBook) -> list[Order]:
-    """Return a former operator key's orders that the current key can sign again. Secrets are rotated instead."""
+    """Return the orders of a former operator key that the new key can sign again. Orders for secrets are excluded."""
     return [order for order in book if book.is_inherited(order) and order.kind not in SECRET_VERSION_KINDS]
 
 

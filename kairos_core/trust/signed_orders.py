@@ -82,7 +82,7 @@ def decode_order(raw: bytes) -> Order:
 
 
 def secret_version_of(order: Order) -> str:
-    """Return the ID of the secret version that an ERA, SEAL or ADMIT order belongs to."""
+    """Return the ID of the network secret version to which a signed order (ERA, SEAL or ADMIT) belongs."""
     return order.subject.partition(".")[0]
 
 

@@ -1,4 +1,4 @@
-"""Logs the peer and port of each incoming forward, at a limited rate."""
+"""Logs the peer and port of each incoming port forwarding connection, at a limited rate."""
 
 from __future__ import annotations
 

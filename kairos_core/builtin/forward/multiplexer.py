@@ -29,7 +29,7 @@ DEAD_GRACE = 10.0
 
 
 class Multiplexer:
-    """Carries many forwarded connections over one stream. To limit memory, all streams share the set `everywhere`."""
+    """Carries many forwarded connections over one stream. `everywhere` has all streams' channels, to limit memory."""
 
     def __init__(self, stream: Stream, host: JobHost, everywhere: set[Channel]) -> None:
         self.peer = stream.peer
