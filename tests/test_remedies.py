@@ -11,7 +11,8 @@ REMEDY_ARGUMENT = {"Finding": 3, "AgentError": 1, "HungAgentError": 1, "LeftErro
 GROUPS = "cluster|engine|role|operator|vpn|name|ledger|plugins|backup"
 COMMAND = re.compile(
     rf"(?<![\w/.-])(kairos (?:(?:{GROUPS}) )?[a-z][a-z-]*|ip (?:rule|route|link|address)|nft insert|kubectl \w+"
-    r"|(?:apt|chcon|chmod|firewall-cmd|journalctl|mkdir|modprobe|mv|rm|sed|swapoff|sysctl|systemctl|timedatectl|useradd)"
+    r"|systemctl [a-z-]+"
+    r"|(?:apt|chcon|chmod|firewall-cmd|journalctl|mkdir|modprobe|mv|rm|sed|swapoff|sysctl|timedatectl|useradd)"
     r"(?= |$))"
 )
 
@@ -19,11 +20,32 @@ _HOST = "test_doctor_remedies.py::test_a_command_for_the_host_clears_its_finding
 _AGENT = "test_doctor_remedies.py::test_the_commands_for_the_agent_and_the_engine_clear_their_findings"
 _FIREWALLS = "test_doctor_firewalls.py::test_the_advice_opens_the_ports_and_the_forwarding_of_a_subnet_router"
 _GENERATION = "test_generations.py::test_a_new_cluster_generation_replaces_a_permanently_lost_master"
+_SERVICES = "test_remedies_services.py::test_the_advice_for_services_and_for_a_machine_that_left_clears_the_findings"
+_IMAGE = "test_remedies_services.py::test_the_advice_for_an_upstream_image_clears_the_findings"
+_COPY = "test_remedies_services.py::test_the_advice_for_a_copied_disk_gives_the_copy_its_own_identity"
+_SHARES = "test_remedies_plugins.py::test_the_advice_for_names_and_shares_clears_the_findings"
+_BACKUPS = "test_remedies_plugins.py::test_the_advice_for_failed_backups_and_for_a_missing_copy_works"
+_RESTORE = "test_remedies_cluster.py::test_the_advice_for_an_interrupted_move_and_a_lost_master_clears_the_findings"
 CLEARED_BY = {
     **dict.fromkeys(("chmod", "sysctl", "ip route", "ip link"), _HOST),
     **dict.fromkeys(("kairos start", "kairos engine start"), _AGENT),
     **dict.fromkeys(("nft insert", "firewall-cmd"), _FIREWALLS),
     **dict.fromkeys(("kairos cluster new-generation", "kairos cluster adopt"), _GENERATION),
+    **dict.fromkeys(("sed", "systemctl daemon-reload", "systemctl disable", "systemctl restart"), _SERVICES),
+    **dict.fromkeys(("kairos engine restart", "kairos join"), _SERVICES),
+    **dict.fromkeys(("mkdir", "mv"), _IMAGE),
+    **dict.fromkeys(("kairos install", "kairos uninstall"), _COPY),
+    **dict.fromkeys(("kairos name remove", "kubectl create", "kubectl label"), _SHARES),
+    **dict.fromkeys(("kairos cluster move-master", "kairos restore"), _RESTORE),
+    "kairos backup create": _BACKUPS,
+    "kairos cluster confirm": "test_remedies_cluster.py::test_the_advice_for_two_disputed_clusters_leaves_one",
+    "kairos leave": "test_remedies_cluster.py::test_the_advice_for_a_distant_master_replaces_it",
+    "kairos ledger delete": "test_full_ledger.py::test_a_cluster_forms_and_grows_with_a_full_ledger",
+    "kairos role spare": "test_remedies_cluster.py::test_the_advice_for_a_cluster_without_a_spare_clears_the_finding",
+    "kairos rotate": "test_remedies_cluster.py::test_the_advice_for_two_rotations_and_for_a_revoked_machine_works",
+    "kubectl delete": "test_health_summary.py::test_a_deleted_worker_is_no_alarm_and_no_worker_is_ready_without_a_master",  # noqa: E501
+    "systemctl enable": "test_remedies_services.py::test_the_advice_for_a_stopped_containerd_starts_it",
+    "useradd": "test_remedies_plugins.py::test_the_advice_for_missing_k0s_users_creates_them",
     "ip rule": "test_doctor_networks.py::test_the_vpn_starts_next_to_wider_routes_and_the_doctor_asks_the_kernel_which_wins",  # noqa: E501
     "kairos admit": "test_secret_rotation.py::test_machines_that_require_approval_form_no_cluster_until_they_are_approved",  # noqa: E501
     "kairos operator adopt": "test_secret_rotation.py::test_a_lost_operator_key_can_be_replaced_in_a_running_cluster",
@@ -31,6 +53,9 @@ CLEARED_BY = {
     "kairos vpn exit": "test_exit_node.py::test_a_machine_behind_nat_routes_through_a_node_that_allows_exit_traffic",
 }
 """The system test that runs each command and sees the problem go away."""
+
+WORKAROUNDS = {"kairos backup download": _BACKUPS, "kairos forward": _SHARES}
+"""The system test that runs each command that works around a problem. The finding stays until its cause is removed."""
 
 ONLY_SHOW = {
     *("kairos doctor", "kairos status", "kairos engine logs", "kairos plugins list", "kairos vpn peers", "journalctl"),
@@ -45,14 +70,6 @@ CANNOT_RUN = {
     "swapoff": "lab machines share the host's swap",
     "timedatectl": "lab machines share the host's clock",
 }
-
-NOT_TESTED_YET = {
-    *("kairos cluster confirm", "kairos engine restart", "kairos forward", "kairos install", "kairos join"),
-    *("kairos leave", "kairos ledger delete", "kairos name remove", "kairos role spare", "kairos rotate"),
-    *("kairos uninstall", "kubectl delete", "mkdir", "mv", "sed", "systemctl", "useradd"),
-    *("kairos backup create", "kairos backup download", "kubectl create", "kubectl label"),
-}
-"""Commands for which no test checks that the finding clears. Do not add to this list."""
 
 
 def remedy_texts(tree: ast.Module, shared: dict[str, list[ast.AST]]) -> Iterator[str]:
@@ -87,7 +104,7 @@ def definitions_in(tree: ast.Module) -> dict[str, list[ast.AST]]:
 def test_every_command_in_a_remedy_is_in_the_inventory() -> None:
     trees = {path: ast.parse(path.read_text()) for path in SOURCES}
     constants = {name: nodes for t in trees.values() for name, nodes in definitions_in(t).items() if name.isupper()}
-    known = {*CLEARED_BY, *ONLY_SHOW, *CANNOT_RUN, *NOT_TESTED_YET}
+    known = {*CLEARED_BY, *ONLY_SHOW, *CANNOT_RUN, *WORKAROUNDS}
     found = {
         command: str(path.relative_to(ROOT))
         for path, tree in trees.items()
@@ -100,5 +117,5 @@ def test_every_command_in_a_remedy_is_in_the_inventory() -> None:
 
 
 def test_every_test_in_the_inventory_exists() -> None:
-    for file, name in (each.split("::") for each in CLEARED_BY.values()):
+    for file, name in (each.split("::") for each in (CLEARED_BY | WORKAROUNDS).values()):
         assert f"def {name}(" in (ROOT / "tests/system" / file).read_text()

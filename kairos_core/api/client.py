@@ -57,7 +57,7 @@ def left_error(mark: Path) -> LeftError:
     with suppress(OSError):
         if b"revoked" in mark.read_bytes():
             return LeftError(
-                "this machine was revoked, and has left its network. To use it again, remove Kairos "
+                "this machine was revoked, and has left its network. To use it again, stop the agent, remove Kairos "
                 "(kairos uninstall --purge), install it again, and have the administrator approve it (kairos admit).",
                 "kairos uninstall --purge",
             )

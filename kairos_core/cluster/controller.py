@@ -192,7 +192,9 @@ def _take_role(base: Actions, view: View, spec: Spec, decision: Decision, moment
     role = Role.WORKER if is_demoted else roles.role_of(view, decision, view.me)
     initialises = role in (Role.MASTER, Role.CLUSTER_INIT)
     if role is None or (initialises and _is_other_disk(decision, base.local.durable)):
-        return replace(base, phase="waiting", message=_why_no_role(view, decision))
+        # Ask as a master, because only the data of another cluster is an obstacle for every role.
+        why = _why_held(decision, Role.HA, base.local.durable) if view.me != decision.init else ""
+        return replace(base, phase="waiting", message=why or _why_no_role(view, decision))
     if why := _why_held(decision, role, base.local.durable):
         return replace(base, phase="waiting", message=why)
     base = replace(base, role=role)

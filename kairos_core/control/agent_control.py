@@ -236,6 +236,7 @@ class AgentControl(Control):
             spec=reconciler.spec,
             actions=reconciler.actions,
             clock=self._driver.clock.warning,
+            agreeing_clocks=self._driver.clock.count_agreeing(view.alive),
             plugins=tuple(self._plugin_rows()),
             warnings=self._errors(),
             advice=self._node.parts.warnings,

@@ -35,6 +35,7 @@ class ClusterFacts:
     arriving: frozenset[PeerId] = frozenset()
     is_linked: bool = True
     deleted: frozenset[PeerId] = field(default=frozenset(), kw_only=True)  # from Kubernetes
+    agreeing_clocks: int = field(default=0, kw_only=True)  # of other machines that are online
 
     @property
     def situation(self) -> Situation:
@@ -223,7 +224,10 @@ def _held(it: ClusterFacts) -> Finding | None:
     served, decision = it.actions.local.durable.served, it.actions.decision
     if decision is None or it.actions.phase != "waiting" or not served:
         return None
-    return Finding("this disk", Severity.WRONG, it.actions.message, f"kairos cluster adopt {decision.cluster_id}")
+    remedy = f"kairos cluster adopt {decision.cluster_id}"
+    if served == decision.cluster_id and remedy not in it.actions.message:  # a current master waits for something else
+        return None
+    return Finding("this disk", Severity.WRONG, it.actions.message, remedy)
 
 
 def _engine(it: ClusterFacts) -> Finding | None:
@@ -247,7 +251,10 @@ def _forced(it: ClusterFacts) -> Finding | None:
 def _clock(it: ClusterFacts) -> Finding | None:
     if it.clock:
         return Finding("clock", Severity.WRONG, it.clock, "timedatectl set-ntp true")
-    return Finding("clock", Severity.OK, "this machine's clock agrees with the network's")
+    if not it.agreeing_clocks:
+        return None
+    others = "1 other machine" if it.agreeing_clocks == 1 else f"{it.agreeing_clocks} other machines"
+    return Finding("clock", Severity.OK, f"this machine's clock agrees with {others}")
 
 
 def _plugins(it: ClusterFacts) -> Finding | None:

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.model import Finding, PeerId, Role, Severity
 
-REMEDY = "on the copy: kairos uninstall --purge, then kairos install"
+REMEDY = "on the copy: kairos uninstall --purge && kairos install"
 
 _SHOWN = 4
 """Maximum number of nodes that a message lists."""

@@ -30,7 +30,7 @@ def examine_distance(view: View, decision: Decision | None, round_trips: Mapping
         message = f"masters are far from this one: {names}; every write to the cluster waits for a majority of masters"
         remedy = (
             "set p2p.site on all machines, one name per location, so that new masters are chosen from one site. Then, "
-            f"to replace {far[0][1]}, run on that machine: kairos leave"
+            f"once that site has a worker to take its place, run on {far[0][1]}: kairos leave"
         )
         yield Finding("distance", Severity.NOTE, message, remedy)
 

@@ -19,7 +19,7 @@ def waiting_finding(holder: SecretRotation, me: PeerId) -> Finding | None:
     if not holder.is_waiting:
         return None
     if me in holder.book.revoked:
-        remedy = "to use it again, give it a new identity: kairos uninstall --purge"
+        remedy = "to use it again, stop the agent and remove its identity: kairos uninstall --purge"
         return Finding(DOOR, Severity.WRONG, "the administrator has revoked this machine", remedy)
     why = "its network requires approval" if holder.needs_approval else "the network's secret was rotated without it"
     remedy = f"on the machine with the operator key: kairos admit {me}"

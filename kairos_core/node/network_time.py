@@ -112,6 +112,10 @@ class NetworkTime:
         outdated = islice((peer for peer in known if peer in self._outdated), MORE_CLOCKS)
         return chain(outdated, islice((peer for peer in known if peer not in self._heard), wanted))
 
+    def count_agreeing(self, peers: Container[PeerId]) -> int:
+        """Return how many of these peers have sent a time that is within TOLERANCE of this machine's clock."""
+        return sum(self._agrees(zero) for peer, zero in self._heard.items() if peer in peers)
+
     def _agrees(self, zero: float) -> bool:
         return abs(zero - (self._own - self._monotonic)) <= TOLERANCE
 

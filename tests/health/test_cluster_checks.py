@@ -173,3 +173,16 @@ def test_doctor_suggests_the_adopt_command_for_a_disk_with_old_control_plane_dat
     durable = DurableState("1", runs="kairos-0", serves=True)
     it = replace(HEALTHY, actions=replace(HEALTHY.actions, local=LocalState(durable), phase="waiting", message="held"))
     assert findings(it)["this disk"].remedy == "kairos cluster adopt kairos-1"
+
+
+def test_the_clock_is_reported_as_ok_only_after_a_comparison() -> None:
+    assert "clock" not in findings(HEALTHY)
+    assert findings(replace(HEALTHY, agreeing_clocks=2))["clock"].message.endswith("agrees with 2 other machines")
+
+
+def test_a_waiting_master_of_the_current_cluster_is_not_told_to_adopt_it() -> None:
+    local = LocalState(DurableState("1", runs=DECISION.cluster_id, serves=True))
+    paused = replace(HEALTHY.actions, local=local, phase="waiting", message="the API is paused")
+    assert "this disk" not in findings(replace(HEALTHY, actions=paused))
+    replaced = replace(paused, message="replaced: kairos cluster adopt kairos-1")
+    assert "this disk" in findings(replace(HEALTHY, actions=replaced))

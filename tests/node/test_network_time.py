@@ -142,3 +142,10 @@ def test_clocks_of_offline_peers_affect_network_time_only_if_they_are_ahead(abse
         clocks.time.heard(peer, int(absent * 1000))
     clocks.time.heard(live, int(NOW * 1000), {live})
     assert clocks.time.unix_now == used
+
+
+def test_only_clocks_of_the_given_peers_that_were_heard_and_agree_are_counted() -> None:
+    clocks, peers = Clocks(NOW), [PeerId(bytes([n]) * 32) for n in range(1, 5)]
+    assert clocks.time.count_agreeing(peers) == 0
+    clocks.hear(NOW, NOW + 1, NOW - DAY)
+    assert (clocks.time.count_agreeing(peers), clocks.time.count_agreeing(peers[1:])) == (2, 1)

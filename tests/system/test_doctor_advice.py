@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 
 import pytest
 
 from kairos_testing.agents import Agent, Network, install_engine
-from kairos_testing.lab import Lab, Machine
+from kairos_testing.kubernetes.kubectl import eventually
+from kairos_testing.lab import Lab, LabError, Machine
 
 pytestmark = pytest.mark.system
 
+KEY = {"KAIROS_OPERATOR_KEY": "/etc/kairos/operator.key"}
 NO_VPN = {"create": False, "use": False}
 DROP_ALL = "add table inet guard; add chain inet guard input { type filter hook input priority 0; policy drop; }"
 
@@ -36,19 +37,44 @@ async def finding(machine: Machine, check: str) -> dict[str, str]:
     return next(each for each in await findings(machine) if each["check"] == check)
 
 
-async def follow_advice(machine: Machine, check: str, command: str) -> dict[str, str]:
+async def advice(machine: Machine, check: str, command: str, timeout: float = 90) -> dict[str, str]:
+    """Wait for a finding of a check whose remedy contains `command`, and return it."""
+
+    async def look() -> dict[str, str]:
+        found = await findings(machine)
+        for each in found:
+            if each["check"] == check and command in each["remedy"]:
+                return each
+        raise LabError(f"{check!r} does not suggest {command!r}: {[each for each in found if each['verdict'] != 'ok']}")
+
+    return await eventually(look, timeout)
+
+
+async def run_advice(machine: Machine, found: dict[str, str], command: str, **placeholders: str) -> str:
+    """Run a finding's remedy from `command` on, with the operator key if there is one. Answer yes to its questions."""
+    script = found["remedy"][found["remedy"].index(command) :]
+    for placeholder, value in placeholders.items():
+        script = script.replace(placeholder, value)
+    script = f'kubectl() {{ k3s kubectl "$@"; }}; yes | {{ {script}\n}}'
+    return (await machine.run("sh", "-ec", script, env=KEY, timeout=200)).stdout
+
+
+async def cleared(machine: Machine, check: str, about: str = "") -> None:
+    """Wait until a check has no complaint whose message contains `about`."""
+
+    async def look() -> None:
+        for each in await findings(machine):
+            if each["check"] == check and each["verdict"] != "ok" and about in each["message"]:
+                raise LabError(f"the finding stays: {each}")
+
+    await eventually(look, 90)
+
+
+async def follow_advice(machine: Machine, check: str, command: str, **placeholders: str) -> dict[str, str]:
     """Run the remedy of a finding as printed, from `command` on, and wait until it clears. Return the finding."""
-
-    async def complaint() -> dict[str, str] | None:
-        found = (each for each in await findings(machine) if each["check"] == check and each["verdict"] != "ok")
-        return next(found, None)
-
-    async with asyncio.timeout(90):
-        while (found := await complaint()) is None or command not in found["remedy"]:  # noqa: ASYNC110
-            await asyncio.sleep(0.5)
-        await machine.run("sh", "-ec", found["remedy"][found["remedy"].index(command) :], timeout=90)
-        while await complaint():  # noqa: ASYNC110
-            await asyncio.sleep(0.5)
+    found = await advice(machine, check, command)
+    await run_advice(machine, found, command, **placeholders)
+    await cleared(machine, check)
     return found
 
 
@@ -82,7 +108,8 @@ async def test_without_the_vpn_the_firewall_advice_opens_the_kubernetes_ports(la
         assert needed in found["remedy"]
     assert ("2379-2380" in found["remedy"]) is bool(ha_masters)
     await machine.run("sh", "-ec", found["remedy"])
-    assert (await firewall(machine))["verdict"] == "ok"
+    found = await firewall(machine)
+    assert (found["verdict"], "outgoing traffic is not checked" in found["message"]) == ("ok", True)
 
 
 async def test_with_an_elastic_ip_the_firewall_advice_opens_the_masters_api_port(lab: Lab) -> None:

@@ -6,11 +6,10 @@ import pytest
 
 from kairos_testing.agents import CONFIG, Agent, Network, Status, install_engine, launch, until
 from kairos_testing.lab import Lab
-from tests.system.test_doctor_advice import configured, finding, findings, follow_advice
+from tests.system.test_doctor_advice import KEY, configured, finding, findings, follow_advice
 
 pytestmark = pytest.mark.system
 
-KEY = {"KAIROS_OPERATOR_KEY": "/run/operator.key"}
 FAULTS = {
     # command: (check, script that causes the finding)
     "chmod": ("secrecy", f"chmod 644 {CONFIG}"),
@@ -39,7 +38,7 @@ async def test_the_commands_for_the_agent_and_the_engine_clear_their_findings(la
     agent = Agent(machine)
     agent.process = await machine.start(*(await finding(machine, "agent"))["remedy"].split())
     await ready([agent])
-    assert "agent" not in [each["check"] for each in await findings(machine)]
+    assert {"agent", "clock"}.isdisjoint(each["check"] for each in await findings(machine)), "no clock to compare with"
     await machine.run("kairos", "engine", "stop")
     await follow_advice(machine, "Kubernetes", "kairos engine start")
     await ready([agent])
@@ -74,6 +73,7 @@ async def test_a_second_master_is_refused_without_ha(lab: Lab, has_key: bool) ->
         return seen[0]["cluster_id"] == seen[1]["cluster_id"] not in (None, before)
 
     [status, _] = await until(agents, is_replaced, 45, "a new cluster")
+    await until(agents[:1], lambda seen: "kairos cluster adopt" in seen[0]["me"]["message"], 45, "the advice")
     await master.run(*refused.stderr.split("`")[3].replace("CLUSTER", status["cluster_id"]).split())
     masters = {"master/clusterinit", "master/ha"}
     seen = await until(agents, lambda seen: {each["me"]["role"] for each in seen} == masters, 45, "two masters")
@@ -89,3 +89,4 @@ async def test_the_advice_for_a_second_forced_master_makes_it_a_worker(lab: Lab)
     [status] = await until([late], lambda seen: "kairos role set" in seen[0]["me"]["message"], 60, "the advice")
     await late.machine.run(*status["me"]["message"].rpartition(": ")[2].split())
     assert await ready([*agents, late]) == ["master", "worker"]
+    assert (await finding(late.machine, "clock"))["message"] == "this machine's clock agrees with 1 other machine"

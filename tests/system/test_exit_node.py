@@ -94,3 +94,18 @@ async def test_a_machine_behind_nat_routes_through_a_node_that_allows_exit_traff
     await (client.stop(signal.SIGTERM) if relay else shop.run("kairos", "vpn", "exit", "off"))
     await seen_as(shop.ipv4)
     assert await routing(shop) == before
+
+
+@pytest.mark.parametrize("has_ipv6_in_the_vpn", [False, True])
+async def test_an_exit_node_works_with_ipv6_disabled_by_sysctl(lab: Lab, has_ipv6_in_the_vpn: bool) -> None:
+    web, gate, shop = await lab.add("web"), await lab.add("gate"), await add_site(lab, "shop")
+    await web.start(sys.executable, "-c", MIRROR)
+    await gate.run("sysctl", "-qw", "net.ipv6.conf.all.disable_ipv6=1", "net.ipv6.conf.default.disable_ipv6=1")
+    network, vpn = Network.new(2), {"ipv6": has_ipv6_in_the_vpn}
+    (server,) = await launch([gate], network, role="none", vpn=vpn | {"exit_node": True})
+    (client,) = await launch([shop], network, role="none", vpn=vpn, peers=[f"{gate.ipv4}:7373"])
+    await attached(server, client)
+    await prints(shop, "exit node is 'gate'", "kairos", "vpn", "exit", "gate")
+    await prints(shop, f"{gate.ipv4}\n", sys.executable, "-c", VISIT, web.ipv4, "")
+    assert "WRONG" not in (await gate.run("kairos", "doctor", check=False)).stdout
+    assert (await gate.run("ip", "-6", "address")).stdout == "", "IPv6 stays disabled"

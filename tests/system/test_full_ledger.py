@@ -54,11 +54,14 @@ async def test_a_cluster_forms_and_grows_with_a_full_ledger(lab: Lab) -> None:
     late = await launch(lab.machines[3:], network)
     await until([first, *others, *late], all_ready, FORMED, "a new machine in the cluster")
 
-    for number in range(300):
+    keys = [f"key-{number}" for number in range(300)]
+    for _ in range(count // 5 - 3):  # the API is cheaper than the command, which deletes the last few values
         await asyncio.to_thread(
-            ApiClient(f"unix://{first.machine.path(SOCKET)}", {}).delete, "ledger", "values", f"key-{number}"
+            ApiClient(f"unix://{first.machine.path(SOCKET)}", {}).delete, "ledger", "values", keys.pop()
         )
-    assert await ledger_finding(first) == {}
+    command = (await ledger_finding(first))["remedy"].rpartition(", ")[2]
+    while await ledger_finding(first):
+        await first.machine.run(*command.replace("KEY", keys.pop()).split())
     assert await asyncio.to_thread(
         ApiClient(f"unix://{first.machine.path(SOCKET)}", {}).put, 1, "ledger", "values", "new"
     )

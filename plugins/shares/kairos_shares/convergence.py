@@ -71,7 +71,7 @@ class Convergence:
     async def _import(self, share: Share) -> None:
         if why := self._namespace_obstacle(name := share.cluster):
             label = f"app.kubernetes.io/managed-by={manifests.OWNER}"
-            remedy = f"If it is yours: kubectl create namespace {name} && kubectl label namespace {name} {label}"
+            remedy = f"If it is yours: kubectl create namespace {name}; kubectl label namespace {name} {label}"
             self._note(f"the cluster {name} gets no namespace for its shares: {why}", remedy)
             return
         # The order matters: an EndpointSlice for a Service that we do not own would divert its connections.

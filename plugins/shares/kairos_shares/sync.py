@@ -75,5 +75,7 @@ def _obstacles(me: Member) -> list[Finding]:
         return [Finding(TOPIC, Severity.NOTE, "nothing is shared: there is no VPN", "Set p2p.vpn.create: true")]
     if not is_namespace(me.cluster):
         message = f"nothing is shared: the network id {me.cluster!a} cannot name a namespace in other clusters"
-        return [Finding(TOPIC, Severity.NOTE, message, "Reach its services with: kairos forward NODE:PORT --manifest")]
+        command = "kairos forward NODE:PORT --config FILE --manifest --image IMAGE"
+        remedy = f"Remove the label {LABEL} from the Services, and forward their node ports instead: {command}"
+        return [Finding(TOPIC, Severity.NOTE, message, remedy)]
     return []

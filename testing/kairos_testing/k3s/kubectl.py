@@ -145,6 +145,8 @@ def _run(line: _Line, cluster: Cluster, others: Sequence[str]) -> None:
             _act_on_object(line, cluster)
         case ["create"] if "filename" in line.flags:
             _create(line, cluster)
+        case ["create", "namespace", name]:
+            cluster.ask("POST", path_of("Namespace", ""), {"kind": "Namespace", "metadata": {"name": name}})
         case ["drain", name]:
             _drain(line, cluster, name)
         case ["get" | "delete", kind, *_] if kind not in NODES:
