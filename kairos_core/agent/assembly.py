@@ -16,6 +16,7 @@ from kairos_core.cluster.actions import Spec
 from kairos_core.cluster.durable_state import DurableState
 from kairos_core.cluster.election import Rules
 from kairos_core.config import P2P, Config, plain_hostname, render_hostname
+from kairos_core.config.warnings import ENGINE_BLOCKS
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import Token, parse_token
 from kairos_core.errors import ConfigError, PluginError
@@ -124,11 +125,11 @@ def make_engine(config: Config | None, plugins: PluginRegistry) -> Engine | None
 
 
 def _unused_engines(config: Config, plugins: PluginRegistry, names: Sequence[str]) -> list[str]:
-    """Return a warning for each Kubernetes engine that is enabled but not used here. Upstream Kairos would run it."""
+    """Return a warning for each third-party engine that is enabled but not used. `parse_config` checks ours."""
     return [
         f"{section}.enabled is true, but the engine is {', '.join(names)}. Set p2p.plugins.engine: {offer.name}"
         for offer in plugins.offers(Kind.ENGINE).values()
-        if offer.name not in names
+        if offer.name not in (*names, *ENGINE_BLOCKS)
         for section in offer.sections
         if getattr(config.settings.get(section), "enabled", None) is True
     ]

@@ -15,7 +15,7 @@ REFERENCE_TUNNEL = "edgevpn0"
 _KUBERNETES = ("k3s", "k3s-agent", "k0s", "k0s-worker")
 """Blocks that start a standalone Kubernetes if they are enabled and there is no `p2p` network."""
 
-_ENGINES = {"k3s": ("k3s", "k3s-agent"), "k0s": ("k0s", "k0s-worker"), "kubeadm": ("kubeadm",)}
+ENGINE_BLOCKS = {"k3s": ("k3s", "k3s-agent"), "k0s": ("k0s", "k0s-worker"), "kubeadm": ("kubeadm",)}
 """The blocks that each first-party engine reads. k3s is the default engine."""
 
 _NODE_NAME = re.compile(r"""--node-name[= ]++["']?([^\s"']++)""")
@@ -47,15 +47,15 @@ def wants_kubernetes(root: YamlNode) -> bool:
 
 def unused_engine_warnings(config: CloudConfig, root: YamlNode, sections: Collection[str]) -> Iterator[str]:
     """Warn about blocks for a Kubernetes engine that this node does not run. `sections` are the plugins' blocks."""
-    installed = [engine for engine in _ENGINES if engine in sections]
+    installed = [engine for engine in ENGINE_BLOCKS if engine in sections]
     if config.p2p is None:
-        enabled = [engine for engine in installed if any(_enabled(root, block) for block in _ENGINES[engine])]
+        enabled = [engine for engine in installed if any(_enabled(root, block) for block in ENGINE_BLOCKS[engine])]
         if len(enabled) > 1:
             yield f"{' and '.join(enabled)} are both enabled, but a machine runs only one of them. Disable one."
         return
     used = config.p2p.plugins.engine or ("k3s" if "k3s" in installed else None)
     for engine in installed if used is not None else ():
-        for block in _ENGINES[engine] if engine != used else ():
+        for block in ENGINE_BLOCKS[engine] if engine != used else ():
             node = root.at((block,))
             if node is not None and node.children and _enabled(root, block) is not False:
                 yield (
