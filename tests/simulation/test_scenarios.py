@@ -56,6 +56,7 @@ def test_many_machines_join_through_a_few_known_peers(machines: int) -> None:
         ("new_generations", 203313621),  # a partitioned node sees its former master request the generation after next
         ("restores", 76),  # a second order for the same generation arrives while an old master is being removed
         ("moves_and_growth", 51),  # a former master is promoted again, and its old tokens are still in the ledger
+        ("restores", 675),  # an old master restarts while it is being removed
         ("long_absences", 303),  # two nodes that joined after the proposal expired form a quorum
     ],
 )

@@ -97,7 +97,8 @@ class InvariantChecker:
             is_leaving or who.peer in master.view().revoked or (who.cluster_id, who.peer) in node.view().departures
         )
         # A fenced master withdraws its request when it hears of a later restore, which the remover may not know yet.
-        is_asked |= who.stopped and node.actions.decision is not None and node.actions.decision.continues is not None
+        ours = master.actions.decision
+        is_asked |= who.stopped and ours is not None and ours.continues is not None
         since = master.actions.local.absent.get(who.peer, self._world.now)
         decision = self.begun.get(who.cluster_id)
         is_wiped = decision is not None and roles.is_without_disk(master.view(), decision, who.peer)
