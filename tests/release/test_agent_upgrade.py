@@ -26,7 +26,9 @@ def checksum(file: Path) -> str:
     return hashlib.sha256(file.read_bytes()).hexdigest()
 
 
-def variant(archive: Path, directory: Path, build: str, fault: str = "") -> tuple[str, ...]:
+def variant(
+    archive: Path, directory: Path, build: str, fault: str = "", *, is_foreign: bool = False
+) -> tuple[str, ...]:
     """Make another build of an archive, with code appended to the agent. Return the arguments that name it."""
     directory.mkdir()
     subprocess.run(["tar", "-xzf", archive, "-C", directory], check=True)
@@ -35,6 +37,10 @@ def variant(archive: Path, directory: Path, build: str, fault: str = "") -> tupl
     (package / "agent.py").write_text((package / "agent.py").read_text() + fault)
     for compiled in package.glob("__pycache__/agent.*"):
         compiled.unlink()
+    if is_foreign:  # swap the ELF machine types of amd64 and arm64
+        program = bytearray((directory / "kairos/libexec/kairos").read_bytes())
+        program[18] ^= 62 ^ 183
+        (directory / "kairos/libexec/kairos").write_bytes(program)
     result = directory / "kairos.tar.gz"
     subprocess.run(["tar", "-I", "gzip -1", "-cf", result, "-C", directory, "kairos"], check=True)
     subprocess.run(["rm", "-r", directory / "kairos"], check=True)
@@ -69,10 +75,19 @@ async def test_agents_installed_from_archives_are_upgraded_one_at_a_time(
 ) -> None:
     workers = fleet.nodes[1:]
     old = await running_build(workers[0])
+    other = await asyncio.to_thread(variant, archive, tmp_path / "other", "99.0.0-other", is_foreign=True)
+    assert "Name one archive for each architecture" in await fleet.kairos("upgrade", "agent", *other, "--yes", code=1)
     newer = await asyncio.to_thread(variant, archive, tmp_path / "newer", "99.0.0-newer")
 
-    output = await fleet.kairos("upgrade", "agent", *newer, "--yes")
+    small_disk = "mount -t tmpfs -o size=200m tmpfs /mnt; cp -a /opt/kairos/. /mnt; mount --bind /mnt /opt/kairos"
+    await workers[1].machine.run("sh", "-ec", small_disk, timeout=300)
+    output = await fleet.kairos("upgrade", "agent", *newer, "--yes", code=1)
     assert "master is left out: its agent was installed with pip or uv. Upgrade it with that tool" in output
+    assert "halted: second: the disk of /opt/kairos is almost full" in output
+    assert [await running_build(each) for each in workers] == [old] * 2
+
+    await workers[1].machine.run("mount", "-o", "remount,size=1g", "/mnt")
+    output = await fleet.kairos("rollout", "resume")
     assert output.index("first: done") < output.index("second: applying")
     assert [await running_build(each) for each in workers] == ["99.0.0-newer"] * 2
     await fleet.wait_until_ready()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Coroutine
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, cast
 
 from kairos_core import JobHost, Stream
@@ -17,6 +17,7 @@ from kairos_fleet.certificates.renewal import Renewal
 from kairos_fleet.errors import FleetError
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.messages import Message
+from kairos_fleet.reachability import answer_ping
 from kairos_fleet.rollout.driver import Rollouts
 from kairos_fleet.rollout.kinds import Actions
 from kairos_fleet.settings import BackupSettings, FleetSettings
@@ -48,7 +49,7 @@ class Fleet:
         self.renewal = Renewal(host, self.directory, self.inventory, self.turns, is_automatic=renews)
         self.handlers: dict[str, Callable[[Stream, Message], Awaitable[Message | None]]] = {
             "blob": self.blobs.serve,
-            "ping": lambda *_: asyncio.sleep(0, {}),
+            "ping": partial(answer_ping, host),
             "settings-key": lambda *call: cast("Any", self.rollouts.actions.of("settings")).serve_key(*call),
             "remote": lambda stream, _: self.remote.answers.serve(stream),
             **self.backups.handlers,

@@ -12,15 +12,18 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from kairos_core import EngineState, KairosError, PeerId, Role, Trial, TrialStep, restart_agent
 from kairos_fleet.errors import FleetError, disk_errors
-from kairos_fleet.messages import ask
+from kairos_fleet.reachability import PROBLEMS, passed_checks
 from kairos_fleet.rollout.action import Action
 from kairos_fleet.rollout.order import Order
 
 if TYPE_CHECKING:
     from kairos_fleet.fleet import Fleet
 
-STABLE, POLL = 10.0, 1.0
+STABLE, POLL = 15.0, 1.0
 """Seconds for which the machine must stay healthy, and between two checks."""
+
+WITNESSES = 3
+"""Peers, preferably masters, of which one must reach this machine as well as before the change."""
 
 FAILED_FOR = 20.0
 """Seconds for which Kubernetes may keep failing before the machine goes back, ahead of the trial's timeout."""
@@ -109,10 +112,14 @@ class TrialAction(Action):
         """Return what works before the change, and so must work after it."""
         view = self._fleet.rollouts.view()
         peers = view.alive - {view.me}
+        answering = {peer for peer, each in self._fleet.inventory.machines().items() if each.accepts} & peers
+        witnesses = sorted(answering & view.masters or answering)[:WITNESSES]
+        checks = await asyncio.gather(*(passed_checks(self._host, peer) for peer in witnesses))
+        most = max(map(len, checks), default=0)
         is_ready = self._host.engine is not None and (await self._host.engine.status()).state is EngineState.READY
         return {
             "peers": sorted(map(str, peers)),
-            "witnesses": sorted(map(str, peers & view.masters or peers))[:5],
+            "witnesses": {str(peer): each for peer, each in zip(witnesses, checks, strict=True) if len(each) == most},
             "was_ready": is_ready,
         }
 
@@ -137,13 +144,14 @@ class TrialAction(Action):
         alive = sum(map(self._host.is_alive, peers))
         if 2 * alive < len(peers):
             return f"it lost its peers: it sees {alive} of {len(peers)}"
-        # After a start, peers may count as alive before they have answered.
-        for peer in map(PeerId.parse, before["witnesses"]):
-            with suppress(KairosError, TimeoutError):
-                async with asyncio.timeout(5):
-                    await ask(self._host, peer, {"request": "ping"})
+        problem = ""
+        for peer, checks in before["witnesses"].items():
+            passed = await passed_checks(self._host, PeerId.parse(peer))
+            failed = [name for name in checks if name in PROBLEMS and name not in passed]
+            if not failed:
                 return ""
-        return "it lost its peers: they do not answer" if before["witnesses"] else ""
+            problem = f"it lost its peers: {PROBLEMS[failed[0]]}"
+        return problem
 
     async def _engine_problem(self, before: Mapping[str, Any]) -> str:
         if not before["was_ready"] or self._host.me.role is Role.NONE:

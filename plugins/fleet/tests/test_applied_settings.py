@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import pytest
 from kairos_fleet.apply.layers import Layer, Selector, describe_difference, format_file, is_protected, merge, stack
 from kairos_fleet.apply.sealing import read_layers, seal_layers
 from kairos_fleet.errors import FleetError
+from kairos_fleet.messages import ask
+from kairos_fleet.rollout.order import Order
 
 from kairos_core import ConfigError, Identity, SettingText, load_yaml, read_partial_config
 
@@ -48,6 +51,26 @@ def test_applied_settings_can_be_read_only_by_their_recipients() -> None:
     assert secret.key_for(master) is None
     with pytest.raises(FleetError, match="does not open"):
         secret.open(common.key_for(master) or b"")
+
+
+async def test_a_machine_gives_a_key_only_to_members_that_the_layer_selects(network: Any) -> None:
+    master, holder, late, revoked = await network.with_master("holder", "late", "revoked")
+    network.topics["peers"] = {peer: {"kind": "node"} for peer in network.nodes}
+    secret = layer(WORKERS, password="swordfish")
+    content = seal_layers([secret], lambda _: [holder.peer])
+    blob = holder.put(content)
+    order = Order(
+        kind="settings", id="a", title="", time=0, batches=(), target={"sha256": blob.digest, "size": blob.size}
+    )
+    holder.signed_values = lambda _: {"settings": order.to_json()}
+    holder.is_member = lambda peer: peer != revoked.peer
+    request = {"request": "settings-key", "digest": blob.digest, "layer": 0}
+
+    key = bytes.fromhex((await ask(late, holder.peer, request))["key"])
+    assert read_layers(content)[0].open(key) == secret
+    for asker in (master, revoked):
+        with pytest.raises(FleetError, match="not for the machine that asks"):
+            await ask(asker, holder.peer, request)
 
 
 def test_the_diff_of_a_settings_file_hides_secret_values(tmp_path: Path) -> None:

@@ -44,6 +44,8 @@ class ApplySettings(TrialAction):
         layers = []
         if blob := blob_of(order.target):
             sealed = read_layers(await on_disk((await self._fetch(order, blob)).read_bytes))
+            if self._host.cluster is None:
+                raise FleetError("it does not know its role, because its cluster is disputed. See: kairos status")
             mine = [at for at, each in enumerate(sealed) if self._is_selected(each.selector, self._host.me.peer)]
             layers = [await self._open(blob, at, sealed[at]) for at in mine]
         await on_disk(write_file, self._prepared, format_file(merge(layers)).encode())

@@ -20,7 +20,7 @@ from kairos_fleet.rollout.summary import Status, Summary
 POLL = 0.5
 """Seconds between two requests while a command shows the progress."""
 
-PATIENCE = 120.0
+PATIENCE = 240.0
 """Seconds that the local agent may be unreachable while a command shows the progress. A rollout may restart it."""
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
