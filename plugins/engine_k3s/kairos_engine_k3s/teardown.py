@@ -20,8 +20,10 @@ from kairos_core import EngineError, run_program
 
 MOUNTS = ("run/k3s", "var/lib/kubelet/pods", "var/lib/kubelet/plugins", "run/netns/cni-")
 DIRECTORIES = ("run/k3s", "run/flannel", "var/lib/kubelet", "var/lib/cni")
-DATA = ("agent", "data", "server")
-"""The subdirectories of k3s' data directory that are deleted. `storage`, with the pods' local volumes, is kept."""
+DATA = ("agent", "data", "server.until-*", "server.previous", "server.previous.until-*", "server.before-etcd", "server")
+"""The subdirectories of k3s' data directory that are deleted, including the copies of `server` that Kairos has made.
+
+`storage`, with the pods' local volumes, is kept."""
 INTERFACES = ("cni0", "flannel.1", "flannel-v6.1", "flannel-wg", "flannel-wg-v6", "kube-ipvs0")
 
 
@@ -30,8 +32,8 @@ async def tear_down(root: Path, data_directory: str) -> None:
     data = root / data_directory.lstrip("/")
     if has_unpacked(data):
         await _remove_pods(root, data)
-    for name in DATA:
-        await asyncio.to_thread(_delete, data / name)
+    for directory in [path for pattern in DATA for path in data.glob(pattern)]:
+        await asyncio.to_thread(_delete, directory)
     remove_if_empty(data)
 
 

@@ -101,3 +101,12 @@ async def test_teardown_keeps_a_disk_mounted_in_the_data_directory(root: Path) -
         assert not list(disk.iterdir())
     finally:
         subprocess.run(["umount", str(disk)], check=True)
+
+
+async def test_removal_deletes_the_old_server_directories_that_contain_the_clusters_keys(tmp_path: Path) -> None:
+    ours = ("server.until-20260101-000000", "server.previous", "server.previous.until-1", "server.before-etcd")
+    for name in (*ours, "server.saved-by-hand", "storage"):
+        (tmp_path / "k3s" / name).mkdir(parents=True)
+        (tmp_path / "k3s" / name / "token").touch()
+    await tear_down(tmp_path, "/k3s")
+    assert sorted(path.name for path in (tmp_path / "k3s").iterdir()) == ["server.saved-by-hand", "storage"]

@@ -118,6 +118,15 @@ class Bootstrap:
         """Delete the Kubernetes containers and data if Kairos set them up. The caller must stop the kubelet first."""
         if self._disk.path(_RECORD).exists():
             await self._reset()
+        # The data of earlier control planes, and of an interrupted restore, contains the cluster's keys and Secrets.
+        for name in (
+            f"{self._etcd_data}.until-*",
+            f"{paths.PKI}.until-*",
+            f"{self._settings.etcd_directory}/kairos-restore",
+        ):
+            pattern = self._disk.path(name)
+            for directory in list(pattern.parent.glob(pattern.name)):
+                shutil.rmtree(directory, ignore_errors=True)
         for name in (paths.KUBEADM_CONFIG, paths.KUBEADM_LOG, paths.JOINED_SERVER, _RECORD):
             self._disk.remove(name)
 

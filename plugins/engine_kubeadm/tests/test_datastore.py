@@ -8,8 +8,10 @@ from pathlib import Path
 
 import pytest
 from kairos_engine_kubeadm import paths
+from kairos_engine_kubeadm.bootstrap import Bootstrap
 from kairos_engine_kubeadm.control_plane import stop_control_plane
 from kairos_engine_kubeadm.engine import KubeadmEngine
+from kairos_engine_kubeadm.settings import KubeadmSettings
 
 from kairos_core import Disk, EngineError, Role, Snapshot
 from kairos_core.service.child_process import ChildProcess
@@ -57,3 +59,12 @@ async def test_a_refused_restore_changes_nothing(tmp_path, snapshot, message):
 async def test_a_machine_that_is_not_a_master_takes_no_snapshot(tmp_path):
     with pytest.raises(EngineError, match="only a master"):
         await KubeadmEngine(root=tmp_path).datastore().final_snapshot(tmp_path / "backup")
+
+
+async def test_removal_deletes_the_keys_and_data_of_earlier_control_planes(tmp_path):
+    ours = ("etc/kubernetes/pki.until-1", "var/lib/etcd/member.until-1", "var/lib/etcd/kairos-restore")
+    for name in (*ours, "var/lib/etcd/saved-by-hand"):
+        (tmp_path / name).mkdir(parents=True)
+        (tmp_path / name / "secret").touch()
+    await Bootstrap(Disk(paths.HOME, tmp_path), KubeadmSettings()).erase()
+    assert [path.parent.name for path in tmp_path.rglob("secret")] == ["saved-by-hand"]
