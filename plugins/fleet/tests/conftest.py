@@ -148,7 +148,7 @@ class Node(FakeJobHost):
 class Network:
     def __init__(self, directory: Path) -> None:
         self.directory, self.operator = directory, Identity(b"o" * 32)
-        self.cluster = ClusterInfo(id="first", generation=1, masters=frozenset())
+        self.cluster = ClusterInfo(id="first", generation=1, masters=frozenset(), has_data=True)
         self.nodes: dict[PeerId, Node] = {}
         self.topics: dict[str, dict[PeerId, Mapping[str, object]]] = {}
         self.streams: list[asyncio.Task[None]] = []

@@ -104,6 +104,7 @@ async def test_workers_warn_about_failing_backups_unless_the_database_is_externa
 
 async def test_a_final_backup_can_be_taken_on_a_master_that_is_not_ready(network) -> None:
     boss, worker = await network.with_master("one")
+    network.elect(boss, is_paused=True)
     boss.engine_state = EngineState.STOPPED
     with pytest.raises(FleetError, match="not ready"):
         await boss.backups.create()
@@ -113,6 +114,43 @@ async def test_a_final_backup_can_be_taken_on_a_master_that_is_not_ready(network
     path = await worker.backups.fetch(record.blob)
     assert await packing.unpack(path, key, network.directory / "restored") == record.snapshot
     assert not await (await boss.engine.service()).is_running()
+
+
+async def test_a_final_backup_does_not_stop_the_api_server_after_the_pause_was_cancelled(network) -> None:
+    (boss,) = await network.with_master()
+    network.elect(boss, is_paused=True)
+    async with boss.backups._master_duties()._lock:  # another backup is running
+        final = asyncio.create_task(boss.backups.create(final=True))
+        await asyncio.sleep(0)
+        network.elect(boss, is_paused=False)
+    with pytest.raises(FleetError, match="pause of the API server has ended"):
+        await final
+    assert await (await boss.engine.service()).is_running()
+
+
+async def test_a_master_does_not_back_up_data_that_a_restore_is_about_to_replace(network, monkeypatch) -> None:
+    (boss,) = await network.with_master()
+    network.elect(boss, generation=2, origin="restore", has_data=False)
+    monkeypatch.setattr(master, "FIRST_DELAY", 0)
+    assert not boss.backups._master_duties()._is_due()
+    with pytest.raises(FleetError, match="does not have the cluster's current data"):
+        await boss.backups.create()
+
+
+async def test_a_manual_backup_ends_the_delay_after_failed_scheduled_backups(network, monkeypatch) -> None:
+    async def fail(*_: object) -> None:
+        raise EngineError("etcd is down")
+
+    (boss,) = await network.with_master()
+    duties = boss.backups._master_duties()
+    with monkeypatch.context() as patch:
+        patch.setattr(FakeDatastore, "snapshot", fail)
+        patch.setattr(master, "FIRST_DELAY", 0)
+        await network.until(lambda: duties._failures)
+    await boss.backups.create()
+    network.elect(boss, generation=2)
+    monkeypatch.setattr(master, "FIRST_DELAY", 0)
+    assert duties._is_due()
 
 
 async def test_backups_are_not_copied_to_machines_that_refuse_or_lack_the_plugin(network) -> None:

@@ -112,7 +112,7 @@ class MasterDuties:
     async def create(self, *, final: bool = False, after: int | None = None) -> tuple[Record, str]:
         """Take a backup, and return its record and its own key. Raises KairosError.
 
-        `final` stops the API server first. With `after`, refuse if a backup with a higher serial exists.
+        `final` stops the API server of a paused cluster first. With `after`, refuse if a higher serial exists.
         """
         async with self._lock:
             datastore, cluster = self._datastore(), self._host.cluster
@@ -122,6 +122,10 @@ class MasterDuties:
                 )
             if cluster is None or self._host.me.peer not in cluster.masters:
                 raise FleetError("this machine is not a master. See: kairos status")
+            if not cluster.has_data:  # a backup of replaced data would count as the newest one
+                raise FleetError("this master does not have the cluster's current data yet. See: kairos status")
+            if final and not cluster.is_paused:  # nothing would start the API server again
+                raise FleetError("the pause of the API server has ended. See: kairos status")
             if not final and self._host.engine_state is not EngineState.READY:
                 raise FleetError("Kubernetes is not ready on the master. See: kairos status")
             if after is not None and after < self._last_serial():
@@ -133,7 +137,7 @@ class MasterDuties:
                 raise FleetError(f"the backup did not finish within {LONGEST_BACKUP / 60:.0f} minutes") from None
             finally:
                 await asyncio.to_thread(shutil.rmtree, self._holdings.work_directory, ignore_errors=True)
-            self._failures = 0
+            self._failures, self._retry_at = 0, 0.0
             self._announce()
             self._copied.clear()
             self._created.set()
@@ -189,7 +193,7 @@ class MasterDuties:
     def _is_due(self) -> bool:
         now, seen = time.monotonic(), self._holdings.announcements
         seen.update()
-        if self._host.engine_state is not EngineState.READY or seen.cluster is None:
+        if self._host.engine_state is not EngineState.READY or seen.cluster is None or not seen.cluster.has_data:
             self._ready_since = None
             return False
         self._ready_since = now if self._ready_since is None else self._ready_since

@@ -76,6 +76,12 @@ def _restore_backup(session: Session, backup: str | None, target: Machine, *, fo
         "- All running pods are replaced." if is_foreign else "- Workers keep the pods that are in the backup.",
         *_other_masters(session, target),
     ]
+    if newest is None:
+        lines.append(
+            "- No backup is listed for comparison. If this file is from another cluster, all pods are replaced."
+        )
+    elif backup is None and newest.record.id != name:
+        lines.append(f"- The backup {newest.record.id} is newer, but no machine that holds it answers.")
     _confirm(lines, "Restore the cluster?", yes=yes)
     if path is not None:
         source = replace(source, holders=[backups.upload(path, source.blob)])

@@ -43,6 +43,7 @@ class Session:
         self.signer = Signer.find(client, purpose)
         self.cluster = self._read()
         self._generation = self.cluster.generation  # that this command has seen at its start, or has begun
+        self._has_staged = False  # a node has a decrypted backup for this generation
 
     @property
     def spares(self) -> set[str]:
@@ -56,10 +57,16 @@ class Session:
 
     def order(self, **change: Any) -> None:
         """Begin the next generation with this change, and wait until the agent follows it."""
-        draft = self.client.post({"after": self._generation, **change}, "cluster", "continue")
+        try:
+            draft = self.client.post({"after": self._generation, **change}, "cluster", "continue")
+        except ControlError:
+            with suppress(KairosError):  # after a timeout, the generation may have begun, and needs that backup
+                if self._has_staged and self._read().generation == self._generation:
+                    self.withdraw()  # otherwise that node would keep the cluster's keys and Secrets
+            raise
         if self.signer:
             self.signer.confirm(draft)
-        self._generation = draft["generation"]
+        self._generation, self._has_staged = draft["generation"], False
         for _ in self._polls(SILENCE, "the agent does not follow the order. See: kairos status"):
             if self.cluster.generation >= self._generation:
                 return
@@ -86,6 +93,7 @@ class Session:
         holders, key = tuple(map(str, source.holders)), b64encode(sealed).decode()
         request = replace(request, digest=source.blob.digest, size=source.blob.size, sources=holders, sealed_key=key)
         self._send(request, f"{target.name} cannot restore this backup")
+        self._has_staged = True
         return request.id
 
     def final_backup(self, master: Machine) -> Source:

@@ -1,0 +1,72 @@
+"""What `kairos restore` tells the administrator, and what it leaves behind if the agent refuses the restore."""
+
+from dataclasses import asdict
+
+import pytest
+from click.testing import CliRunner
+from kairos_fleet.backup.client import BackupClient, BackupFile
+from kairos_fleet.backup.record import Listed, Record
+from kairos_fleet.blobs.store import Blob
+from kairos_fleet.restore import commands
+from kairos_fleet.restore.requests import Progress
+
+from kairos_core import ControlError, Identity, Signer, Snapshot
+
+MASTER, WORKER = (Identity(bytes([number]) * 32).peer_id for number in (1, 2))
+SNAPSHOT = Snapshot(engine="k3s", version="v1.33.0", kind="sqlite", cluster_uid="uid", node_name="boss")
+
+
+class FakeApi:
+    """The API of a cluster without its master. The worker completes each request, and the agent refuses each order."""
+
+    def __init__(self) -> None:
+        self.request = None
+
+    def get(self, *_):
+        progress = Progress(request=self.request["id"], state="done") if self.request else Progress()
+        worker = {"peer": str(WORKER), "name": "one", "role": "worker", "progress": asdict(progress)}
+        return {"id": "c", "generation": 1, "master_peers": [str(MASTER)], "machines": [worker]}
+
+    def post(self, body, *_):
+        if not body.get("dry_run"):
+            raise ControlError("the order is refused")
+
+    def put(self, value, *_):
+        self.request = value
+
+    def delete(self, *_):
+        self.request = None
+
+
+def listed(serial: int, *copies) -> Listed:
+    fields = {"scope": "", "generation": 1, "serial": serial, "time": serial, "interval": 3600, "sealed_key": b""}
+    record = Record(blob=Blob(str(serial) * 64, 1), master=MASTER, recipient=MASTER, snapshot=SNAPSHOT, **fields)
+    return Listed(record, copies)
+
+
+@pytest.fixture
+def api(monkeypatch) -> FakeApi:
+    api = FakeApi()
+    monkeypatch.setattr(commands, "ApiClient", lambda _: api)
+    monkeypatch.setattr(Signer, "find", lambda *_: None)
+    monkeypatch.setattr(BackupClient, "key", lambda *_: "key")
+    monkeypatch.setattr(BackupClient, "listing", lambda _: [listed(2), listed(1, WORKER)])
+    return api
+
+
+def test_a_refused_restore_withdraws_the_request_that_keeps_the_decrypted_backup(api) -> None:
+    result = CliRunner().invoke(commands.restore, ["--yes"])
+    assert (str(result.exception), api.request) == ("the order is refused", None)
+
+
+def test_a_restore_warns_if_the_newest_backup_is_unreachable(api) -> None:
+    output = CliRunner().invoke(commands.restore, input="n\n").output
+    assert "This restores the backup 11111111" in output
+    assert "The backup 22222222 is newer" in output
+
+
+def test_a_restore_warns_if_a_file_may_belong_to_another_cluster(api, monkeypatch) -> None:
+    file = BackupFile(blob=Blob("1" * 64, 1), key="key", time=1, snapshot=SNAPSHOT)
+    monkeypatch.setattr(BackupClient, "inspect", lambda *_: file)
+    monkeypatch.setattr(BackupClient, "listing", lambda _: [])
+    assert "is from another cluster" in CliRunner().invoke(commands.restore, ["saved.age"], input="n\n").output
