@@ -120,7 +120,7 @@ def latencies(laptop: Machine, spans: list[Span]) -> tuple[float, float]:
 
 
 async def measure(master: Machine, worker: Machine, laptop: Machine) -> list[str]:
-    """Take several backups, and return a row of the table."""
+    """Take several backups, and return their measurements as one row of the result table."""
     ours, theirs = Meter(master), Meter(worker)
     sampling = [asyncio.create_task(meter.run()) for meter in (ours, theirs)]
     backups, pauses, busy = BackupClient(ApiClient(ours.api)), [], []

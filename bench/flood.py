@@ -78,7 +78,7 @@ class Noted:
 
 
 async def endure(plan: Options) -> Noted:
-    """Start the lab and measure the rounds. Raises LabError."""
+    """Start the test machines, and run all rounds of the handshake flood benchmark. Raises LabError."""
     async with Lab() as lab:
         bed = await testbed.lay(lab, plan.profile, lossy=True)  # with a bridge, so the attacker can connect too
         attacker = await lab.add("attacker")
@@ -103,7 +103,7 @@ class Watch:
         self.oldest: float | None = None
 
     async def look(self, before: float, began: float) -> None:
-        """Record whether the VPN session was renewed since time `began`. `before` is the session's age at that time."""
+        """Record whether the VPN session was renewed since the time `began`, when its age was `before`."""
         age, seconds = await self._siege.age(), time.monotonic() - began
         if age < seconds:
             self.oldest = max(self.oldest or 0.0, before + seconds - age)

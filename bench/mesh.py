@@ -88,7 +88,7 @@ def _mb(read: Sequence[Memory], part: str) -> float:
 
 
 async def measure(nodes: int, seconds: float) -> dict[str, Any]:
-    """Grow the network and measure it. Raises LabError."""
+    """Add machines to the VPN mesh, and measure its memory use and throughput. Raises LabError."""
     async with Lab(nodes) as lab:
         network, agents = Network.new(nodes), list[Agent]()
         await grow(agents, lab.machines[:FEW], network)

@@ -90,13 +90,13 @@ def number(value: int) -> bytes:
 
 
 async def enter(port: int, key: Ed25519PrivateKey, place: int, door: asyncio.Semaphore) -> Ends:
-    """Connect a client to a relay room. Clients connect slowly, since a relay limits pending handshakes per host."""
+    """Connect a client to its network on the relay, slowly, since a relay limits pending handshakes per host."""
     async with door:
         return await connect(port, key, Hello(Purpose.MEMBER, key.public_key().public_bytes_raw(), number(place)))
 
 
 async def idle(ends: Ends, neighbour: int, sent: Any) -> None:
-    """Send one datagram per second to another client in the same relay room, and read incoming datagrams."""
+    """Send one datagram per second through the relay to another client, and read incoming datagrams."""
     reader, writer = ends
     frame = encode_frame(Frame(Kind.DATAGRAMS, number(neighbour), bytes(IDLE), size=IDLE))
 
@@ -113,7 +113,7 @@ async def idle(ends: Ends, neighbour: int, sent: Any) -> None:
 
 
 def idle_rooms(port: int, rooms: int, members: int, sent: Any) -> None:
-    """Run the clients of some relay rooms until killed. Sending starts when all clients are connected."""
+    """Run the idle relay clients of some networks until killed. Sending starts when all clients are connected."""
 
     async def run() -> None:
         keys = [Ed25519PrivateKey.generate() for _ in range(rooms)]

@@ -72,7 +72,7 @@ class Options:
 
 
 async def race(plan: Options) -> list[figures.Round]:
-    """Start all VPNs and measure the rounds. Raises LabError."""
+    """Start all VPNs, and run all rounds of the benchmark. Raises LabError."""
     async with Lab() as lab:
         options = {"congestion": plan.congestion, "window": plan.window}
         bed = await testbed.lay(lab, plan.profile, lossy=plan.loss > 0, **options)

@@ -106,7 +106,7 @@ class Lanes:
 
     @property
     def nodes(self) -> list[WorkerController]:
-        """The workers of all lanes."""
+        """The pytest workers of all groups (lanes)."""
         return [node for lane in self._lanes.values() for node in lane.nodes]
 
     @property
@@ -116,16 +116,16 @@ class Lanes:
 
     @property
     def tests_finished(self) -> bool:
-        """True if no lane has a test left to schedule."""
+        """True if no group of workers (lane) has a test left to schedule."""
         return all(lane.tests_finished for lane in self._lanes.values())
 
     @property
     def has_pending(self) -> bool:
-        """True if any lane has unfinished tests."""
+        """True if any group of workers (lane) has unfinished tests."""
         return any(lane.has_pending for lane in self._lanes.values())
 
     def add_node(self, node: WorkerController) -> None:
-        """Add a worker to its lane."""
+        """Add a pytest worker to its group (lane)."""
         self._of(node).add_node(node)
 
     def add_node_collection(self, node: WorkerController, collection: Sequence[str], *groups: Any) -> None:
@@ -151,7 +151,7 @@ class Lanes:
         return self._of(node).remove_node(node)
 
     def schedule(self) -> None:
-        """Start scheduling in every lane."""
+        """Start scheduling tests in every group of workers (lane)."""
         for lane in self._lanes.values():
             lane.schedule()
         # pytest-xdist would use the last worker's test count as the total.
@@ -159,7 +159,7 @@ class Lanes:
 
 
 class Controller:
-    """The hooks of the controller process."""
+    """The pytest hooks of the pytest-xdist controller process."""
 
     def __init__(self) -> None:
         self._session: pytest.Session | None = None

@@ -70,7 +70,7 @@ class Plan:
 
 
 async def run_round(sides: Sequence[Side], wire: Wire, plan: Plan, tell: Callable[[str], None]) -> None:
-    """Measure one round and store the results in the samples. The agents keep running. Raises TimeoutError."""
+    """Run one round of the gossip benchmark and store its results. The agents keep running. Raises TimeoutError."""
     for side in sides:
         await asyncio.gather(*[agent.start() for agent in side.agents])
     wire.lose(plan.loss)

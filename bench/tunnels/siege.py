@@ -65,7 +65,7 @@ class Siege:
 
     @asynccontextmanager
     async def attack(self, condition: str) -> AsyncIterator[None]:
-        """Run the flood in a context. `flood` targets the VPN port, `control` an unread port, and `quiet` nothing."""
+        """Send traffic during the block: `flood` to the VPN port, `control` to an unread port, `quiet` nowhere."""
         if condition == "quiet":
             yield
             return

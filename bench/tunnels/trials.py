@@ -122,7 +122,7 @@ async def measure(name: str, bed: Testbed, tunnel: Tunnel, others: Sequence[Tunn
 
 
 def strays(name: str, before: dict[str, Traffic], after: dict[str, Traffic]) -> str | None:
-    """Return the name of another VPN that also carried the tested VPN's traffic, or None. The bare link is ignored."""
+    """Return the name of another VPN that carried significant traffic during this VPN's test, or None."""
     grown = {each: after[each].octets - before[each].octets for each in before}
     suspects = {each: octets for each, octets in grown.items() if each not in (name, "bare")}
     return next((each for each, octets in suspects.items() if octets > STRAY * grown[name]), None)

@@ -67,7 +67,7 @@ def _write_commands(tree: Path) -> None:
 
 
 def _join(base: Path, own: Path, build: str, target: Path) -> None:
-    """Write the archive, and beside it LICENSES.txt. Only the last few files are compressed again."""
+    """Write the release archive, and LICENSES.txt beside it. The cached, compressed parts are reused."""
     licenses = target.with_name("LICENSES.txt")
     licenses.write_text(f"Kairos {__version__}\n\n{(ROOT / 'LICENSE').read_text()}{(base / licenses.name).read_text()}")
     with tempfile.TemporaryDirectory() as work:

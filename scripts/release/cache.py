@@ -47,7 +47,7 @@ def sha256(path: Path) -> str:
 
 
 def cached(kind: str, key: str, build: Callable[[Path], None], *, refresh: bool = False) -> Path:
-    """Return the directory that `build` filled for this key. Concurrent callers wait for one build."""
+    """Return the cache directory for a key, calling `build` to fill it if needed. Concurrent calls share a build."""
     shelf = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "kairos/dist", kind)
     shelf.mkdir(parents=True, exist_ok=True)
     result, partial = shelf / key, shelf / ".partial"

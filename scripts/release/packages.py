@@ -79,7 +79,7 @@ def write_deb(archive: Path, architecture: str, directory: Path) -> Path:
 
 
 def pack_deb(root: Path, tree: Path, architecture: str, target: Path, version: str = __version__) -> None:
-    """Pack `root`, in which `tree` is the installed path of Kairos."""
+    """Build a .deb from the directory `root`. `tree` is the path at which Kairos is installed."""
     kilobytes = run("du", "-sk", "--apparent-size", root).split()[0]
     words = _words(tree, version) | {"architecture": architecture, "kilobytes": kilobytes}
     (root / "DEBIAN").mkdir()
@@ -103,7 +103,7 @@ def write_rpm(archive: Path, architecture: str, directory: Path) -> Path:
 
 
 def unpack(archive: Path, root: Path) -> Path:
-    """Unpack the archive as a package would install it under `root`. Return the tree's path on a machine."""
+    """Unpack the release archive under `root`, as a package would. Return Kairos' installation path on a machine."""
     home = root / DEFAULT_HOME.relative_to("/")
     home.mkdir(parents=True)
     run("tar", "-xzf", archive, "-C", home)

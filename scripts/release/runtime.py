@@ -57,7 +57,7 @@ def runtime(architecture: str) -> Path:
 
 
 def write_launcher(path: Path, arguments: str) -> None:
-    """Write a shell script that runs the tree's Python with these arguments, followed by its own."""
+    """Write a shell script that runs the bundled Python with these arguments, followed by the script's arguments."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text((FILES / "launcher.sh").read_text().replace("@PYTHON@", PYTHON).replace("@ARGUMENTS@", arguments))
     path.chmod(0o755)

@@ -11,7 +11,7 @@ MTIME = 1_700_000_000
 
 
 def pack(root: Path, target: Path, *, is_continued: bool = False) -> None:
-    """Pack the contents of `root`, owned by root.
+    """Write a tar file with the contents of the directory `root`. All its files belong to the user root.
 
     With `is_continued`, the end marker is omitted, so that another packed file can be appended: a gzip file may
     consist of several members (RFC 1952, section 2.2).

@@ -43,7 +43,7 @@ busy machine, but agents that are polled constantly do no other work."""
 
 @dataclass(frozen=True, slots=True)
 class Network:
-    """The common settings of the machines of one network."""
+    """The configuration that all machines of one test network share."""
 
     minimum_nodes: int | None  # None: the default of the configuration
     ha_masters: int = 0
@@ -174,7 +174,7 @@ async def statuses(agents: Sequence[Observed]) -> list[Status | None]:
 async def until(
     agents: Sequence[Observed], holds: Callable[[list[Status]], bool], timeout: float, what: str
 ) -> list[Status]:
-    """Wait until all agents respond and their statuses meet the condition `holds`. Return the statuses.
+    """Wait until all agents respond and the function `holds` accepts their statuses. Return the statuses.
 
     The agents are polled once more after the timeout. Raises LabError with `what` and the state of each node.
     """

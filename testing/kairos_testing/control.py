@@ -129,7 +129,7 @@ class FakeControl(Control):
         self.adopted.append(cluster_id)
 
     async def leave(self, *, at_once: bool = False) -> None:
-        """Simulate leaving: append `at_once` to `left`, and set the phase to "left". Raises `refusal` if set."""
+        """Simulate `kairos leave`: record the call in `left`, and set the phase to "left". Raises `refusal` if set."""
         self._check()
         self.left.append(at_once)
         self.change(phase="left")
@@ -145,7 +145,7 @@ class FakeControl(Control):
         return self.states[name]
 
     async def order(self, network: str, order: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Append a network plugin request to `orders`, and return the attribute `answer`. Raises `refusal` if set."""
+        """Record a network plugin request in `orders`, and return the preset `answer`. Raises `refusal` if set."""
         self._check()
         self.orders.append((network, dict(order)))
         return self.answer

@@ -1,4 +1,4 @@
-"""Database files for the fakes, in the real formats: k3s' SQLite table for a name that ends in `.db`, else etcd's.
+"""Real database files for the fake Kubernetes engines: k3s' SQLite format for `*.db`, otherwise etcd's format.
 
 Each file has the namespace kube-system where Kubernetes stores it, and the fake's own state under one other key.
 """

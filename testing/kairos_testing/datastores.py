@@ -28,7 +28,7 @@ def datastore_of(engine: Engine) -> Datastore:
 
 
 async def check_datastore(engine: Engine, plan: NodePlan, directory: Path, patience: float = 60.0) -> NodePlan:
-    """Check snapshots, refusals and a restore on a ready master that has applied `plan`. Return its new plan.
+    """Test an engine's snapshots, refusals and restore on a ready master. Return the engine plan after the restore.
 
     `directory` is for the snapshots. The master is ready again afterwards; each start may take `patience` seconds.
     """
@@ -58,7 +58,7 @@ async def check_datastore(engine: Engine, plan: NodePlan, directory: Path, patie
 
 
 async def check_move(make: Callable[[str], EngineMachine], directory: Path, role: Role = Role.MASTER) -> None:
-    """Check that a worker can take over from its master, and that another worker and the old master follow it."""
+    """Check that a worker can become the master, and that another worker and the old master then join it."""
     old, new, other = make("old"), make("new"), make("other")
     first, join = await begun(old, role=role)
     second, worker = await joined(new, Role.WORKER, join), await joined(other, Role.WORKER, join)

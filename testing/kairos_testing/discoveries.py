@@ -69,7 +69,7 @@ class FakeDiscoveryHost(DiscoveryHost):
         accept: Iterable[int] | None = None,
         wire: Wire | None = None,
     ) -> None:
-        """Set up the fake node for key period `epoch`. `accept` lists the accepted periods (default: `epoch` ± 1).
+        """Set up the fake node in the key rotation period `epoch`. `accept` lists accepted periods (default: ± 1).
 
         With a `wire`, the host provides a shared socket at `HOST` and its port.
         """

@@ -1,4 +1,4 @@
-"""A cluster with an operator key in a lab, and a laptop that administers it through a bridge."""
+"""A test cluster with an operator key, and a laptop that administers the cluster through `kairos bridge`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ KEY_FILE = "/etc/kairos/operator.key"
 
 
 class LabFleet:
-    """`nodes[0]` is the only master, and the others are workers. With a `program`, agents run as services of it."""
+    """A test cluster whose only master is `nodes[0]`. If `program` is given, the agents run it as a service."""
 
     def __init__(self, lab: Lab, laptop: Agent, network: Network) -> None:
         self.lab, self.laptop, self.network = lab, laptop, network
@@ -22,7 +22,7 @@ class LabFleet:
 
     @classmethod
     async def create(cls, lab: Lab) -> LabFleet:
-        """Start the laptop's bridge."""
+        """Create the test cluster's laptop, and start `kairos bridge` on it."""
         install_engine(lab)
         fleet = cls(lab, Agent(await lab.add("laptop")), Network.new(1, operator=True))
         fleet.laptop.configure(fleet.network.cloud_config())

@@ -1,4 +1,4 @@
-"""For authors of jobs: a fake job host, and the conformance check."""
+"""For authors of job plugins (background tasks of the agent): a fake node, and the conformance check."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ async def running(job: Job, host: JobHost) -> AsyncIterator[None]:
 
 
 async def check_job(make: Callable[[], Job]) -> None:
-    """Check that a job accepts unusual member names, leaves no tasks running, can restart, and can be removed twice."""
+    """Check that a job plugin accepts odd machine names, leaks no tasks, can restart, and can be removed twice."""
     job, before = make(), asyncio.all_tasks()
     with tempfile.TemporaryDirectory() as directory:
         host = FakeJobHost(Path(directory))

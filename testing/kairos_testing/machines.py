@@ -57,7 +57,7 @@ class EngineMachine(ABC):
 
     @abstractmethod
     def plan(self, role: Role, join: Join | None = None) -> NodePlan:
-        """Return the engine plan for a role. If `join` is given, the machine joins a cluster, else creates one."""
+        """Return the desired Kubernetes configuration for a role. Without `join`, it creates a new cluster."""
 
     def join(self, status: EngineStatus) -> Join:
         """Return the URL and token for joining this ready master."""
@@ -93,7 +93,7 @@ async def reached(engine: Engine, state: EngineState) -> EngineStatus:
 
 
 async def knows(engine: Engine, *names: str) -> None:
-    """Wait until a master is ready, and its cluster has these nodes and no others. Raises AssertionError."""
+    """Wait until a master is ready and lists exactly the given nodes. Raises AssertionError."""
     status, is_so = await _watched(engine, lambda status: status.state is EngineState.READY and status.nodes == names)
     assert is_so, f"a {status.state} master reports the nodes {status.nodes}, not {names}: {status.message}"
 

@@ -34,7 +34,7 @@ NETWORKS: Mapping[str, Attachment] = {
 
 
 def plan_of(role: Role, place: Attachment, join: Join | None = None, datastore: SecretStr | None = None) -> NodePlan:
-    """Return an engine plan for a node named edge-7. If `join` is None, the plan contains the cluster token instead."""
+    """Return a sample Kubernetes configuration for the node edge-7. Without `join`, it has the cluster token."""
     return NodePlan(
         role,
         "edge-7",

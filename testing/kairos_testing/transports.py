@@ -224,7 +224,7 @@ async def check_a_non_member_is_refused(make: MakeTransport) -> None:
 
 
 async def check_clocks_may_differ(make: MakeTransport) -> None:
-    """Check that nodes connect if their clocks differ by one key period. The join key allows larger differences."""
+    """Check that nodes connect if their clocks differ by one key rotation period, or more with the join key."""
     for wrong in (3600.0, -3600.0, 36_000.0, -NOON):
         right_host = RecordingHost("right", unix_now=NOON + wrong)
         async with running(make, RecordingHost("left"), right_host) as (left, right):

@@ -20,7 +20,7 @@ _CLONE = Path(__file__).parents[3]
 
 @dataclass(frozen=True, slots=True)
 class Archive:
-    """An archive on this machine. `build` identifies its contents."""
+    """A Kairos release archive on this machine. `build` identifies its contents."""
 
     path: Path
     sha256: str
@@ -33,7 +33,7 @@ def sha256_of(file: Path) -> str:
 
 
 async def find_archive(arch: str, release: Path | None, scratch: Path) -> Archive:
-    """Return the archive from a release directory, the clone or the running installation. Raises DeployError."""
+    """Find the Kairos archive in a release directory, the Git clone or this installation. Raises DeployError."""
     if release is not None:
         path = await asyncio.to_thread(_from_release, release, arch)
     elif (_CLONE / "scripts/release").is_dir() and (_CLONE / "run").is_file():

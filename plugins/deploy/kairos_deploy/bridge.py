@@ -46,7 +46,7 @@ _INHERITED = ("KAIROS_OPERATOR_KEY", "XDG_CONFIG_HOME", "KAIROS_PUBLIC_DHT", "KA
 
 
 class Bridge:
-    """The bridge of one cluster. It uses the socket that all commands find, unless something else has that socket."""
+    """Manages one cluster's `kairos bridge` process. It uses the default API socket, unless that socket is taken."""
 
     def __init__(self, config: ConfigFile) -> None:
         self._config, self._is_root = config, os.geteuid() == 0
@@ -57,7 +57,7 @@ class Bridge:
 
     @property
     def is_found_by_commands(self) -> bool:
-        """Whether commands such as `kairos status` find the bridge without $KAIROS_API."""
+        """Whether commands such as `kairos status` find this `kairos bridge` process without $KAIROS_API."""
         return self._has_runtime_directory and not self._suffix
 
     @property
@@ -66,7 +66,7 @@ class Bridge:
 
     @property
     def command(self) -> str:
-        """The command with which a user starts the bridge. A clone's virtual environment is not on the user's PATH."""
+        """The shell command that starts `kairos bridge`. A Git clone's virtual environment is not on the PATH."""
         program = str(Path(sys.prefix, "bin/kairos")) if sys.prefix != sys.base_prefix else "kairos"
         return shlex.join([program, "bridge", "--config", str(self._config.path)])
 
@@ -80,7 +80,7 @@ class Bridge:
 
     @property
     def is_service(self) -> bool:
-        """Whether a service for this cluster's bridge is installed."""
+        """Whether a systemd service runs `kairos bridge` for this cluster."""
         try:
             return _quoted(f"--config={self._config.path.resolve()}") in self._unit_file.read_text()
         except OSError:
@@ -88,12 +88,12 @@ class Bridge:
 
     @property
     def is_new(self) -> bool:
-        """Whether this object started the bridge as a background process."""
+        """Whether this object started `kairos bridge` as a background process."""
         return self._process is not None
 
     @property
     def background_pid(self) -> int | None:
-        """The process id of the bridge if a deployment started it in the background, else None."""
+        """The process id of `kairos bridge` if a deployment started it in the background, else None."""
         with suppress(OSError, ValueError), socket.socket(socket.AF_UNIX) as probe:
             probe.connect(str(self._directory / "api.sock"))
             pid: int = struct.unpack("3i", probe.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
@@ -102,7 +102,7 @@ class Bridge:
         return None
 
     async def get(self, name: str) -> dict[str, Any]:
-        """Return a document of the bridge's API, or an empty one if the bridge does not provide it."""
+        """Fetch a JSON document from the API of `kairos bridge`. The result is empty if it is unavailable."""
         return await asyncio.to_thread(self._get, name)
 
     async def carries_kubectl(self) -> bool:
@@ -115,7 +115,7 @@ class Bridge:
         return False
 
     async def start(self) -> None:
-        """Start the bridge unless it runs: as its service if it has one, else in the background. Raises DeployError."""
+        """Start `kairos bridge` if needed: as its service if installed, else in the background. Raises DeployError."""
         await asyncio.to_thread(self._choose_socket)
         if await self.get("status"):
             return
@@ -132,7 +132,7 @@ class Bridge:
             await asyncio.sleep(POLL)
 
     async def stop(self) -> None:
-        """Stop the bridge if it is a background process of this or an earlier deployment."""
+        """Stop `kairos bridge` if this or an earlier deployment started it in the background."""
         process, self._process = self._process, None
         if process is not None:
             process.terminate()
@@ -148,11 +148,11 @@ class Bridge:
                 await asyncio.sleep(POLL)
 
     async def can_be_service(self) -> bool:
-        """Return True if a systemd runs that accepts this user's services."""
+        """Return True if systemd is running and can run services for this user."""
         return bool(shutil.which("systemctl")) and (await run([*self.systemctl, "show-environment"])).code == 0
 
     async def install_service(self) -> None:
-        """Replace the background process with a service that starts at login, or for root at boot."""
+        """Run `kairos bridge` as a service instead of in the background. It starts at login (for root: at boot)."""
         await self.stop()
         if await self.get("status"):
             raise DeployError("`kairos bridge` is already running on this machine. Stop it, and run the command again.")
@@ -193,7 +193,7 @@ class Bridge:
                 self._suffix = own
 
     def _is_ours(self) -> bool:
-        """Return True if this cluster's bridge answers at the socket, or has a service for it."""
+        """Return True if the API socket belongs to this cluster's `kairos bridge` process or service."""
         status, summary = self._get("status"), self._config.summary
         if not status:
             return self.is_service

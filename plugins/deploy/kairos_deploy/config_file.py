@@ -17,7 +17,7 @@ RELEASE = re.compile(r"v\d+\.\d+\.\d+(-[0-9A-Za-z.-]+)?\+k3s[0-9A-Za-z.-]*")
 
 
 def default_path() -> Path:
-    """Return the default file, next to the operator key. It is the same in every working directory."""
+    """Return the configuration file's default path, next to the operator key and not in the working directory."""
     return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "kairos", "kairos.yaml")
 
 
@@ -68,7 +68,7 @@ class ConfigFile:
         return str(getattr(install, key, None) or "")
 
     def with_k3s_version(self, version: str) -> ConfigFile:
-        """Return this file with `k3s.install.version` in place of any channel. Comments stay. Raises ConfigError."""
+        """Return a copy that sets `k3s.install.version` and no release channel. Keeps comments. Raises ConfigError."""
         line = f"version: {version}"
         edits = (
             re.sub(r"(?m)^( +)channel:.*$", rf"\g<1>{line}", self.text, count=1),

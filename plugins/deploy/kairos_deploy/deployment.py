@@ -53,14 +53,14 @@ class Options:
 
 
 class Deployment:
-    """Deploys to machines that are not yet connected. `scratch` is a private directory for this run."""
+    """One run of `kairos deploy`, which also logs in to the machines. `scratch` is its private temporary directory."""
 
     def __init__(self, machines: Sequence[Machine], options: Options, scratch: Path) -> None:
         self._machines, self._options, self._scratch = machines, options, scratch
         self._archives: dict[str, Archive] = {}
 
     async def run(self) -> None:
-        """Raises KairosError."""
+        """Check the machines, install Kairos on them, and wait for the cluster. Raises KairosError."""
         options = self._options
         existing = ConfigFile.read(options.path)
         choices = options.choices if existing else replace(options.choices, nodes=self._nodes)

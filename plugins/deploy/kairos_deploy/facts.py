@@ -1,4 +1,4 @@
-"""What `inspect` of remote.sh found on a machine, and the reasons why the machine cannot join. No I/O."""
+"""The facts that remote.sh collects about a machine, and the reasons why it cannot join the cluster. No I/O."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Facts:
 
     @property
     def arch(self) -> str:
-        """amd64 or arm64; "" for any other CPU."""
+        """The machine's CPU architecture: amd64, arm64, or "" for any other CPU."""
         return ARCHITECTURES.get(self.get("machine"), "")
 
     @property
@@ -90,7 +90,7 @@ def find_problems(facts: Facts, engine: str, config: ConfigFile | None) -> Itera
 
 
 def disk_problems(facts: Facts, extra_mb: int = 0) -> Iterator[str]:
-    """Yield a problem for each file system that is read-only or too full. `extra_mb` is also needed in /opt."""
+    """Yield a problem for each read-only or too full file system. `extra_mb` is additional space needed in /opt."""
     for path in dict.fromkeys(facts.all("read-only")):
         yield f"{path} is read-only. Make it writable."
     needed: Counter[str] = Counter()
@@ -121,7 +121,7 @@ def _system_problems(facts: Facts, engine: str, config: ConfigFile | None) -> It
 
 
 def _other_network(facts: Facts, config: ConfigFile | None) -> str:
-    """Return a problem if the machine has the token or the state of another network."""
+    """Return a problem if the machine has the token or the state of another Kairos network."""
     advice = (
         "To use that network, name its file with --config. To erase it from the machine, run there: "
         "kairos uninstall --purge"

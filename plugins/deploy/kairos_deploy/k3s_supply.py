@@ -23,7 +23,7 @@ REPLACEABLE = "/usr/local/bin/k3s"
 async def choose_version(
     machines: Sequence[Machine], choices: Choices, config: ConfigFile | None, *, has_cluster: bool = False
 ) -> str | None:
-    """Return the version to pin, or None if the machines have builds of their own. Raises DeployError.
+    """Return the k3s version to pin, or None if the machines have their own k3s builds. Raises DeployError.
 
     The version of a machine that is already a node wins over a channel, which may have moved on.
     """
@@ -45,7 +45,7 @@ async def choose_version(
 
 
 class K3sSupply:
-    """Provides the pinned k3s. With `always_bring`, machines never download it themselves."""
+    """Provides the pinned k3s version to machines. If `always_bring` is set, they never download it themselves."""
 
     def __init__(self, config: ConfigFile, choices: Choices, *, always_bring: bool) -> None:
         is_managed = config.summary.engine == "k3s" and not config.install_setting("source")

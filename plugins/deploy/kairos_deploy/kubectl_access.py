@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 
 async def set_up_kubectl(bridge: Bridge, cluster_id: str, mode: str | None) -> None:
-    """Merge the kubeconfig, and leave the bridge running as `mode` says; None asks. Raises DeployError."""
+    """Merge the kubeconfig. `mode` says how `kairos bridge` keeps running; None asks the user. Raises DeployError."""
     await _retry(lambda: _check_connected(bridge, cluster_id))
     click.echo(f"Kubeconfig: {await _retry(lambda: _merge(bridge, cluster_id))}.")
     needs_bridge = await bridge.carries_kubectl()
@@ -53,7 +53,7 @@ async def _check_connected(bridge: Bridge, cluster_id: str) -> None:
 
 
 async def _merge(bridge: Bridge, cluster_id: str) -> str:
-    """Merge the kubeconfig under the cluster's name, or under its id if another cluster has that name."""
+    """Add the cluster to the user's kubeconfig under its name, or under its id if that name is taken."""
     command = ("get-kubeconfig", "--merge", f"--api={bridge.api}")
     try:
         output = await run_kairos(*command)

@@ -64,7 +64,7 @@ class AgentStatus:
 
 
 class Machine:
-    """A machine that the user named. `width` aligns its progress lines with those of the others."""
+    """A target machine of `kairos deploy`. `width` aligns its progress lines with those of the other machines."""
 
     def __init__(self, connection: Connection, width: int) -> None:
         self.ssh, self.name = connection, connection.destination
@@ -105,7 +105,7 @@ class Machine:
             await self.ssh.step("verify", f"{STAGE}/k3s/{file.name}", await asyncio.to_thread(sha256_of, file))
 
     async def stage_config(self, files: Mapping[str, str]) -> None:
-        """Copy configuration files, by name, and validate them together with the machine's own."""
+        """Copy configuration files to the machine, and validate them together with the files that it already has."""
         for name, text in files.items():
             await self.ssh.upload(text.encode(), f"{STAGE}/config/{name}")
         await self.ssh.step("validate")
@@ -137,7 +137,7 @@ async def on_each(
 
 
 def raise_for(errors: Mapping[Machine, object], outcome: str) -> None:
-    """Raise DeployError with the outcome and one line for each machine, if there is any error."""
+    """If any machine has an error, raise DeployError with a summary and one line for each failed machine."""
     if errors:
         lines = (f"  {machine.name}: {printable(str(error)[:MAX_LINE])}" for machine, error in errors.items())
         raise DeployError("\n".join([outcome, *lines]))

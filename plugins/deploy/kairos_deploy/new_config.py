@@ -44,7 +44,7 @@ def cluster_options(command: Callable[..., None]) -> Callable[..., None]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Choices:
-    """What the user chose for the cluster. None means no choice."""
+    """The user's command-line options for the cluster. None means that an option was not given."""
 
     nodes: int | None = None
     masters: int | None = None
@@ -75,7 +75,7 @@ class Choices:
             )
 
     def check_against(self, config: ConfigFile) -> None:
-        """Raise ConfigError if a choice differs from an existing file, which options never change."""
+        """Raise ConfigError if an option contradicts the existing configuration file. Options never change it."""
         summary, pinned = config.summary, config.install_setting("version")
         actual = {
             "nodes": summary.nodes,
@@ -94,7 +94,7 @@ class Choices:
 
 
 async def resolve_k3s_version(wanted: str, channel_url: str | None) -> str:
-    """Return a k3s version as it is, or the current version of a release channel. Raises DeployError."""
+    """Resolve a k3s release channel to its current version. A version is returned unchanged. Raises DeployError."""
     if RELEASE.fullmatch(wanted):
         return wanted
     try:
@@ -108,7 +108,7 @@ async def resolve_k3s_version(wanted: str, channel_url: str | None) -> str:
 def new_config(
     path: Path, choices: Choices, peers: Sequence[str] = (), avoid: Sequence[IPv4Network] = ()
 ) -> ConfigFile:
-    """Create a token, and an operator key if there is none. Return the file without saving it. Raises KairosError.
+    """Return a new, unsaved configuration with a new token. Creates a missing operator key. Raises KairosError.
 
     `choices.k3s_version` must be a version or None. The VPN's subnet overlaps none of the networks in `avoid`.
     """

@@ -40,7 +40,7 @@ async def check_machines(machines: Sequence[Machine], engine: str, config: Confi
 
 
 async def find_seeds(machines: Sequence[Machine]) -> list[str]:
-    """Return addresses for `p2p.peers`, so that the machines and the bridge meet without multicast too."""
+    """Return addresses for `p2p.peers`, so that the machines and `kairos bridge` can connect without multicast."""
     seeds = []
     for machine in machines[:MAX_SEEDS]:
         for text in (machine.ssh.server_address, await machine.ssh.dialed_address()):
@@ -52,7 +52,7 @@ async def find_seeds(machines: Sequence[Machine]) -> list[str]:
 
 
 async def _log_in(machines: Sequence[Machine]) -> dict[Machine, KairosError]:
-    """Log in without prompts in parallel. On a terminal, then retry those that need an answer, one at a time."""
+    """Log in to all machines in parallel. On a terminal, then retry the logins that need a prompt, one at a time."""
 
     async def log_in(machine: Machine) -> None:
         machine.say("checking")

@@ -44,7 +44,7 @@ class Output:
 
 @asynccontextmanager
 async def started(command: Sequence[str], *, may_prompt: bool = False) -> AsyncIterator[Process]:
-    """Start a program with pipes, and kill it on exit. It gets the terminal only with `may_prompt`.
+    """Start a program with pipes; kill it when the block ends. It can use the terminal only if `may_prompt` is set.
 
     Raises DeployError.
     """

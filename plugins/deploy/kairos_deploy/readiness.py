@@ -1,4 +1,4 @@
-"""Follows the agents until Kubernetes is ready on every machine, and approves those that need it."""
+"""Waits until Kubernetes is ready on every deployed machine, and approves machines that need approval to join."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def wait_until_ready(machines: Sequence[Machine], bridge: Bridge, timeout:
 
 
 async def wait_for_other_machines(machines: Sequence[Machine], needed: int) -> None:
-    """Wait until machines that are too few for a new cluster have found others. Raises DeployError."""
+    """Wait until the deployed machines, too few to form a cluster, have discovered more. Raises DeployError."""
     deadline = time.monotonic() + MEETING_TIME
     while True:
         await on_each(machines, Machine.refresh_status)
@@ -67,7 +67,7 @@ async def wait_for_other_machines(machines: Sequence[Machine], needed: int) -> N
 
 
 async def _admit(machine: Machine, bridge: Bridge) -> bool:
-    """Approve a machine if the file alone does not admit it, as after a secret rotation. Return True if it did.
+    """Approve a machine if its token is not enough to join, as after a secret rotation. Return True if approved.
 
     The peer id comes over SSH, so it belongs to the machine that the user named.
     """

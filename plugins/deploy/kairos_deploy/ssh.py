@@ -45,7 +45,7 @@ class SudoPasswordError(DeployError):
 
 
 def checked_destination(text: str) -> str:
-    """Return a destination if ssh cannot mistake any of it for an option or a command. Raises ValueError."""
+    """Return an SSH destination after checking that ssh cannot read it as an option or command. Raises ValueError."""
     if not _DESTINATION.fullmatch(text):
         raise ValueError(f"{text!a} is not a valid host. Write HOST, USER@HOST or ssh://USER@HOST:PORT.")
     if re.fullmatch(r"[^:/]+:\d+", text):
@@ -63,7 +63,7 @@ class Connection:
         self._sudo, self._password = "", b""
 
     async def open(self, *, may_prompt: bool = False) -> None:
-        """Log in. With `may_prompt`, ssh may ask about a host key or a passphrase. Raises DeployError."""
+        """Log in over SSH. If `may_prompt` is set, ssh may ask about a host key or passphrase. Raises DeployError."""
         options = (*(_NO_PASSWORDS if may_prompt else ("BatchMode=yes",)), "ControlMaster=yes", "ControlPersist=no")
         await self.close()
         master = await self._stack.enter_async_context(started(self._ssh(options, _HOLD), may_prompt=may_prompt))

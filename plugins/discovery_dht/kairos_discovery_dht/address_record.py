@@ -114,7 +114,7 @@ class AddressList:
         self.records = dict(islice(self.records.items(), MAX_RECORDS - len(self.relays.pieces())))
 
     def name_relays(self, addresses: Iterable[str]) -> None:
-        """Replace the relay addresses, unless `addresses` is empty. They get the time of the list's newest entry."""
+        """Replace the relay addresses in this list, unless `addresses` is empty. Their time is the newest entry's."""
         self.relays = max(self.relays, RelayList.fitting(max(self._newest, self.relays.since + 1), addresses))
         self.add()
 
@@ -123,13 +123,13 @@ class AddressList:
         return max((record.since for record in self.records.values()), default=0)
 
     def others(self, who: bytes, *aliases: bytes) -> int:
-        """Count the other members whose entries in this address list are not stale."""
+        """Count the other nodes that have a recent entry in this address list."""
         newest = self._newest
         current = (record for record in self.records.values() if record.address and record.since >= newest - RECENT)
         return sum(record.who not in (who, *aliases) for record in current)
 
     def write(self, nonce: bytes, chance: int) -> None:
-        """Encrypt and sign the address list's next version into `item`. `nonce` (12 bytes) and `chance` are random."""
+        """Encrypt and sign the address list, and store it in `item`. `nonce` (12 bytes) and `chance` are random."""
         self.version = min((self.version // STEP + 1) * STEP + chance % STEP, MAX_VERSION)
         slots = [*map(_packed, self.records.values()), *(bytes(WHO) + piece for piece in self.relays.pieces())]
         text = b"".join(slots).ljust(MAX_RECORDS * _RECORD.size, b"\0")

@@ -33,6 +33,6 @@ class Family:
         return self.questions.reports.address
 
     def entrance(self, mapped: Address | None) -> Address | None:
-        """Return the address to publish: the router's port mapping if the DHT sees the same IP, otherwise `outside`."""
+        """Return the address to publish: the port mapping if the DHT sees the same IP, else the external address."""
         is_last = mapped is not None and self.outside is not None and mapped.host == self.outside.host
         return mapped if is_last else self.outside

@@ -14,7 +14,7 @@ site share one external address, so a lower per-host limit slows down discovery 
 
 
 class DatagramLimiter:
-    """Limits the datagrams per time window. `each` is the limit per host; `whole` limits the total and the hosts."""
+    """Limits datagrams per time window. `each` is the limit per host; `whole` caps the total and the tracked hosts."""
 
     def __init__(self, each: int, whole: int) -> None:
         self._each, self._whole, self._until = each, whole, float("-inf")

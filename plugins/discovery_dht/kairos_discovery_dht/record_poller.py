@@ -25,7 +25,7 @@ class RecordPoller:
     """Polls one address list in the DHT, and calls `found` with each member's address as soon as it is read."""
 
     def __init__(self, page: AddressList, questions: PendingQueries, found: Callable[[Address, bool], None]) -> None:
-        """Create a poller. The callback `found` gets each address and whether it is signed (BEP 5 ones are not)."""
+        """Create a poller. The callback `found` gets each peer address, and a flag that says if it was signed."""
         self.page, self.due, self.rounds = page, 0.0, 0
         """`due` is when the next lookup begins, `rounds` the number of lookups since our address last changed."""
         self.is_answered = False

@@ -146,7 +146,7 @@ class Rendezvous:
         return max((poller.page.relays for poller in self._pollers()), default=RelayList()).addresses
 
     def use(self, names: RendezvousNames, now: float) -> None:
-        """Set the current names under which peers meet in the DHT, and discard the address lists of older names."""
+        """Set the rotating names under which peers publish addresses in the DHT. Discard the lists of older names."""
         self._announced = names.announce
         order = [*names.announce, *sorted(names.accept - {*names.announce})]
         for family in self._families:
@@ -262,7 +262,7 @@ class Rendezvous:
         poller.begin([*known, *first], now, self._entries(family))
 
     def _end(self, family: Family, name: str, now: float, unix_now: float) -> None:
-        """Finish a lookup: add this node to the address list if it is needed there, and schedule the next lookup."""
+        """Finish a DHT lookup: add this node's address to the address list if needed, and schedule the next lookup."""
         poller = family.readings[name]
         page = poller.page
         others = page.others(*(each.who for each in self._families))
@@ -303,7 +303,7 @@ class Rendezvous:
         return self._policy.steady * (others + 1) * self._random.uniform(0.5, 1.5)
 
     def _keep(self, poller: RecordPoller, now: float) -> None:
-        """Store the address list locally too: this may be the only DHT node that other members can reach."""
+        """Store the address list on this DHT node too, since peers may be unable to reach any other DHT node."""
         try:
             self._storage.put(poller.page.target, poller.page.item, "", now)
         except Refusal:  # the storage is full, or another member was faster

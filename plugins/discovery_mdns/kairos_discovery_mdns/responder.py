@@ -39,7 +39,7 @@ _PTR, _IN = 12, 1  # RFC 1035, sections 3.2.2 and 3.2.4
 
 
 class Responder:
-    """Announces our service instances on the LAN, and reports those of peers."""
+    """Announces this node by mDNS on the LAN, and reports the announcements of peers."""
 
     def __init__(self, port: int, suffix: str, host: str) -> None:
         """Create an mDNS responder for `port`. `host` is a random host name; `suffix` ends each instance name."""
@@ -127,7 +127,7 @@ class Responder:
         )
 
     def report_known(self) -> None:
-        """Report all cached peers again: the accepted names may have changed, or the node may have lost addresses."""
+        """Report all cached mDNS peers again, since the accepted names may have changed or addresses been lost."""
         accept, pointers = self._accept(), self._engine.cache.async_all_by_details(SERVICE_TYPE, _PTR, _IN)
         names = (str(getattr(pointer, "alias", "")) for pointer in pointers)
         for name in islice((name for name in names if self._is_wanted(name, accept)), MAX_REPORTED):

@@ -106,7 +106,7 @@ class Client:
 
     @property
     def protocol(self) -> str:
-        """The name of the protocol in use with the router."""
+        """The name of the port mapping protocol in use with the router: PCP or NAT-PMP."""
         return "PCP" if self._uses_pcp else "NAT-PMP"
 
     def receive(self, data: bytes, now: float) -> None:

@@ -18,7 +18,7 @@ _NAMES = (
 
 
 class K0sCertificates(RenewedAtStart):
-    """The certificates of a controller. A worker, which may once have been one, reports only the cluster's CA."""
+    """The certificates of a k0s controller. A worker reports only the cluster's CA, even if it was a controller."""
 
     def __init__(self, disk: Disk, supervisor: Supervisor, changing: asyncio.Lock) -> None:
         super().__init__(disk, supervisor, changing, [f"pki/{name}.crt" for name in _NAMES.split()])

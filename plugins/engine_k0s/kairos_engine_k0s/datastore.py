@@ -53,7 +53,7 @@ _log = logging.getLogger(__name__)
 
 
 class K0sDatastore(Datastore):
-    """The etcd of the k0s on this machine. `prepare` returns a plan's start configuration, and may install k0s."""
+    """Snapshots and restores k0s's etcd. The callback `prepare` returns k0s's start settings, and may install k0s."""
 
     def __init__(
         self, disk: Disk, supervisor: Supervisor, changing: asyncio.Lock, prepare: Callable[[NodePlan], Launch]
@@ -118,7 +118,7 @@ class K0sDatastore(Datastore):
         )
 
     async def _create_data(self, files: SnapshotFiles, launch: Launch, work: Path) -> None:
-        """Stop k0s, and let it create etcd's data in `work/data`. If that fails, start k0s again as it was."""
+        """Stop k0s, and run it to restore etcd's data into `work/data`. After a failure, restart k0s unchanged."""
         await finish_in_thread(shutil.rmtree, work, ignore_errors=True)
         files.check_space(work, copies=4)
         await finish_in_thread(work.parent.mkdir, mode=0o755, parents=True, exist_ok=True)
@@ -139,7 +139,7 @@ class K0sDatastore(Datastore):
             raise
 
     def _move_into_place(self, files: SnapshotFiles, data: str, new: Path) -> None:
-        """Replace the keys and the data. etcd's directory comes last: without it, Kairos does not start the master."""
+        """Install the restored keys, then etcd's data. Kairos does not start the master until etcd's data exists."""
         self._disk.remember(data_directory=data)
         for name, target in zip(_STATE, (TOKENS, REVOCATIONS), strict=True):
             self._disk.write(File(target, files.read(name).decode()))

@@ -258,7 +258,7 @@ class K0sEngine(Engine):
         return replace(launch, no_proxy=(*node_networks(plan.attachment), *launch.no_proxy))
 
     def _checked_launches(self, plan: NodePlan) -> tuple[Launch, Launch]:
-        """Return two validated k0s start configurations; the second adds the rejoin token. Raises EngineError."""
+        """Return k0s's validated start settings twice; the second adds any token for rejoining. Raises EngineError."""
         lasting = self._launch_of(plan)
         check_cluster(self._disk, lasting)
         may_add = lasting.is_first and not self._controller.in_force.replace_args

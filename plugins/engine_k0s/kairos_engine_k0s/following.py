@@ -12,7 +12,7 @@ RESTORED = f"{HOME.state}/restored"
 
 
 def moved_kubeconfig(disk: Disk, launch: Launch, plan: NodePlan) -> File | None:
-    """Return kubelet.conf with the plan's master, or None if it needs no change. Raises EngineError.
+    """Return kubelet.conf updated to the master's new address, or None if no change is needed. Raises EngineError.
 
     A controller that has its data is left alone, since a restart would stop its API server.
     """
@@ -25,7 +25,7 @@ def moved_kubeconfig(disk: Disk, launch: Launch, plan: NodePlan) -> File | None:
 
 
 def kubeconfig_for(disk: Disk, data_directory: str, host: str) -> File | None:
-    """Return kubelet.conf with this server, or None if it is missing or has that server. Raises EngineError.
+    """Return kubelet.conf updated to this API server, or None if it is missing or correct. Raises EngineError.
 
     Even a controller reads its kubelet's settings from the server in that file before it starts the kubelet.
     """

@@ -249,7 +249,7 @@ def _parsed(text: str) -> object:
 
 
 def _spec_for_worker(plan: NodePlan, block: ServiceSettings) -> Spec:
-    """Return this machine's `k0s` settings, with the pod ranges that the masters have sent."""
+    """Return the k0s.yaml values that apply on a worker, with the pod ranges that the masters have sent."""
     spec = spec_of(_given_config(block), tuple(map(str, parse_arguments(block.args))))
     sent = routed_ranges_in(plan.join.token) if plan.join else None
     return spec if sent is None else replace(spec, routed_ranges=sent)

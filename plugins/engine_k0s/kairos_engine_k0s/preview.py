@@ -25,7 +25,7 @@ _ARGUMENTS = MappingProxyType(
 
 
 def showable(plan: NodePlan) -> NodePlan:
-    """Add a dummy join token to an engine plan, so that `kairos plan` can show it. Only masters know the real token."""
+    """Add a dummy join token to the Kubernetes configuration, for `kairos plan`. Only masters have the real one."""
     return plan if plan.join is None else replace(plan, join=Join("https://master.invalid:6443", sample_token()))
 
 

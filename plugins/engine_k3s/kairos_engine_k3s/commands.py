@@ -84,7 +84,7 @@ def download(version: str, directory: Path, arch: str, url: str, check: bool) ->
 
 
 def _fetch_images(fetch: Callable[[str], None], names: list[str]) -> None:
-    """Download the first archive of images, or warn: a mirror need not have any. Raises InvalidReleaseError."""
+    """Download the first available archive of k3s images, or warn if there is none. Raises InvalidReleaseError."""
     reason = "The checksum file lists none."
     try:
         if names:

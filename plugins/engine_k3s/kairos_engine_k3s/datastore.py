@@ -50,7 +50,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EngineParts:
-    """What the datastore shares with its engine. `changing` is held while the service or its data changes."""
+    """The objects that the k3s datastore shares with the engine. The lock `changing` guards the service and data."""
 
     disk: Disk
     supervisor: Supervisor

@@ -223,7 +223,7 @@ class K3sEngine(Engine):
         return replace(launch, node_networks=node_networks(place))
 
     def _launches(self, plans: Sequence[NodePlan]) -> list[Launch]:
-        """Return each valid engine plan's k3s start configuration; only those of the installed service, if any."""
+        """Return the k3s start settings for each valid engine plan. If a service is installed, return only its own."""
         launches = []
         for plan in plans:
             with contextlib.suppress(EngineError, ValueError):  # an invalid plan has no requirements to check
@@ -270,7 +270,7 @@ class K3sEngine(Engine):
         return self._installer.upgrader
 
     def _resolve_token(self, plan: NodePlan) -> tuple[Launch, TokenState]:
-        """Put the current join token into the k3s start configuration. Return it with the token state to save."""
+        """Return the k3s start settings with the current join token, and the token state that must be saved."""
         before = TokenState.decode(self._disk.read(MEMORY))
         given = token_of(plan)
         if plan.role is Role.CLUSTER_INIT and plan.rejoin is None and before.server and given == before.given:

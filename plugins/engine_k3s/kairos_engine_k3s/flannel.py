@@ -44,7 +44,7 @@ def pod_networks(disk: Disk, launch: Launch) -> PodNetworks | None:
 
 
 def carrier_of(launch: Launch, attachment: Attachment) -> str:
-    """Describe how pod traffic will reach other nodes. Return "" if the VPN cannot route pods or this node has none."""
+    """Describe the path of pod traffic to other nodes. Return "" if the VPN cannot route pods, or none run here."""
     if not attachment.carries_pods or not launch.runs_node:
         return ""
     if _has_custom_routing(launch) or argument_value(launch.effective, "flannel-iface") != attachment.interface:

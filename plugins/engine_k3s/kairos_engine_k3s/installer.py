@@ -86,7 +86,7 @@ class Installer:
                 await in_thread(lambda stopped: copy_images(archive, data_directory, disk, assets, stopped))
 
     async def _is_wanted(self, found: str) -> bool:
-        """Return True if k3s has the configured version. Raises EngineError if Kairos may not replace a wrong one."""
+        """Return True if k3s has the configured version. Raises EngineError if it differs and may not be replaced."""
         reported = await program_version(found)
         if parse_version(reported) == self._install.version:
             return True

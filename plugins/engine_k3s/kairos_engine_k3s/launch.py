@@ -278,7 +278,7 @@ def our_arguments(plan: NodePlan, server: ServerSettings) -> list[Argument]:
 
 
 def _with_families(ours: Sequence[Argument], theirs: Sequence[Argument], ipv6: str | None, pods: str) -> list[Argument]:
-    """Add one `--node-ip` address per IP version of the pods to Kairos' arguments, unless the user sets that flag."""
+    """Add `--node-ip` with one address for each IP version that pods use, unless the user sets that flag."""
     is_ours = all(each.name != "node-ip" for each in theirs)
     return [
         Argument(each.name, node_addresses(each.value or "", ipv6, pods))

@@ -28,17 +28,17 @@ class ServerDirectory:
 
     @property
     def kind(self) -> str | None:
-        """The kind of datastore on the disk, or None. As in k3s, etcd has priority."""
+        """The type of datastore on the disk (etcd or SQLite), or None. If both exist, etcd wins, as in k3s."""
         return next((kind for kind, name in (("etcd", ETCD), ("sqlite", SQLITE)) if (self.path / name).exists()), None)
 
     @property
     def is_interrupted(self) -> bool:
-        """True if a replacement has begun, and has neither finished nor been undone."""
+        """True if a replacement of the k3s server directory has begun, and was neither finished nor undone."""
         return self._previous.exists()
 
     @asynccontextmanager
     async def replacement(self) -> AsyncIterator[None]:
-        """Provide an empty directory, apart from the manifests. If the block fails, put the old directory back.
+        """Replace the server directory with a new one that has only the manifests. Undo this if the block fails.
 
         Otherwise the old directory is kept under another name. Raises OSError, EngineError.
         """
@@ -51,7 +51,7 @@ class ServerDirectory:
         await finish_in_thread(self._commit)
 
     def recover(self) -> None:
-        """Undo a replacement that a crash or power cut has interrupted. Raises EngineError."""
+        """Restore the old server directory if a crash has interrupted its replacement. Raises EngineError."""
         if self.is_interrupted:
             kept = self._disk.retire(self._name)  # someone may have started k3s with it by hand
             _log.warning("a restore or conversion was interrupted, and is undone; its files are in %s", kept)

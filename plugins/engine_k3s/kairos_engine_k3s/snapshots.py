@@ -1,4 +1,4 @@
-"""What a snapshot of k3s contains, and how its data is taken from k3s and given back.
+"""Defines the contents of a k3s snapshot, and saves and restores its data.
 
 Source: docs.k3s.io, datastore/backup-restore and cli/etcd-snapshot; k3s-io/k3s pkg/daemons/config/types.go.
 """

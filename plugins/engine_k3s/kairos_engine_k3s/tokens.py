@@ -21,7 +21,7 @@ _LENGTH = 64
 
 @dataclass(frozen=True, slots=True, repr=False)
 class TokenState:
-    """The last known join tokens. `given` came from Kairos, `found` from k3s' token file, and `written` was chosen.
+    """The last known join tokens: from Kairos (`given`), from k3s' token file (`found`), and in use (`written`).
 
     `server` is the URL of the server to join. All may be empty. The repr shows nothing: three of the fields are tokens.
     """

@@ -42,7 +42,7 @@ class Bootstrap:
         self._disk.write(File(_RECORD, record.encode()))
 
     def next_action(self, plan: NodePlan, secrets: JoinSecrets) -> Action:
-        """Return what kubeadm must do next on this machine to fulfil the engine plan."""
+        """Return what kubeadm must do next to give this machine its desired Kubernetes configuration."""
         return next_action(plan, secrets, self.record(), self._found())
 
     def check_is_ours(self) -> None:
@@ -87,7 +87,7 @@ class Bootstrap:
     async def init_with_data(
         self, plan: NodePlan, secrets: JoinSecrets, create_data: Callable[[], Awaitable[None]]
     ) -> None:
-        """Start an existing cluster from its keys. `create_data` starts the kubelet and writes etcd's data.
+        """Set up a master from a restored cluster's keys. The callback `create_data` starts the kubelet and etcd data.
 
         The add-ons, CoreDNS and kube-proxy, stay as they are in that data.
         """

@@ -74,7 +74,7 @@ def _pids(proc: Path) -> list[int]:
 
 
 def _program(proc: Path, pid: int) -> str:
-    """Return a process's program if it can be one of kubeadm's static pods, else "".
+    """Return the program name of a process if it may belong to a kubeadm static pod, else "".
 
     Those use this machine's network, unlike the control plane of a cluster that runs in containers.
     """

@@ -43,7 +43,7 @@ _log = logging.getLogger(__name__)
 
 
 class KubeadmDatastore(Datastore):
-    """The etcd of this machine. `stop_work` ends the engine's background work until its next `apply`."""
+    """Snapshots and restores kubeadm's etcd. The callback `stop_work` pauses engine tasks until the next `apply`."""
 
     def __init__(
         self, disk: Disk, settings: KubeadmSettings, supervisor: Supervisor, stop_work: Callable[[], Awaitable[None]]

@@ -58,7 +58,7 @@ class Action(Enum):
 
 
 def next_action(plan: NodePlan, secrets: JoinSecrets, record: Membership | None, found: FoundFiles) -> Action:
-    """Return what kubeadm must do for an engine plan. Raises EngineError if the administrator must decide."""
+    """Decide if kubeadm must create a cluster, join one, or do nothing. Raises EngineError if an admin must decide."""
     check_is_ours(record, found)
     known = record if record is not None and record.is_same_cluster(secrets) else None
     if known is not None and known.is_complete and known.is_master == plan.role.is_master:

@@ -51,7 +51,7 @@ _log = logging.getLogger(__name__)
 
 
 class Reconciler:
-    """Configures this machine according to the engine plan. It runs three independent loops.
+    """Keeps this machine in its desired Kubernetes configuration, using three independent loops.
 
     `activity` says what kubeadm is doing, and `errors` has the last failure of each loop.
     """
@@ -96,7 +96,7 @@ class Reconciler:
         await converge_service(self._supervisor, self._disk, wanted)
 
     async def reset_for_restore(self) -> None:
-        """Leave the current cluster and prepare to be a master, without `run`. A master's data is moved aside."""
+        """Leave the current cluster, so that a backup can be restored here. A master's old data is moved aside."""
         await self._enable_forwarding()
         await self._reset()
         await self._endpoint.point_at(None)
@@ -150,7 +150,7 @@ class Reconciler:
             self.wake()
 
     async def _follow_moved_master(self) -> None:
-        """Use the plan's master if it has changed, as after a restore, even if the previous one still answers.
+        """Switch to the newly configured master, as after a restore, even if the previous master still answers.
 
         The kubelet is restarted, and then registers its node again if the backup lacks it. Pods keep running.
         """
@@ -188,7 +188,7 @@ class Reconciler:
         await (self._bootstrap.init if is_init else self._bootstrap.join)(self.plan, self.secrets)
 
     def _masters(self) -> list[Address]:
-        """Return the other live masters' API servers, or else the one in the engine plan. Invalid hosts are skipped."""
+        """Return the other live masters' API servers, or else the configured join server. Invalid hosts are skipped."""
         named = urlsplit(self.plan.join.server if self.plan.join else self.plan.rejoin or "")
         masters = []
         for server in self.servers or [Address(named.hostname or "", named.port or API_PORT)]:

@@ -1,4 +1,4 @@
-"""Runs a fleet without a server: an inventory of the machines, files between peers, and encrypted backups."""
+"""Manages a cluster's machines without a central server: inventory, file transfer between peers, and backups."""
 
 from __future__ import annotations
 

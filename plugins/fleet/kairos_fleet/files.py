@@ -30,7 +30,7 @@ def sync(path: Path) -> None:
 
 
 def commit(draft: Path, path: Path) -> None:
-    """Give a complete file or directory its final name."""
+    """Rename a completely written file or directory to its final name."""
     sync(draft)
     draft.replace(path)
     sync(path.parent)

@@ -34,7 +34,7 @@ MAX_OPERATIONS = 16
 
 
 class Fleet:
-    """The inventory, files, backups and rollouts of one node. `handlers` answer the requests of peers, by name."""
+    """The inventory, files, backups and rollouts of one node. `handlers` maps peer request names to functions."""
 
     def __init__(self, host: JobHost, settings: FleetSettings, backup: BackupSettings) -> None:
         # A machine that is moved to another cluster, even by mistake, keeps the backups of the previous one.
@@ -59,14 +59,14 @@ class Fleet:
 
     @cached_property
     def remote(self) -> Relay:
-        """The requests for logs and findings, from and to this node. Loaded on first use."""
+        """The handlers that send and answer requests for other machines' logs and findings. Loaded on first use."""
         from kairos_fleet.remote.answer import Answers  # noqa: PLC0415
         from kairos_fleet.remote.relay import Relay  # noqa: PLC0415
 
         return Relay(Answers(self.host, self._accepts))
 
     async def run(self) -> None:
-        """Run all parts until cancelled."""
+        """Run the fleet plugin's background tasks until cancelled."""
         tasks = [asyncio.create_task(part.run()) for part in (self.inventory, self.blobs, self.backups, self.rollouts)]
         tasks += [asyncio.create_task(part.run()) for part in (self.turns, self.renewal)]
         try:
@@ -86,7 +86,7 @@ class Fleet:
         return await handler(stream, request)
 
     async def poll(self, name: str, start: Callable[[], Coroutine[Any, Any, Any]]) -> Message:
-        """Start a long operation unless it runs already, and wait a few seconds for it. Raises its error.
+        """Start a long operation if it is not running, and wait a few seconds for its result. Re-raises its error.
 
         Returns `{"done": False}`, after which the client asks again, or `{"done": True, "result": …}`.
         """

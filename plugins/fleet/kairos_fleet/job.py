@@ -38,7 +38,7 @@ class FleetJob(Job):
         await self.open().run()
 
     def open(self) -> Fleet:
-        """Return the parts of the plugin, and load them on first use. Raises FleetError if the job has not started."""
+        """Return this node's `Fleet` object, which is created on first use. Raises FleetError before the job starts."""
         if self._host is None:
             raise FleetError("the agent is still starting. Try again in a few seconds")
         if self._fleet is None:
@@ -83,7 +83,7 @@ class FleetJob(Job):
 
 
 async def fleet_of(node: JobHost | Control) -> Fleet:
-    """Return the parts of this plugin on a node. Raises FleetError if the job `fleet` does not run there."""
+    """Return a node's `Fleet` object. Raises FleetError if the background job `fleet` does not run there."""
     job = node.job(NAME)
     if not isinstance(job, FleetJob):
         raise FleetError(
@@ -95,7 +95,7 @@ async def fleet_of(node: JobHost | Control) -> Fleet:
 
 
 class FleetService(PeerService):
-    """Passes the requests of peers to the job."""
+    """Passes requests from peers to the fleet plugin's background job."""
 
     async def serve(self, stream: Stream, host: JobHost) -> None:
         from kairos_fleet.messages import answer  # noqa: PLC0415

@@ -21,7 +21,7 @@ class FleetSettings(Settings):
 
     @property
     def accepts(self) -> tuple[str, ...]:
-        """The abilities that this machine does not refuse. "turns" means that it takes turns as a master."""
+        """The fleet operations that this machine allows. "turns" means that it coordinates restarts with masters."""
         return ("turns", *(each for each in get_args(Ability) if each not in self.refuse))
 
 

@@ -1,4 +1,4 @@
-"""The turn of a change that restarts the agent: try it, then confirm it or go back."""
+"""Applies a change that restarts the agent, and then keeps the change or rolls it back."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def on_disk(work: Callable[..., _T], *arguments: Any) -> _T:
 
 
 class TrialAction(Action):
-    """Makes a change and restarts the agent. The change stays only if the machine keeps its peers and Kubernetes."""
+    """Makes a change and restarts the agent. Rolls back unless the peers are still reachable and Kubernetes works."""
 
     def __init__(self, fleet: Fleet) -> None:
         self._fleet, self._host = fleet, fleet.host
@@ -54,14 +54,14 @@ class TrialAction(Action):
 
     @abstractmethod
     def is_switched(self, order: Order) -> bool:
-        """Return True if the disk has the change. Blocks."""
+        """Return True if the changed files are already in place on the disk. This call blocks."""
 
     @abstractmethod
     def switch(self, order: Order) -> None:
         """Make the prepared change on the disk. Blocks, and raises OSError."""
 
     def clean_up(self) -> None:
-        """Delete what the machine no longer needs after its turn. Blocks, and raises OSError."""
+        """Delete the files that are no longer needed after the change. This call blocks, and raises OSError."""
 
     async def apply(self, order: Order) -> None:
         trial = self._trial
@@ -109,7 +109,7 @@ class TrialAction(Action):
             await on_disk(self.clean_up)
 
     async def _observe(self) -> dict[str, Any]:
-        """Return what works before the change, and so must work after it."""
+        """Return the reachable peers and Kubernetes' readiness before a change, for the health check after it."""
         view = self._fleet.rollouts.view()
         peers = view.alive - {view.me}
         answering = {peer for peer, each in self._fleet.inventory.machines().items() if each.accepts} & peers

@@ -25,7 +25,7 @@ class KubeVip(Network):
         self._host: NetworkHost | None = None
 
     def attach(self, host: NetworkHost) -> AbstractAsyncContextManager[Attachment]:
-        """Check the elastic IP, then provide the API endpoint, node IP and manifests. These require an elastic IP.
+        """Check the elastic IP. If one is configured, provide the API endpoint, node IP and kube-vip manifests.
 
         Raises NetworkError on entry: another host uses the address, the configured interface is missing or
         has no address, or the manifest cannot be fetched.

@@ -1,4 +1,4 @@
-"""Signs approvals for guests and routes, which are required in a network that has an operator key."""
+"""Signs approvals for WireGuard guest devices and for routes. A network with an operator key requires them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ GUEST, ROUTES = "guest", "routes"
 
 @contextmanager
 def approving(client: ApiClient, name: str, guest: dict[str, Any] | None) -> Iterator[None]:
-    """Approve `guest`, run the block, then revoke the other keys approved under its name (all, if `guest` is None).
+    """Approve a WireGuard guest's key, run the block, then revoke older keys of that name (all if `guest` is None).
 
     Sets the guest's `allow` to the signed rules. Does nothing without an operator key. Raises KairosError.
     """

@@ -177,7 +177,7 @@ def remove_peer(name: str, via: str | None, api: str | None) -> None:
 
 
 def _with_address(rule: str, api: str | None) -> str:
-    """Replace the node name in a guest's access rule with its VPN address, since another node could take the name."""
+    """Replace a node name in a WireGuard guest's access rule with its IP, since another node could take the name."""
     name, colon, ports = rule.partition(":")
     with suppress(ValueError):
         GuestAccess.parse([rule])

@@ -78,7 +78,7 @@ class VpnNetwork(Network):
         return self._attached.state() if self._attached is not None else {}
 
     async def order(self, order: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Handle a request to select an exit node (`{"exit": name or None}`) or manage guests. Raises NetworkError."""
+        """Handle a request to select an exit node (key `exit`) or manage WireGuard guests. Raises NetworkError."""
         if self._attached is None:
             raise NetworkError("the VPN is not up on this node. For the reason, run: kairos status")
         if order.keys() == {"exit"}:
@@ -357,7 +357,7 @@ class _AttachedNode:
         return report(self._host, self._node, self._admitted, data_plane, self._guests.filter) | self.exits.state()
 
     def examine(self) -> Iterator[Finding]:
-        """Yield the health findings for the running VPN, its exit node and its guest filter."""
+        """Yield the health findings for the running VPN, its exit node and the firewall for WireGuard guests."""
         supervisor, now = self._supervisor, asyncio.get_running_loop().time()
         condition = Condition(
             report=self.state(),

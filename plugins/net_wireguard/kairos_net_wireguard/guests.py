@@ -1,4 +1,4 @@
-"""Builds the pre-shared key, keepalive and packet filter for guests that the `vpn` plugin has added. No I/O."""
+"""Builds the pre-shared key, keepalive and packet filter for guests (WireGuard devices without Kairos). No I/O."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ keep_old_names(__name__)
 def configure(
     peers: Mapping[bytes, WantedPeer], admitted: Mapping[bytes, AdmittedGuest], secret: bytes
 ) -> dict[bytes, WantedPeer]:
-    """Return a copy of `peers` in which each guest has its keepalive and a pre-shared key derived from `secret`."""
+    """Return a copy of `peers` in which each WireGuard guest device has its keepalive and derived pre-shared key."""
     configured = dict(peers)
     for key in admitted.keys() & peers.keys():
         keepalive = admitted[key].peer.keepalive if admitted[key].peer.endpoint else 0
@@ -26,7 +26,7 @@ def configure(
 def restricted(
     peers: Mapping[bytes, WantedPeer], admitted: Mapping[bytes, AdmittedGuest]
 ) -> dict[bytes, FilteredGuest]:
-    """Return the VPN guests that have restricted access, so that their packets must be filtered."""
+    """Return the WireGuard guest devices that have restricted access, so that their packets must be filtered."""
     return {
         key: FilteredGuest(access=guest.peer.access, sources=peers[key].allowed)
         for key, guest in admitted.items()

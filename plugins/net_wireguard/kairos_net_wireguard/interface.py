@@ -73,7 +73,7 @@ class Interface:
         return self.read() if link is not None and link.alias == self._settings.owner else self.ensure()
 
     def configure(self, index: int) -> None:
-        """Declare the MTU and addresses of the interface, which has this index."""
+        """Set the desired MTU and addresses of the WireGuard interface, given its interface index."""
         settings = self._settings
         link = DesiredLink(name=settings.name, index=index, mtu=settings.mtu, addresses=settings.addresses)
         self.kernel.want("interface", DesiredState(links=(link,)))

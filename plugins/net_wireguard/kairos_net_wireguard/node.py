@@ -165,7 +165,7 @@ class AttachedNode:
         return next((f"{prefix} cannot be routed into the VPN: {reason}" for prefix, reason in failed.items()), "")
 
     def _read_ledger(self) -> Mapping[bytes, WantedPeer]:
-        """Read the nodes and guests from the ledger, and return the WireGuard peers that the kernel should have."""
+        """Read the nodes and guest devices from the ledger, and return the WireGuard peers for the kernel."""
         view, before = self._view(), self._roster
         node_keys = [entry.get("key") for entry in view.entries.values()]
         self._admitted, _ = admitted_guests(self._host.published(GUESTS_TOPIC), view.leases, node_keys)

@@ -1,4 +1,4 @@
-"""The provider for images of the Kairos OS: the program `agent-provider-kairos`, and a job for the role stages."""
+"""The plugin for Kairos OS images: the program `agent-provider-kairos`, and a job that runs cloud-config stages."""
 
 from kairos_core import Job, Register, hookimpl
 from kairos_os_provider.stages import RoleStages

@@ -61,7 +61,7 @@ def run_kairos(*arguments: str) -> str:
 
 
 def _blocks(config: str) -> dict[str, Mapping[str, Any]]:
-    """Return the blocks that decide whether Kairos runs. A missing block is empty."""
+    """Return the cloud-config sections that decide whether Kairos runs. A missing section is returned empty."""
     try:
         document = load_yaml(config) or {}
     except (yaml.YAMLError, ValueError, RecursionError):

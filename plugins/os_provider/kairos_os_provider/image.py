@@ -1,4 +1,4 @@
-"""Inspects a Kairos image: its Kubernetes distribution, and what upstream's provider has left on it."""
+"""Inspects a Kairos OS image: its Kubernetes distribution, and files left by the upstream Kairos provider."""
 
 from __future__ import annotations
 

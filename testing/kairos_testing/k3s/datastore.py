@@ -23,7 +23,7 @@ _DIGEST = 32
 
 
 def prepare_database(options: Options, directory: Path) -> Path:
-    """Return the database file that a server uses, after a restore or conversion if the flags ask. Raises Fatal."""
+    """Return the fake server's database file, after any restore or conversion that its flags request. Raises Fatal."""
     sqlite, etcd = directory / SQLITE, directory / ETCD
     if snapshot := options.value("cluster-reset-restore-path"):
         _restore(Path(snapshot), directory)

@@ -1,4 +1,4 @@
-"""Imitates flannel on a k3s node: a VXLAN device, routes to other nodes' pods, and one pod behind a bridge.
+"""Imitates flannel on a k3s node: a VXLAN device, routes to other nodes' pods, and one pod behind a Linux bridge.
 
 For a fake k3s that runs as root in a network namespace, with `KAIROS_STAND_IN_FLANNEL` set. Sources:
 flannel-io/flannel pkg/backend/vxlan and Documentation/backends.md; k3s-io/k3s pkg/agent/flannel; the bridge plugin of
@@ -72,7 +72,7 @@ def bridge_commands(node: Node, mtu: int) -> Iterator[str]:
 
 
 def pod_commands(node: Node, mtu: int, namespace: str = POD, addresses: Iterable[str] = ()) -> Iterator[str]:
-    """Yield the commands that connect an existing network namespace to the bridge as a pod."""
+    """Yield the commands that connect an existing network namespace to the Linux bridge as a pod."""
     port = f"veth{namespace}"[:15]
     cable = f"mtu {mtu - VXLAN_OVERHEAD} type veth peer name eth0 mtu {mtu - VXLAN_OVERHEAD} netns {namespace}"
     yield f"ip link add {port} {cable}"
@@ -102,7 +102,7 @@ class Flannel:
         return cls(Node(address), interface, root / "run/flannel/subnet.env")
 
     def start(self) -> None:
-        """Recreate the VXLAN device. Create the bridge and the pod only if missing, since containers outlive k3s."""
+        """Recreate the VXLAN device. Create the Linux bridge and the pod only if missing, since pods outlive k3s."""
         mtu = int(Path("/sys/class/net", self.interface, "mtu").read_text())
         _run([f"ip link delete {TUNNEL} 2>/dev/null || true", *tunnel_commands(self.node, self.interface, mtu)])
         if not Path("/sys/class/net", BRIDGE).exists():

@@ -50,7 +50,7 @@ def answer(store: Store, method: str, target: str, body: Mapping[str, Any]) -> A
 
 
 class _Objects:
-    """A cluster's objects by RESOURCE/NAMESPACE/NAME. Deletion leaves a tombstone for the other servers."""
+    """A fake cluster's objects by RESOURCE/NAMESPACE/NAME. A deletion is recorded, so other servers learn of it."""
 
     def __init__(self, records: dict[str, Any]) -> None:
         self._records = records

@@ -133,7 +133,7 @@ class Server:
         self._store.merge(state)
 
     def _compare(self, theirs: Mapping[str, str]) -> None:
-        """Raise Fatal if a critical setting differs from the cluster's."""
+        """Raise Fatal if a setting that all k3s servers must share differs from the cluster's value."""
         differing = mismatches(critical_settings(self._options), theirs)
         for name in differing:
             log("warning", f"critical configuration mismatched: {name}")

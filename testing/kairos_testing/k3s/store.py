@@ -77,7 +77,7 @@ class Store:
             state |= {"token": _digest(new), "rotations": state.get("rotations", 0) + 1}
 
     def certificate(self, node: str) -> str:
-        """Return the password that the fake uses as a node's certificate. An empty name selects etcd's certificate."""
+        """Return the password that stands in for a node's certificate in the fake k3s. An empty name means etcd."""
         key = self._state["secrets"]["server-ca.key"].encode()
         return hmac.new(key, node.encode(), "sha256").hexdigest()
 

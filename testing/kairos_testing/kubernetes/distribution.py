@@ -145,7 +145,7 @@ def fetch_kubernetes(progress: Progress | None = None) -> Distribution:
 
 
 def fetch_older_kubernetes() -> Distribution:
-    """Like `fetch_kubernetes`, but machines start with OLDER, and have the images of both versions. Raises LabError."""
+    """Download two Kubernetes versions for upgrade tests. Machines start with the older one. Raises LabError."""
 
     def fill(directory: Path) -> None:
         specs = [f"kubernetes-{part}=={OLDER}" for part in ("server", "node", "client")]

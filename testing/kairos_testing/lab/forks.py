@@ -94,7 +94,7 @@ class Fork:
 
 
 class Followed:
-    """A forked process that the event loop monitors. See `process.Started`."""
+    """A forked process whose exit the asyncio event loop watches. It implements `process.Started`."""
 
     def __init__(self, fork: Fork) -> None:
         self._fork, self._loop = fork, asyncio.get_running_loop()

@@ -112,7 +112,7 @@ def _become(order: Order, stdout: int, stderr: int) -> NoReturn:
 
 
 def _show(argv: Sequence[str]) -> None:
-    """Make /proc show this command line, by overwriting the arguments inherited from the fork server (long enough)."""
+    """Make /proc show this command line, by overwriting the long arguments inherited from the fork server."""
     fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
     start, end = (int(field) for field in fields[45:47])  # arg_start and arg_end, see proc(5)
     words = b"".join(os.fsencode(word) + b"\0" for word in argv)[: end - start - 1]

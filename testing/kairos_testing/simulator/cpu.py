@@ -27,7 +27,7 @@ class Cpu:
     socket: deque[tuple[bytes, Address]] = field(default_factory=deque)
 
     def spend(self, seconds: float, now: float) -> None:
-        """Account for work that takes `seconds` on a full server core."""
+        """Charge the simulated CPU for work that takes `seconds` on a full server core."""
         self.busy_until = max(self.busy_until, now) + seconds / self.share
 
     def spend_on(self, ready: Ready, now: float) -> None:

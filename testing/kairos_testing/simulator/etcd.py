@@ -32,7 +32,7 @@ class Etcd:
         self._members: defaultdict[str, set[PeerId]] = defaultdict(set)
 
     def join(self, node: Host, cluster_id: str) -> bool:
-        """Try to add a node as a member. Return True if it is a member afterwards."""
+        """Try to add a node to the simulated etcd. Return True if the node is an etcd member afterwards."""
         members = self._members[cluster_id]
         if node.peer not in members and len(self._answering(node, members)) == len(members):
             members.add(node.peer)
@@ -42,7 +42,7 @@ class Etcd:
         self._members[cluster_id].discard(peer)
 
     def has_quorum(self, node: Host, cluster_id: str) -> bool:
-        """Return True if a node is a member and reaches a majority of the members."""
+        """Return True if a node is an etcd member and reaches a majority of the etcd members."""
         members = self._members[cluster_id]
         return node.peer in members and 2 * len(self._answering(node, members)) > len(members)
 

@@ -83,7 +83,7 @@ def _disturb(world: World, nodes: list[SimulatedNode], acts: list[Callable[[], N
 
 
 class MaliciousMember:
-    """Makes a node send forged and replayed entries. Records every entry that the node receives."""
+    """An attacker that makes a node send forged and replayed ledger entries. It records all entries that arrive."""
 
     def __init__(self, world: World, node: SimulatedNode) -> None:
         self._world, self._node = world, node

@@ -127,7 +127,7 @@ class InvariantChecker:
             raise self._violation(f"{node.name} removes Kubernetes, and no master has removed it from {runs}")
 
     def _continued(self, node: SimulatedNode, after: Actions, decision: Decision) -> None:
-        """Check that a node offers and uses only one cluster: the one with the data of its current generation."""
+        """Check that a node offers and uses only the cluster that has the data of its current cluster generation."""
         is_outdated = node.kubernetes.serves not in (None, datastore_of(decision))
         if is_outdated and not after.stop:
             raise self._violation(f"{node.name} knows of a restore, and keeps serving {node.kubernetes.serves}")

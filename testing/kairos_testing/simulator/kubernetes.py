@@ -56,7 +56,7 @@ class Machine(Host, Protocol):
 
 
 def datastore_of(decision: Decision) -> str:
-    """Return the name of the data that the masters of this generation must serve."""
+    """Return the name of the simulated datastore that the masters of this cluster generation must serve."""
     return f"{decision.cluster_id}/{decision.origin}" if decision.origin else decision.cluster_id
 
 
@@ -124,7 +124,7 @@ class SimulatedKubernetes:
             self._node.look_soon()
 
     def _open_datastore(self, decision: Decision, plan: NodePlan) -> None:
-        """Do what engines do: a worker moves its data aside, and a master without data copies or creates some."""
+        """Set up the simulated data: a worker moves its data aside; a master without data copies or creates it."""
         disk = self._node.disk
         disk.is_api_stopped = False
         if not plan.role.is_master:

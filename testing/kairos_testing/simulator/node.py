@@ -264,7 +264,7 @@ class SimulatedNode:
         return self.cpu.busy_until if self.cpu else 0.0
 
     def take(self, raws: Iterable[bytes], sender: PeerId) -> None:
-        """Process entries received over a stream."""
+        """Process the ledger entries that a peer has sent over a stream."""
         self.tick()
         self.replica.take_entries(raws, sender)
         self.flush()
@@ -327,7 +327,7 @@ class SimulatedNode:
             self.later(pause_after(len(self.ledger) * LOOK_COST), self._look)
 
     def _wake(self, when: float) -> None:
-        """Schedule the next controller run, replacing the previously scheduled time."""
+        """Schedule the next run of the node's cluster controller, replacing the previously scheduled time."""
         if when == self._wake_at:
             return
         self._wake_at = when

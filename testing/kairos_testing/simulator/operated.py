@@ -40,7 +40,7 @@ scenario(new_generations, weight=3)
 
 
 def _insist(world: World, nodes: list[SimulatedNode], number: int) -> None:
-    """Retry `kairos cluster new-generation` if a master returned before its outage was noticed. Raises Violation."""
+    """Run `kairos cluster new-generation` on the first master, after an earlier try had no effect. Raises Violation."""
     moved = [node for node in nodes if node.durable.generation >= number]
     if moved:
         raise Violation(f"generation {number} began for {', '.join(node.name for node in moved)} alone")
@@ -80,7 +80,7 @@ def _adopt_all(world: World) -> None:
 
 @scenario
 def two_clusters_meet(world: World) -> None:
-    """The quorum is too small, so two partitions each form a cluster. When the network heals, one cluster is fenced."""
+    """With too small a quorum, two partitions each form a cluster. After healing, only one may accept new nodes."""
     world.watch.allows_rivals = True
     quorum = world.random.choice((2, 2, 3))
     sizes = [quorum + world.random.randint(0, 2) for _ in range(2)]
@@ -117,7 +117,7 @@ def _restart_one_fenced(world: World) -> None:
 
 
 def unfenced(world: World) -> Iterator[str]:
-    """Yield what is still wrong after two clusters reconnect. One must be active, and the other must be fenced."""
+    """Yield the problems that remain after two clusters meet. Only one of the two may still accept new nodes."""
     running = world.up()
     if len({node.ledger.digest for node in running}) > 1:
         yield "the ledgers differ"

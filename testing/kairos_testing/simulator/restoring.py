@@ -1,4 +1,4 @@
-"""Scenarios that continue a cluster in a new generation: restores, moves of the master, and growth."""
+"""Scenarios that begin a new cluster generation: restoring a backup, moving the master, and adding masters."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def _lose_masters(world: World, nodes: list[SimulatedNode]) -> None:
 
 
 def _restore_anywhere(world: World) -> None:
-    """Order a restore through any node, onto any node that it sees. The command may refuse."""
+    """Request a restore on a random node, with a random target node. The command may refuse."""
     asking = world.random.choice(world.up() or world.nodes)
     if asking.is_up and (candidates := asking.view().candidates()):
         with suppress(ControlError):
@@ -103,7 +103,7 @@ def _restore_anywhere(world: World) -> None:
 
 
 def _order(world: World, node: SimulatedNode, change: Change) -> None:
-    """Begin the next generation through a node, as the commands do. Raises ControlError."""
+    """Begin a new cluster generation on a node, as the restore, move and grow commands do. Raises ControlError."""
     view, decision = node.view(), node.actions.decision
     if decision is None or decision.generation != view.generation:
         raise ControlError("the node does not know its cluster yet")
@@ -156,7 +156,7 @@ def _latest(world: World) -> Decision:
 
 
 def _needs_restore(world: World) -> bool:
-    """Return True if no restore was ordered after disks were erased, or if the restore's target was among them."""
+    """Return True if the cluster needs a restore, because a master that it depends on has lost its disk."""
     decision = _latest(world)
     return not any((n.peer, n.durable.incarnation) == (decision.init, decision.incarnation) for n in world.nodes) or (
         decision.continues is None and any(n.peer in decision.ha and not n.durable.served for n in world.nodes)

@@ -81,7 +81,7 @@ class _Fleet:
         revive(self._world, node)
 
     def rotate(self) -> None:
-        """Simulate `kairos revoke` or `kairos rotate` on a node that no attacker will steal in this scenario."""
+        """Simulate `kairos revoke` or `kairos rotate` on a node that the attackers do not control."""
         agent = self._running([node for node in self.members if node not in self._exposed])
         if self._exposed and self._random.random() < 0.8:
             stolen = self._exposed.pop()

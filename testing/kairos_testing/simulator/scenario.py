@@ -84,7 +84,7 @@ def split(world: World, nodes: list[SimulatedNode]) -> None:
 
 
 def heal(world: World) -> None:
-    """Heal the network, run discovery, and wait until all nodes agree."""
+    """End all network partitions, let the nodes discover each other, and wait until all nodes agree."""
     world.heal()
     world.meet_all(within=2.0)
     world.settle(AGREE)

@@ -1,4 +1,4 @@
-"""Runs many seeds of many scenarios in parallel, and reports invariant violations."""
+"""Runs the simulator's scenarios with many random seeds in parallel, and reports invariant violations."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ class TrialReport:
     jobs: int = 1
 
     def document(self) -> dict[str, Any]:
-        """Return the document for `--json`."""
+        """Return the simulation results as the document that `--json` prints."""
         seeds = sum(tally.seeds for tally in self.tallies.values())
         return {
             "seeds": seeds,
@@ -109,7 +109,7 @@ def play(scenario: Scenario, seed: int, *, traces: bool = False) -> Run:
 
 
 def shares(scenarios: Sequence[Scenario], seeds: int) -> dict[str, int]:
-    """Divide seeds among scenarios so that each runs for about the same time, with at least one seed."""
+    """Divide the random seeds among scenarios so that each runs for about the same time, with at least one seed."""
     inverse = {scenario.name: 1 / scenario.weight for scenario in scenarios}
     whole = sum(inverse.values())
     share = {name: max(1, int(seeds * part / whole)) for name, part in inverse.items()}

@@ -108,7 +108,7 @@ class World:
         self.now = max(self.now, until)
 
     def settle(self, within: float, pause: float = 0.5, complaints: Complaints = unsettled) -> float:
-        """Run until `complaints` reports no problem (default: all nodes agree and have roles). Return the duration.
+        """Run until the callback `complaints` reports nothing (default: all agree on roles). Return the duration.
 
         Raises Violation with the first complaint after `within` seconds.
         """

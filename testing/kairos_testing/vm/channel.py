@@ -59,7 +59,7 @@ class Channel:
                 ) from None
 
     async def synchronise(self, timeout: float) -> None:
-        """Wait until a guest agent answers, and skip answers to earlier requests. Raises LabError."""
+        """Wait until the QEMU guest agent answers, and skip answers to earlier requests. Raises LabError."""
         async with self._turn:
             number = secrets.randbits(31)
             try:

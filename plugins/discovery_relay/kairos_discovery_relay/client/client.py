@@ -156,7 +156,7 @@ class RelayClient:
             self._host.dropped(error.drop)
 
     async def _report_unknown_members(self) -> None:
-        """Keep telling the local node about relay clients that it does not know yet, until cancelled."""
+        """Report the relay's clients to this node's discovery for as long as they are unknown. Runs until cancelled."""
         while True:
             self._has_new.clear()
             here = set[bytes]().union(*(link.members for link in self._links))

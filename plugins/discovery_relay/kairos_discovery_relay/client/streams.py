@@ -30,7 +30,7 @@ class StreamForwarder:
         self._server: asyncio.Server | None = None
 
     async def listen(self, tcp: socket.socket) -> None:
-        """Accept connections on a socket."""
+        """Accept local TCP connections on a socket, and forward them to peers through a relay."""
         self._server = await asyncio.start_server(self._accept, sock=tcp)
 
     async def close(self) -> None:

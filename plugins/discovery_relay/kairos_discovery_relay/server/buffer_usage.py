@@ -28,7 +28,7 @@ class BufferUsage(Generic[Holder]):
             del self._holders[room], self._rooms[room]
 
     def to_evict(self, room: bytes) -> Holder | None:
-        """Return the largest connection of the network that buffers most. Return None if `room` has used its share."""
+        """Pick the largest connection of the network that buffers most. None if network `room` has used its share."""
         if self._rooms[room] * len(self._rooms) >= self.total:
             return None
         holders = self._holders[max(self._rooms, key=self._rooms.__getitem__)]

@@ -59,7 +59,7 @@ class Connection(asyncio.BufferedProtocol):
         self.transport.abort()
 
     def pace(self, count: int) -> None:
-        """Pause reading from this connection for a while if it has exceeded its rate limit."""
+        """Pause reading from this connection for a while if the client has exceeded its rate limit."""
         loop = self.relay.loop
         delay = self._limiter.spend(None, count, loop.time())
         if delay:

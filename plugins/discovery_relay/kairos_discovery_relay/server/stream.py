@@ -20,7 +20,7 @@ class Stream(Connection):
     def __init__(
         self, relay: RelayState, transport: asyncio.Transport, host: str, room: bytes, call: Hello | None = None
     ) -> None:
-        """Create a stream end. The opener passes its hello message as `call`. Raises ProtocolError (relay_busy)."""
+        """Create one end of a stream. `call` is the hello message if this client opens it. Raises ProtocolError."""
         if call is not None:
             relay.calls.open(call, self)
         super().__init__(relay, transport, host, room)

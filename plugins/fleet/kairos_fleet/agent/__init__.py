@@ -1,1 +1,1 @@
-"""`kairos upgrade agent`: replaces the agent on all machines, in turns."""
+"""`kairos upgrade agent`: a rolling upgrade of the Kairos agent on all machines."""

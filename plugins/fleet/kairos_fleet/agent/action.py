@@ -1,4 +1,4 @@
-"""Switches this machine to another version of the agent during its turn.
+"""Switches this machine to another version of the Kairos agent during a rolling upgrade.
 
 An order's target is `{"archives": {ARCH: …}}`, or `{"leave": [BUILD, …]}`, with which machines that run one of these
 builds return to their previous version.
@@ -32,7 +32,7 @@ ADVICE = {
 
 
 class UpgradeAgent(TrialAction):
-    """Unpacks an archive beside the running version, and switches the link `current` to it."""
+    """Unpacks a new agent version beside the running one, and points the symlink `current` to the new version."""
 
     def __init__(self, fleet: Fleet) -> None:
         super().__init__(fleet)

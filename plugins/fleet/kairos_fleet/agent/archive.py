@@ -26,7 +26,7 @@ _BLOCK = 4096
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Archive:
-    """An archive as an order describes it. `build` is its version and hash, and `unpacked` its bytes on a disk."""
+    """Describes a Kairos release archive. `build` is its version and hash, and `unpacked` its unpacked size."""
 
     blob: Blob
     arch: str
@@ -39,7 +39,7 @@ class Archive:
 
 
 def archive_for(target: Mapping[str, Any], arch: str) -> Archive | None:
-    """Return the archive that an order's target has for an architecture."""
+    """Return the Kairos release archive that an upgrade order specifies for a CPU architecture."""
     found = target.get("archives", {}).get(arch)
     if found is None:
         return None
@@ -49,13 +49,13 @@ def archive_for(target: Mapping[str, Any], arch: str) -> Archive | None:
 
 
 def release_of(version: str) -> tuple[int, ...]:
-    """Return the first three numbers of a version or a build, for comparisons; nothing if it has none."""
+    """Return the major, minor and patch number of a version or build name. The result is empty if it has none."""
     found = re.match(r"(\d{1,9})\.(\d{1,9})\.(\d{1,9})", version)
     return tuple(map(int, found.groups())) if found else ()
 
 
 def read_archive(path: Path, checksums: Collection[str]) -> Archive:
-    """Verify an archive by one of the checksums, or else by the file SHA256SUMS beside it. Raises FleetError."""
+    """Verify a release archive against the given checksums, or else the SHA256SUMS beside it. Raises FleetError."""
     with disk_errors(f"read {path}"):
         digest, size = file_digest(path), path.stat().st_size
         expected = [each.lower() for each in checksums] or _listed_checksums(path)

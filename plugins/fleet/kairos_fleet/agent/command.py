@@ -59,7 +59,7 @@ def agent(files: tuple[Path, ...], sha256: tuple[str, ...], api: str | None, **o
 
 
 def _changes(client: RolloutClient, archives: Mapping[str, Archive]) -> dict[Machine, Mapping[str, str]]:
-    """Return the machines to upgrade, with their inventories, and list the others. Raises FleetError."""
+    """Return the machines to upgrade, with their inventories, and print the skipped ones. Raises FleetError."""
     inventories, changes = client.api.get("inventory"), {}
     for machine in client.machines():
         inventory = inventories.get(str(machine.peer), {})

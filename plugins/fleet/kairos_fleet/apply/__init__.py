@@ -1,1 +1,1 @@
-"""`kairos apply`: changes the settings of many machines, in turns."""
+"""`kairos apply`: rolls out changed settings to many machines, a few at a time."""

@@ -1,4 +1,4 @@
-"""Gives this machine the settings of an order during its turn."""
+"""Applies the settings from `kairos apply` on this machine when the rollout reaches it."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ TRIES, PAUSE = 10, 3.0
 
 
 class ApplySettings(TrialAction):
-    """Replaces the file with the applied settings. `prepare` leaves the validated new file beside the blobs."""
+    """Replaces this machine's file of settings from `kairos apply`. `prepare` writes and validates the new file."""
 
     def __init__(self, fleet: Fleet) -> None:
         super().__init__(fleet)
@@ -71,7 +71,7 @@ class ApplySettings(TrialAction):
             sync_to_disk(self._file.parent)
 
     async def serve_key(self, stream: Stream, request: Message) -> Message:
-        """Give the key of a layer of the current order to a member that the layer selects. Raises KairosError."""
+        """Give a peer the decryption key for a set of settings, if they apply to that peer. Raises KairosError."""
         order, at = self._fleet.rollouts.orders().get(KIND), number(request, "layer")
         blob = blob_of(order.target) if order else None
         if blob is None or blob.digest != request.get("digest"):
@@ -93,7 +93,7 @@ class ApplySettings(TrialAction):
         return is_member and bool(view.masters) and selector.matches(peer, is_master=peer in view.masters, site=site)
 
     async def _fetch(self, order: Order, blob: Blob) -> Path:
-        """Fetch the file from any member: after `kairos rollout undo`, no member is named as its source."""
+        """Fetch the encrypted settings from any peer. After `kairos rollout undo`, the order names no source."""
         source = [PeerId.parse(order.source)] if order.source else []
         for _ in range(TRIES - 1):
             with suppress(FleetError):
@@ -130,7 +130,7 @@ class ApplySettings(TrialAction):
         write_file(self._received_keys, json.dumps({blob.digest: {**self._keys(blob), str(at): key.hex()}}).encode())
 
     async def _validate(self) -> None:
-        """Merge the prepared file over the machine's own files. The validator is large, so it runs in a child."""
+        """Validate the new settings, merged over this machine's files. A child process does it, to save memory."""
         command = (
             "-P",
             "-m",

@@ -118,7 +118,7 @@ def _selector(client: RolloutClient, nodes: Sequence[str], role: str | None, sit
 
 
 def _layers(signer: Signer, target: Mapping[str, Any], *, is_optional: bool) -> list[Layer]:
-    """Fetch and decrypt the applied settings. With `is_optional`, return nothing if that is impossible."""
+    """Fetch and decrypt the applied settings. If that fails and `is_optional` is set, return no settings."""
     blob = blob_of(target)
     if blob is None:
         return []
@@ -157,7 +157,7 @@ def _values(layers: Sequence[Layer], machine: Machine) -> Values:
 
 
 def _grouped(changes: Mapping[Machine, tuple[str, ...]]) -> list[str]:
-    """Return the lines of a difference, once for all machines that share it."""
+    """Format the changes to the settings. Machines with identical changes are listed together."""
     groups: dict[tuple[str, ...], list[str]] = {}
     for machine, lines in changes.items():
         groups.setdefault(lines, []).append(machine.name)

@@ -33,7 +33,7 @@ class Selector:
     sites: tuple[str, ...] = ()
 
     def matches(self, peer: object, *, is_master: bool, site: str) -> bool:
-        """Return True if a machine is selected."""
+        """Return True if a machine meets all conditions of this selector."""
         return (
             (not self.peers or str(peer) in self.peers)
             and self.role in ("", "master" if is_master else "worker")
@@ -43,7 +43,7 @@ class Selector:
 
 @dataclass(frozen=True, slots=True)
 class Layer:
-    """Settings for some machines. `unset` names the settings or blocks of earlier layers that these machines ignore."""
+    """Settings for selected machines. They override earlier settings; `unset` lists earlier settings to remove."""
 
     selector: Selector
     values: Values = field(default_factory=dict, repr=False)
@@ -56,7 +56,7 @@ def is_below(key: Key, names: Iterable[str]) -> bool:
 
 
 def stack(layers: Sequence[Layer], new: Layer) -> list[Layer]:
-    """Put a layer on top. Values that it hides from all machines are deleted, so an old secret is not passed on."""
+    """Add a layer of settings. Delete older values that it overrides on all machines, as they may be old secrets."""
     kept = []
     for layer in layers:
         is_covered = new.selector in (layer.selector, Selector())
@@ -70,7 +70,7 @@ def stack(layers: Sequence[Layer], new: Layer) -> list[Layer]:
 
 
 def merge(layers: Iterable[Layer]) -> Values:
-    """Return the settings of a machine that these layers select. Later values, also lists, replace earlier ones."""
+    """Merge layers of settings into one machine's settings. Later values, including lists, replace earlier ones."""
     values: Values = {}
     for layer in layers:
         values = {**_remaining(values, layer), **layer.values}
@@ -113,13 +113,13 @@ def describe_difference(old: Values, new: Values) -> tuple[str, ...]:
 
 
 def encode_content(layer: Layer) -> bytes:
-    """Return everything of a layer except its selector."""
+    """Serialize a layer of settings, without the selector that says which machines it applies to."""
     values = [[key, value.yaml, value.shown] for key, value in layer.values.items()]
     return json.dumps({"values": values, "unset": layer.unset}).encode()
 
 
 def decode_content(selector: Selector, data: bytes) -> Layer:
-    """Parse the result of `encode_content`."""
+    """Parse a layer of settings that `encode_content` has serialized."""
     content: dict[str, Any] = json.loads(data)
     values = {tuple(key): SettingText(yaml, shown) for key, yaml, shown in content["values"]}
     return Layer(selector, values, tuple(content["unset"]))

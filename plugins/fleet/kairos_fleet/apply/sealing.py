@@ -1,4 +1,4 @@
-"""The file that an order of settings names: all layers, each readable only by the operator and the selected machines.
+"""The encrypted file that `kairos apply` distributes. Only the operator and the selected machines can read a setting.
 
 Each layer has a new random key in each file. The key is sealed for the operator key and for the machines that are
 selected at that time. A machine that is selected later gets the key from one of those.
@@ -29,19 +29,19 @@ _NONCE = bytes(12)  # each key encrypts one message
 
 @dataclass(frozen=True, slots=True)
 class SealedLayer:
-    """An encrypted layer. `keys` has its key for each recipient, by peer ID."""
+    """Encrypted settings for selected machines. `keys` has their key, encrypted for each recipient, by peer ID."""
 
     selector: Selector
     keys: Mapping[str, str] = field(repr=False)
     data: str = field(repr=False)
 
     def key_for(self, identity: Identity) -> bytes | None:
-        """Return the layer's key if it is sealed for this identity. Raises ProtocolError."""
+        """Return the key of these settings if this identity is one of the recipients. Raises ProtocolError."""
         sealed = self.keys.get(str(identity.peer_id))
         return unseal(identity, b64decode(sealed), _CONTEXT) if sealed else None
 
     def open(self, key: bytes) -> Layer:
-        """Decrypt the layer. Raises FleetError for a wrong key."""
+        """Decrypt this layer of settings. Raises FleetError for a wrong key."""
         try:
             return decode_content(self.selector, AESGCM(key).decrypt(_NONCE, b64decode(self.data), _CONTEXT))
         except (InvalidTag, ValueError):
@@ -49,7 +49,7 @@ class SealedLayer:
 
 
 def seal_layers(layers: Sequence[Layer], recipients: Callable[[Selector], Iterable[PeerId]]) -> bytes:
-    """Return the content of the file."""
+    """Encrypt each layer of settings for its recipients, and return the content of the settings file."""
     sealed = []
     for layer in layers:
         key = secrets.token_bytes(32)
@@ -63,7 +63,7 @@ def seal_layers(layers: Sequence[Layer], recipients: Callable[[Selector], Iterab
 
 
 def read_layers(content: bytes) -> list[SealedLayer]:
-    """Parse a file whose hash the operator has signed."""
+    """Parse the encrypted settings file into its layers. The operator has signed the file's hash."""
     return [
         SealedLayer(_selector(each["selector"]), each["keys"], each["data"]) for each in json.loads(content)["layers"]
     ]
@@ -74,5 +74,5 @@ def _selector(fields: Mapping[str, Any]) -> Selector:
 
 
 def blob_of(target: Mapping[str, Any] | None) -> Blob | None:
-    """Return the file that an order's target names. An empty target means that no settings are applied."""
+    """Return the hash and size of the settings file in a rollout's target. An empty target means no settings."""
     return Blob(target["sha256"], target["size"]) if target else None

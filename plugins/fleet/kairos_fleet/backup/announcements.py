@@ -1,4 +1,4 @@
-"""The ledger topic `fleet-backups`, in which each master and each holder announces the newest backup that it has.
+"""The ledger topic `fleet-backups`, in which each machine announces the newest backup that it stores.
 
     {"newest": signed record}
     a master adds: "interval" (if it takes backups), "earlier" (masters of earlier generations), "error", "copy_error"
@@ -20,7 +20,7 @@ TOPIC = "fleet-backups"
 
 
 class Announcements:
-    """The valid announcements in the ledger. Call `update` before reading the attributes."""
+    """The valid backup announcements in the ledger. Call `update` before reading the attributes."""
 
     def __init__(self, host: JobHost, masters: KnownMasters, scope: str) -> None:
         self.cluster: ClusterInfo | None = None
@@ -47,7 +47,7 @@ class Announcements:
         self.newest = {peer: record for peer, entry in entries.items() if (record := self.valid(entry.get("newest")))}
 
     def valid(self, value: object) -> Record | None:
-        """Return a peer's signed record if a present or past master of this cluster has signed it, otherwise None."""
+        """Parse a backup's signed metadata. Return None unless a current or former master of this cluster signed it."""
         with suppress(ProtocolError):
             record = Record.from_json(value)
             if record.scope == self._scope and self._masters.trusts(record):
@@ -59,7 +59,7 @@ class Announcements:
         return self.cluster is not None and peer in self.cluster.masters
 
     def holders(self, record: Record) -> list[PeerId]:
-        """Return the machines that announce a backup, if its master has confirmed that it gave them a copy."""
+        """Return the machines that store a backup. Both the machine and the backup's master must report the copy."""
         versions = {peer: each for peer, each in self.newest.items() if each.blob == record.blob}
         latest = versions.get(record.master)
         return [peer for peer, each in versions.items() if peer in (each.master, *(latest or each).holders)]

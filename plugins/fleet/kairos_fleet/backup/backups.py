@@ -1,4 +1,4 @@
-"""The backups as one node sees them: lists and fetches them, holds copies, and runs a master's duties."""
+"""One node's backup service: lists and fetches backups, stores copies, and takes backups if the node is a master."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Backups:
         self._started = time.monotonic()
 
     async def run(self) -> None:
-        """Follow the announcements, and run a master's duties while this node is one. Runs until cancelled."""
+        """Watch for other machines' new backups, and take backups while this node is a master, until cancelled."""
         seen, version = self.announcements, -1
         duties: asyncio.Task[None] | None = None
         async with asyncio.TaskGroup() as tasks:
@@ -65,7 +65,7 @@ class Backups:
                 await self.holdings.follow()
 
     async def create(self, *, final: bool = False) -> tuple[Record, str]:
-        """Take a backup on this master, and return its record and its own key. Raises KairosError.
+        """Take a backup on this master, and return its metadata and its decryption key. Raises KairosError.
 
         With `final`, the API server stops first (`Datastore.final_snapshot`). The copies follow in the background.
         """
@@ -86,7 +86,7 @@ class Backups:
         raise FleetError(f"cannot take a backup: {'; '.join(problems) or 'no master answers. See: kairos status'}")
 
     async def listing(self) -> list[Listed]:
-        """Ask the masters and holders for their records, and return the valid ones, newest first."""
+        """Ask the masters and the machines with copies for their backups. Return the valid ones, newest first."""
         seen, me = self.announcements, self.host.me.peer
         seen.update()
         # Any member can repeat a master's announcement, so the machines that a master has named go first.
@@ -115,7 +115,7 @@ class Backups:
         return await self.blobs.fetch(blob, [*sources, *announcers])
 
     async def check_copies(self, listed: Listed) -> list[tuple[str, str]]:
-        """Read each copy of a backup, and return the name of each holder with its problem, or with ""."""
+        """Verify each copy of a backup. Return each storing machine's name with its error, or "" for a good copy."""
         record, problems = listed.record, []
         peers = list(dict.fromkeys((*listed.copies, record.master, *record.holders)))
         for peer in peers:

@@ -1,4 +1,4 @@
-"""The records on this machine's disk, and the backups that they keep in the blob store.
+"""The backup metadata on this machine's disk. It determines which backup files this machine keeps.
 
 Each machine applies the retention rules itself, to records that a current master has signed. No message deletes a
 backup, so a worker cannot make one expire.
@@ -23,7 +23,7 @@ logger = logging.getLogger(__name__)
 
 
 class Catalogue:
-    """A directory with one file for each record. It includes newer backups that only other machines hold."""
+    """A directory with one metadata file per backup. It includes newer backups that only other machines store."""
 
     def __init__(self, directory: Path, store: BlobStore) -> None:
         self._directory, self._store = directory, store
@@ -41,15 +41,15 @@ class Catalogue:
         return bool(self._records)
 
     def records(self) -> list[Record]:
-        """Return all records, newest first."""
+        """Return the metadata of all known backups, newest first."""
         return sorted(self._records.values(), key=lambda record: record.rank, reverse=True)
 
     def held(self) -> list[Record]:
-        """Return the records of the backups that this machine holds, newest first."""
+        """Return the metadata of the backups that this machine stores, newest first."""
         return [record for record in self.records() if self._store.has(record.blob)]
 
     async def add(self, record: Record) -> None:
-        """Save a record or its new version, then delete the backups that have expired. Raises FleetError."""
+        """Save or update a backup's metadata, then delete the backups that have expired. Raises FleetError."""
         async with self._lock:
             if self._records.get(record.blob.digest) == record:
                 return
@@ -60,7 +60,7 @@ class Catalogue:
                 self._remove(expired)
 
     def make_room(self, record: Record) -> None:
-        """Delete older backups if a new one needs their room, but never the newest one here. Raises FleetError.
+        """Delete older backups to free disk space for a new one. The newest local backup stays. Raises FleetError.
 
         Nothing is deleted unless the new backup then fits.
         """

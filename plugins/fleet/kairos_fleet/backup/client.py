@@ -1,4 +1,4 @@
-"""Works with backups from a command, through an agent or a bridge. The operator key never leaves this process."""
+"""The CLI's client for backups. It calls an agent or `kairos bridge`, and never sends them the operator key."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class MissingKeyError(FleetError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupFile:
-    """A backup file that was read completely. `key` is its own age key, and `time` the Unix time of its snapshot."""
+    """A verified backup file. `key` is the age key that decrypts it, and `time` the Unix time of its snapshot."""
 
     blob: Blob
     key: str = field(repr=False)
@@ -79,7 +79,7 @@ class BackupClient:
         return self.find(self._wait({"after": after, "signature": signature}, "backups"))
 
     def check_copies(self, record: Record) -> list[tuple[str, str]]:
-        """Read every copy of a backup, and return the name of each holder with its problem, or with ""."""
+        """Verify each copy of a backup. Return each storing machine's name with its error, or "" for a good copy."""
         return [(name, problem) for name, problem in self._wait({}, "backups", record.id, "verify")]
 
     def download(self, record: Record, path: Path) -> None:

@@ -54,7 +54,7 @@ class Copier:
         return False
 
     def _wanted(self, own: list[Record]) -> Iterator[tuple[Record, Member]]:
-        """Yield the backups that need another copy, each with its possible holders, the most important first."""
+        """Yield the backups that need another copy, most important first, with the machines that could store them."""
         host, newest = self._host, own[0]
         lacking = [record for record in own if self._count(record, is_newest=record is newest) < COPIES]
         if not lacking and self._offsite_checked == newest.blob.digest:
@@ -77,7 +77,7 @@ class Copier:
                 yield from ((record, member) for member in others)
 
     def _count(self, record: Record, *, is_newest: bool) -> int:
-        """Count the copies. Older backups are not copied again just because a holder is turned off for some hours."""
+        """Count a backup's copies. For older backups, a machine that is off for some hours still counts."""
         return sum(
             self._host.is_member(peer) and (self._host.is_alive(peer) or not is_newest) for peer in record.holders
         )
@@ -102,7 +102,7 @@ class Copier:
         await self._save(signed)
 
     async def _audit(self, record: Record) -> None:
-        """Check that the holders of the previous backup still have it. A holder that does not is chosen last."""
+        """Check that machines still have the previous backup. A machine that lost its copy is chosen last."""
         lost = set()
         for peer in (
             filter(self._host.is_alive, record.holders) if await self._blobs.store.is_intact(record.blob) else ()

@@ -40,7 +40,7 @@ class Health:
         return self.newest is not None and abs(self.now - self.newest.time) > 2 * self.newest.interval + GRACE
 
     def facts(self) -> Mapping[str, str]:
-        """Return the line of the status."""
+        """Return the line about backups for `kairos status`."""
         if self.newest is None:
             return {CHECK: "none yet"} if self.is_expected else {}
         age = self._age(self.newest) + (" (too old)" if self.is_old and self.is_enabled else "")
@@ -48,7 +48,7 @@ class Health:
         return {CHECK: f"{age}, {where if self.is_reachable else 'no holder answers'}; volumes are not included"}
 
     def metrics(self) -> Sequence[Metric]:
-        """Return the gauges. Before the first backup there is only the number of copies."""
+        """Return the Prometheus gauges for backups. Before the first backup, only the number of copies is reported."""
         copies = Metric("backup_copies", "Copies of the newest backup off its master", len(self.copies))
         if self.newest is None:
             return (copies,) if self.is_expected else ()

@@ -1,4 +1,4 @@
-"""The backups on this machine's disk, and its announcement of them. Masters and holders both build on this."""
+"""Tracks the backups stored on this machine, whether master or not, and announces the newest one in the ledger."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ logger = logging.getLogger(__name__)
 
 
 class Holdings:
-    """The catalogue of this machine, and the announcements of all. The name of `directory` is the records' scope."""
+    """This machine's backups, and all machines' backup announcements. The name of `directory` is the backups' scope."""
 
     def __init__(self, host: JobHost, blobs: Blobs, directory: Path) -> None:
         self.host, self.blobs = host, blobs
@@ -43,12 +43,12 @@ class Holdings:
         return self.host.operator or Identity(self.network_seed).peer_id
 
     async def save(self, record: Record) -> None:
-        """Add a record to this machine's catalogue, and announce the newest backup here. Raises FleetError."""
+        """Save a backup's metadata, and announce this machine's newest backup in the ledger. Raises FleetError."""
         await self.catalogue.add(record)
         self.announce()
 
     def announce(self) -> None:
-        """Publish this machine's announcement, if it has changed."""
+        """Publish this machine's newest backup in the ledger, if the announcement has changed."""
         seen, me = self.announcements, self.host.identity.peer_id
         seen.update()
         newest = next((record for record in self.catalogue.held() if me in (record.master, *record.holders)), None)
@@ -59,7 +59,7 @@ class Holdings:
             self.host.publish(TOPIC, entry or None)
 
     async def follow(self) -> None:
-        """Save the new records of the current masters, which lets the older backups on this machine expire."""
+        """Save the metadata of the masters' new backups, so that older backups on this machine can expire."""
         seen, me = self.announcements, self.host.identity.peer_id
         try:
             if seen.newest or seen.of_masters:

@@ -110,7 +110,7 @@ class MasterDuties:
                 await self._copied.wait()
 
     async def create(self, *, final: bool = False, after: int | None = None) -> tuple[Record, str]:
-        """Take a backup, and return its record and its own key. Raises KairosError.
+        """Take a backup, and return its metadata and its decryption key. Raises KairosError.
 
         `final` stops the API server of a paused cluster first. With `after`, refuse if a higher serial exists.
         """
@@ -178,14 +178,14 @@ class MasterDuties:
         return self._host.engine.datastore() if self._host.engine else None
 
     def _last_serial(self) -> int:
-        """Return the highest serial of the current masters' backups."""
+        """Return the highest serial number among the backups of the current masters."""
         seen = self._holdings.announcements
         seen.update()
         records = (*seen.newest.values(), *self._holdings.catalogue.records())
         return max((record.serial for record in records if seen.is_master(record.master)), default=0)
 
     def _next_serial(self, after: int) -> int:
-        """Return a serial above all known ones, and above that of a request, so that it cannot be replayed."""
+        """Return the next backup's serial number. It also exceeds a request's number, which prevents a replay."""
         last, announced = self._last_serial(), self._holdings.announcements.newest.values()
         adopted = (each for each in (after, *(record.serial for record in announced)) if each <= MAX_ADOPTED_SERIAL)
         return max(int(time.time()), last + 1, max(adopted, default=0) + 1)

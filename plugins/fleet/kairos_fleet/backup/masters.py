@@ -19,7 +19,7 @@ MAX_MASTERS = 32
 
 
 class KnownMasters:
-    """The last generation in which each machine was a master."""
+    """Stores, for each machine, the last cluster generation in which it was a master."""
 
     def __init__(self, file: Path) -> None:
         self._file, self._cluster, self._generation = file, "", 0
@@ -31,25 +31,25 @@ class KnownMasters:
         self._saved = self._encode()
 
     def trusts(self, record: Record) -> bool:
-        """Return True if the signer of a record was a master in the record's generation, or in a later one."""
+        """Return True if a backup's signer was a master in the backup's cluster generation, or in a later one."""
         return record.generation <= self._known.get(record.master, -1)
 
     def observe(self, cluster: ClusterInfo) -> None:
-        """Remember the masters of the current cluster, and forget those of a rival that this node followed before."""
+        """Remember the current cluster's masters. Forget the masters of a competing cluster that this node has left."""
         if cluster.generation <= self._generation and cluster.id != self._cluster:
             self._known = {peer: last for peer, last in self._known.items() if last < cluster.generation}
         self._cluster, self._generation = cluster.id, cluster.generation
         self._add(dict.fromkeys(cluster.masters | cluster.former_masters, cluster.generation))
 
     def learn(self, value: object) -> None:
-        """Add the result of `earlier` of a current master. Invalid parts are ignored."""
+        """Add the former masters that a current master has published (see `earlier`). Invalid entries are ignored."""
         for name, generation in islice(value.items(), MAX_MASTERS) if isinstance(value, Mapping) else ():
             with suppress(ValueError, AttributeError):
                 if type(generation) is int:
                     self._add({PeerId.parse(name): min(generation, self._generation)})
 
     def earlier(self, cluster: ClusterInfo) -> dict[str, int]:
-        """Return the known masters that a new member cannot find in the current cluster, in JSON types."""
+        """Return, as JSON, the former masters that the cluster no longer lists, so that new nodes can learn them."""
         current = cluster.masters | cluster.former_masters
         return {str(peer): generation for peer, generation in self._known.items() if peer not in current}
 

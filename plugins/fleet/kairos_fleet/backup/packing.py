@@ -17,7 +17,7 @@ from kairos_fleet.text import clean
 
 
 async def pack(directory: Path, snapshot: Snapshot, time: int, recipient: PeerId, path: Path) -> tuple[Blob, str]:
-    """Encrypt a snapshot into the file `path`, and read it back. Return its hash and own key. Raises FleetError."""
+    """Encrypt a snapshot into the file `path`, and verify it. Return its hash and decryption key. Raises FleetError."""
     manifest = {"time": time, "snapshot": snapshot.to_json()}
     result = await _run(path, directory, recipient=recipient.public_key.hex(), manifest=manifest)
     return Blob(result["digest"], result["size"]), result["key"]

@@ -18,7 +18,7 @@ DAY, WEEK = 86400, 7 * 86400
 
 
 def retained(records: Iterable[Record], is_held: Callable[[Record], bool]) -> list[Record]:
-    """Return the records to keep, the most valuable first: the newest, then the daily and weekly ones, then the rest.
+    """Return the backups to keep, by priority: the newest, then the daily and weekly ones, then the rest.
 
     Only newer backups make a backup expire, never the passing of time. For a day or a week, a machine prefers a backup
     that it holds. The last backup of the previous cluster is kept too, in case that cluster was replaced by mistake.
@@ -36,7 +36,7 @@ def retained(records: Iterable[Record], is_held: Callable[[Record], bool]) -> li
 def rank_holders(
     me: Member, candidates: Iterable[Member], previous: Collection[PeerId], masters: Collection[PeerId]
 ) -> list[Member]:
-    """Sort the members that could hold a backup: this site first, then previous holders, then workers.
+    """Rank machines for storing a backup: prefer this site, then machines with earlier copies, then workers.
 
     Holders rarely change, so a hostile member cannot take the place of a good holder by choosing its peer ID.
     """
@@ -49,6 +49,6 @@ def rank_holders(
 
 
 def needs_offsite_copy(newest: Record, records: Sequence[Record], offsite: Collection[PeerId]) -> bool:
-    """Return True if no backup of the newest backup's day has a holder at another site."""
+    """Return True if no backup from the day of the newest backup has a copy at another site."""
     today = (record for record in records if record.time // DAY == newest.time // DAY)
     return bool(offsite) and not any(peer in offsite for record in today for peer in record.holders)

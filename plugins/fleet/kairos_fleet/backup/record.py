@@ -1,4 +1,4 @@
-"""The record of a backup: its entry in the catalogue, signed by the master that took it. No I/O.
+"""The metadata of a backup (its record), signed by the master that took the backup. No I/O.
 
     signed record = {"text": JSON text, "signature": Ed25519("kairos backup record 1" | text), in hexadecimal}
 
@@ -26,7 +26,7 @@ _RECORD_CONTEXT = b"kairos backup record 1"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Record:
-    """Describes one backup. Contains no secret that a member could read.
+    """The metadata of one backup. It contains no secret that other machines could read.
 
     `time` is the Unix time on the master, and `interval` the seconds until the next backup. `serial` increases with
     each backup, even if a clock goes back. `scope` identifies the network and its network ID. `sealed_key` is the
@@ -58,7 +58,7 @@ class Record:
         return self.generation, self.serial, self.blob.digest
 
     def sign(self, identity: Identity) -> Record:
-        """Return the record with the signature of its master."""
+        """Return this backup metadata with the master's signature."""
         content = {
             "digest": self.blob.digest,
             "size": self.blob.size,
@@ -73,12 +73,12 @@ class Record:
         return replace(self, text=text, signature=identity.sign(_RECORD_CONTEXT + text.encode()).hex())
 
     def to_json(self) -> dict[str, str]:
-        """Return the signed record in JSON types."""
+        """Return the signed backup metadata in JSON types."""
         return {"text": self.text, "signature": self.signature}
 
     @staticmethod
     def from_json(value: object) -> Record:
-        """Parse a signed record and verify its signature, but not that the signer is a master. Raises ProtocolError."""
+        """Parse backup metadata and verify its signature, but not that the signer is a master. Raises ProtocolError."""
         text, signature = (value.get("text"), value.get("signature")) if isinstance(value, Mapping) else (None, None)
         is_text = isinstance(text, str) and isinstance(signature, str) and len(text) + len(signature) <= MAX_TEXT
         record = _verified(text, signature) if is_text else None
@@ -122,5 +122,5 @@ def _verified(text: str, signature: str) -> Record | None:
 
 
 def request_to_sign(scope: str, after: int) -> bytes:
-    """Return the text that the operator key signs to request a backup. It expires when a later serial exists."""
+    """Return the backup request for the operator key to sign. It expires once a backup has a higher serial number."""
     return f"kairos backup request 1 {scope} {after}".encode()

@@ -50,7 +50,7 @@ def spare_space(directory: Path) -> int:
 
 
 class BlobStore:
-    """A directory of blobs. Each function in `pins` returns the digests that one part of the plugin wants to keep."""
+    """A directory of files named by their SHA-256. Each function in `pins` returns hashes of files to keep."""
 
     def __init__(self, directory: Path, quota: int) -> None:
         self.directory, self.quota = directory, quota
@@ -58,7 +58,7 @@ class BlobStore:
         self._arriving: dict[str, int] = {}
 
     def path(self, blob: Blob) -> Path:
-        """Return the place of the complete file."""
+        """Return the path at which a file is stored once it is complete."""
         return self.directory / blob.digest
 
     def has(self, blob: Blob) -> bool:
@@ -66,7 +66,7 @@ class BlobStore:
         return _size(self.path(blob)) == blob.size
 
     def received(self, blob: Blob) -> int:
-        """Return the bytes of the partial file, after which a transfer resumes."""
+        """Return how many bytes of a file have been downloaded. An interrupted transfer resumes there."""
         return _size(self._partial(blob))
 
     def is_arriving(self, blob: Blob) -> bool:
@@ -84,7 +84,7 @@ class BlobStore:
         return False
 
     def shortage(self, blob: Blob, *, is_temporary: bool = False) -> int:
-        """Delete unused files if a blob needs room, and return how many bytes are still missing. Raises FleetError.
+        """Delete unused files to make room for a new file. Return the bytes still missing. Raises FleetError.
 
         A temporary file, which an administrator has asked for, may exceed the quota. It never fills the disk.
         """
@@ -97,7 +97,7 @@ class BlobStore:
         return max(0, over[1] if is_temporary else max(over))
 
     def require_room(self, blob: Blob, *, is_temporary: bool = False) -> None:
-        """Make room for a blob. Raises FleetError with advice if there is not enough."""
+        """Free disk space for a new file. Raises FleetError with advice if there is not enough."""
         if not self.shortage(blob, is_temporary=is_temporary):
             return
         size, missing = format_size(blob.size), self._excess(blob)[1]
@@ -111,7 +111,7 @@ class BlobStore:
 
     @contextmanager
     def reserve(self, blob: Blob, *, is_temporary: bool = False) -> Iterator[None]:
-        """Count the whole size of a blob as used while it arrives. Raises FleetError if there is no room."""
+        """Reserve disk space for a whole file while it is downloaded. Raises FleetError if there is no room."""
         self.require_room(blob, is_temporary=is_temporary)
         self._arriving[blob.digest] = blob.size
         try:
@@ -160,7 +160,7 @@ class BlobStore:
         return self.directory / f"{blob.digest}.part"
 
     def _excess(self, blob: Blob) -> tuple[int, int]:
-        """Return the bytes by which a new blob would exceed the quota, and the spare space of the disk."""
+        """Return two numbers: the bytes by which a new file would exceed the quota, and the usable disk space."""
         spare, arriving = spare_space(self.directory), {**self._arriving, blob.digest: blob.size}
         sizes = {path.stem: _size(path) for path in self.directory.iterdir()}
         unwritten = sum(max(0, size - sizes.get(digest, 0)) for digest, size in arriving.items())

@@ -1,4 +1,4 @@
-"""Fetches blobs from peers, and serves them to any member. A node only pulls, so no peer can make it store a file.
+"""Downloads files from peers by their hash, and serves files to peers. No peer can push a file to this node.
 
 {"request": "blob", digest, size, offset, length}
 {"state": "complete"}, then the bytes in messages of CHUNK; or {"state": "arriving", received}; or "missing"
@@ -57,14 +57,14 @@ class LocalError(FleetError):
 
 @dataclass(frozen=True, slots=True)
 class Download:
-    """A blob to fetch. `pace` is the shortest time in seconds between two of its pieces."""
+    """A file to fetch from peers. `pace` is the minimum time in seconds between two of its chunks."""
 
     blob: Blob
     pace: float
 
 
 class Blobs:
-    """Moves blobs between this node's store and its peers."""
+    """Transfers files, identified by their hash, between this node's file store and its peers."""
 
     def __init__(self, host: JobHost, store: BlobStore) -> None:
         self.store, self._host = store, host
@@ -79,7 +79,7 @@ class Blobs:
     async def fetch(
         self, blob: Blob, sources: Iterable[PeerId], *, others: Iterable[PeerId] = (), is_temporary: bool = True
     ) -> Path:
-        """Return the path of a verified blob, and fetch it first if needed. Raises FleetError.
+        """Return the path of a verified file. Download it from peers first if needed. Raises FleetError.
 
         `sources` are the members that should have it; those at this site are asked first. `others` are members that
         fetch it at the same time: only one of them per site fetches from another site, and the rest fetch from that
@@ -129,7 +129,7 @@ class Blobs:
         await self._read(blob, peer, range(offset, offset + length), consume)
 
     async def serve(self, stream: Stream, request: Message) -> Message | None:
-        """Send a part of a blob to a peer. Raises KairosError."""
+        """Send the requested part of a stored file to a peer. Raises KairosError."""
         blob = Blob(request.get("digest", ""), number(request, "size"))
         start = number(request, "offset")
         end = start + number(request, "length")
@@ -180,7 +180,7 @@ class Blobs:
         raise FleetError(f"cannot fetch the file {blob.digest[:8]}: {'; '.join(problems) or 'no member has it'}")
 
     async def _fetch_through(self, download: Download, peer: PeerId) -> bool:
-        """Wait until a neighbour has fetched the blob, and fetch it from there. Return False if that fails."""
+        """Wait until a nearby peer has downloaded a file, then fetch it from that peer. Return False on failure."""
         progress, deadline = 0, time.monotonic() + SITE_PATIENCE
         with suppress(KairosError):
             while time.monotonic() < deadline:
@@ -193,7 +193,7 @@ class Blobs:
         return False
 
     async def _fetch_from(self, download: Download, peer: PeerId, deadline: float) -> bool:
-        """Fetch the rest of a blob from one peer. Return False if it is still incomplete at the deadline."""
+        """Fetch the rest of a file from one peer. Return False if the file is still incomplete at the deadline."""
         blob = download.blob
 
         async def consume(data: bytes) -> None:

@@ -1,1 +1,1 @@
-"""The expiry of the certificates of Kubernetes: warnings, and renewal in turns."""
+"""Warns before Kubernetes certificates expire, and renews them on one master at a time."""

@@ -28,7 +28,7 @@ _MANUAL = "docs/how-to/certificates.md"
 
 @dataclass(frozen=True, slots=True)
 class Expiry:
-    """When a machine's first certificate `ends`, when it is `due` for renewal, and when its first `authority` ends.
+    """A machine's earliest certificate expiry (`ends`), renewal time (`due`) and CA expiry (`authority`).
 
     A value is 0 if the machine has no such certificate. `is_automatic` is False if it refuses renewals.
     """
@@ -39,7 +39,7 @@ class Expiry:
     is_automatic: bool = True
 
     def renews_at(self, share: float) -> float:
-        """Return a time in the first half of the window. `share`, from 0 to 1, spreads the workers over it."""
+        """Return when to renew, in the first half of the renewal period. `share` (0 to 1) staggers the workers."""
         return self.due + share * (self.ends - self.due) / 2
 
     def is_late(self, now: float) -> bool:
@@ -67,7 +67,7 @@ def read_expiry(value: Any) -> Expiry | None:
 
 
 def examine(machines: Mapping[str, Expiry], now: float) -> Iterator[Finding]:
-    """Yield findings for the certificates of these machines, by name."""
+    """Yield the `kairos doctor` findings about the certificate expiry of these machines."""
     late = {name: each for name, each in machines.items() if each.is_late(now)}
     manual = {name: each for name, each in machines.items() if not each.is_automatic and 0 < each.due <= now}
     if found := late or manual:
@@ -92,7 +92,7 @@ def examine(machines: Mapping[str, Expiry], now: float) -> Iterator[Finding]:
 
 
 def facts(machines: Mapping[str, Expiry], now: float) -> Mapping[str, str]:
-    """Return the line of the status that shows the first expiry in the cluster."""
+    """Return the `kairos status` line that shows the earliest certificate expiry in the cluster."""
     first = min(((each.ends, name) for name, each in machines.items() if each.ends), default=None)
     if first is None:
         return {}

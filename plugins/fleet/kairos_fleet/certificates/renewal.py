@@ -42,7 +42,7 @@ READY_TIMEOUT = 300.0
 
 
 class Renewal:
-    """The certificates of this machine. `is_automatic` is False if it only reports them."""
+    """Renews this machine's Kubernetes certificates. If `is_automatic` is False, it only reports their expiry."""
 
     def __init__(
         self, host: JobHost, directory: Path, inventory: Inventory, turns: LocalTurns, *, is_automatic: bool
@@ -70,7 +70,7 @@ class Renewal:
                             break
 
     def facts(self) -> Mapping[str, str]:
-        """Return the line of the status that shows the first expiry in the cluster."""
+        """Return the `kairos status` line that shows the earliest certificate expiry in the cluster."""
         return expiry.facts(self._machines(), time.time())
 
     def examine(self) -> Sequence[Finding]:
@@ -102,7 +102,7 @@ class Renewal:
                 await self._renew(certificates)
 
     async def _is_due(self, certificates: Certificates) -> bool:
-        """Read and publish the expiry, and return True if this machine's time to renew has come."""
+        """Publish when this machine's certificates expire, and return True if it is time to renew them."""
         self._own = own = expiry_of(await certificates.read(), is_automatic=self._is_automatic)
         self._inventory.add("certificates", asdict(own))
         if not self._is_automatic or not own.ends:
@@ -110,7 +110,7 @@ class Renewal:
         return time.time() >= own.renews_at(0 if self._is_master() else self._share) or self._unfinished.exists()
 
     async def _should_renew(self, certificates: Certificates) -> bool:
-        """Return True if a renewal is due, and Kubernetes is ready, or is not ready because they have expired."""
+        """Return True if renewal is due, and Kubernetes is either ready or broken by expired certificates."""
         if not await self._is_due(certificates):
             return False
         state, has_expired = self._host.engine_state, self._own.ends < time.time()

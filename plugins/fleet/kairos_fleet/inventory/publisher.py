@@ -39,7 +39,7 @@ LONGEST_START = 30.0
 
 
 class Inventory:
-    """The inventories of the machines in this node's cluster. An agent without this plugin has none."""
+    """The versions and resources (inventory) of the cluster's machines. Only agents with this plugin report any."""
 
     def __init__(self, host: JobHost, *, holds_backups: bool, accepts: tuple[str, ...] = ()) -> None:
         self._accepts = accepts
@@ -65,7 +65,7 @@ class Inventory:
             await self._wait_until(is_ready=True)
 
     def add(self, name: str, value: Any) -> None:
-        """Set a further value of this machine's inventory."""
+        """Add a field to the inventory that this machine publishes."""
         self._added[name] = value
         entry = self._host.published(TOPIC).get(self._host.me.peer)
         if entry is not None and entry.get(name) != value:
@@ -83,7 +83,7 @@ class Inventory:
         return {peer: each for peer, each in self._machines.items() if self._host.is_member(peer)}
 
     def facts(self) -> Mapping[str, str]:
-        """Return the line of the status that shows the versions."""
+        """Return the `kairos status` line that shows the cluster's Kairos and Kubernetes versions."""
         machines = self.machines()
         return {"versions": summarize(machines.values())} if machines else {}
 

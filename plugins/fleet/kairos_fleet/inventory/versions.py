@@ -62,7 +62,7 @@ def _names(names: Collection[str]) -> str:
 
 
 def examine_skew(machines: Mapping[PeerId, Machine], masters: Collection[PeerId]) -> Iterator[Finding]:
-    """Yield a finding for each rule of the policy that the cluster breaks. Unknown versions are ignored."""
+    """Yield a finding for each violation of Kubernetes' version skew policy. Unknown versions are ignored."""
     minors = {peer: int(found[1]) for peer, each in machines.items() if (found := _VERSION.search(each.kubernetes))}
     servers = [minor for peer, minor in minors.items() if peer in masters]
     if not servers:

@@ -1,1 +1,1 @@
-"""`kairos upgrade kubernetes`: changes the version of Kubernetes on all machines, in turns."""
+"""`kairos upgrade kubernetes`: a rolling upgrade of Kubernetes on all machines."""

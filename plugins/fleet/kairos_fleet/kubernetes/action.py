@@ -1,4 +1,4 @@
-"""Changes the version of Kubernetes on this machine: during its turn, or before Kubernetes first starts here."""
+"""Changes this machine's Kubernetes version, during a rolling upgrade or before Kubernetes first starts here."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ HANDOVER = 2.0
 
 
 class KubernetesUpgrade(Action):
-    """Follows the orders of `kairos upgrade kubernetes`."""
+    """Carries out `kairos upgrade kubernetes` on this machine."""
 
     def __init__(self, fleet: Fleet) -> None:
         self._fleet, self._host = fleet, fleet.host
@@ -105,7 +105,7 @@ class KubernetesUpgrade(Action):
         return [blob.digest for each in targets for blobs in each.files.values() for blob in blobs.values()]
 
     async def before_first_start(self, order: Order) -> None:
-        """On a new machine, install the ordered version if the masters have it. Raises EngineError.
+        """On a new machine, install the last upgrade's Kubernetes version if the masters run it. Raises EngineError.
 
         If that fails, the machine may still start with a version of its own that the masters support.
         """
@@ -147,7 +147,7 @@ class KubernetesUpgrade(Action):
         await self._upgrader(target).stage(target.version, files)
 
     async def _keep_files(self, order: Order, target: Target) -> None:
-        """Fetch the files if possible. Machines that join later get them from those that are done."""
+        """Try to download the Kubernetes release files, so that machines that join later can get them from here."""
         with suppress(KairosError):
             for blob in target.files.get(self._architecture, {}).values():
                 await self._fleet.rollouts.fetch(order, blob)
@@ -168,7 +168,7 @@ class KubernetesUpgrade(Action):
         return min(filter(minor_of, versions), key=sort_key, default="")
 
     def _version_before(self, order: Order) -> str:
-        """Return the version that this machine had when it began its first turn of an order, or ""."""
+        """Return the Kubernetes version that this machine had before it first attempted this upgrade, or ""."""
         with suppress(OSError, ValueError):
             saved, _, version = self._file.read_text().partition(" ")
             return version if saved == order.id else ""
@@ -176,7 +176,7 @@ class KubernetesUpgrade(Action):
 
 
 async def before_kubernetes(fleet: Fleet) -> None:
-    """Follow the cluster's order, if it has one, before the engine applies a configuration. Raises EngineError."""
+    """Before Kubernetes is configured, apply the cluster's upgrade order if there is one. Raises EngineError."""
     order, action = fleet.rollouts.orders().get(KIND), fleet.rollouts.actions.of(KIND)
     if order is not None and order.applies_to(fleet.host.me.peer) and isinstance(action, KubernetesUpgrade):
         await action.before_first_start(order)

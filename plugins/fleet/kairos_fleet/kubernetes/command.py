@@ -87,13 +87,13 @@ def _upgrader_of(masters: Sequence[Machine]) -> Upgrader:
 
 
 def _architectures(machines: Sequence[Machine]) -> list[str]:
-    """Return the architectures of the machines that follow the order. They report these names, which go into paths."""
+    """Return the CPU architectures of the machines to upgrade. The names are self-reported, and are used in paths."""
     names = {architecture_of(each.arch) for each in machines if KIND in each.accepts}
     return sorted(name for name in names if re.fullmatch(r"[a-z0-9_]{1,16}", name))
 
 
 def _previous(client: RolloutClient, machines: Sequence[Machine], target: Target) -> Mapping[str, Any] | None:
-    """Return the target that undoes a patch upgrade. A new minor version cannot be undone."""
+    """Return the release that rolls back a patch upgrade. An upgrade to a new minor version cannot be undone."""
     oldest = min((each.kubernetes for each in machines if each.is_master), key=sort_key)
     if minor_of(oldest) != minor_of(target.version):
         return None

@@ -1,4 +1,4 @@
-"""Gets the files of a release onto the laptop, from a server or a directory, and verifies them. All calls block."""
+"""Fetches and verifies a Kubernetes release from a URL or directory, on the administrator's machine. Calls block."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ class ReleaseSource:
         return path, _checksum(checksums.read_text(errors="replace"), path.name) if checksums.exists() else None
 
     def _find(self, path: str, architecture: str) -> Path | None:
-        """Look for a file as on a mirror, then in a directory named after the architecture, then at the top."""
+        """Find a release file in a directory: try a mirror's layout, the architecture's subdirectory, then the top."""
         top, name = Path(self._place), PurePosixPath(path).name
         return next((each for each in (top / path, top / architecture / name, top / name) if each.is_file()), None)
 

@@ -1,4 +1,4 @@
-"""The target of an order to upgrade Kubernetes, and the rules for versions. No I/O.
+"""Describes the Kubernetes release to upgrade to, and checks which version changes are allowed. No I/O.
 
 Source: https://kubernetes.io/releases/version-skew-policy/
 """
@@ -22,14 +22,14 @@ _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv6l": "arm", "armv7
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A release of an engine. `files` are by architecture and name; without any, each machine uses its own copy."""
+    """A release to upgrade to. `files` is keyed by architecture and name; if empty, each machine uses its own copy."""
 
     engine: str
     version: str
     files: Mapping[str, Mapping[str, Blob]] = field(default_factory=dict)
 
     def to_json(self) -> dict[str, Any]:
-        """Return the target in JSON types."""
+        """Return this Kubernetes release in JSON types."""
         files = {
             arch: {name: [blob.digest, blob.size] for name, blob in blobs.items()} for arch, blobs in self.files.items()
         }

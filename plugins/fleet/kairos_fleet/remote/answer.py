@@ -31,7 +31,7 @@ MAX_RUNNING = {"logs": 8, "doctor": 2}
 
 
 class Answers:
-    """Answers the operator's requests to this machine. `accepts` lists the abilities that it does not refuse."""
+    """Answers the operator's requests for logs and findings. `accepts` lists the request types that are allowed."""
 
     def __init__(self, host: JobHost, accepts: tuple[str, ...]) -> None:
         self.host, self._accepts = host, accepts
@@ -50,7 +50,7 @@ class Answers:
             await answer.close()
 
     def authorize(self, caller: PeerId, challenge: str, message: Message) -> Query:
-        """Return the query in a signed message, and log who has sent it. Raises FleetError if it is refused."""
+        """Verify the operator's signature on a request, log its sender, and return its query. Raises FleetError."""
         name = next((safe_name(each.name, caller) for each in self.host.members() if each.peer == caller), "a member")
         try:
             query = self._check(caller, challenge, message)
@@ -82,7 +82,7 @@ class Answers:
 
 
 class Answer:
-    """One request. The first message must be signed for `challenge`. The owner closes this after any error."""
+    """Answers one request for logs or findings, which must be signed for `challenge`. Close it after any error."""
 
     def __init__(self, answers: Answers, caller: PeerId) -> None:
         self.challenge, self._answers, self._caller = secrets.token_hex(32), answers, caller
@@ -91,7 +91,7 @@ class Answer:
         self._error: FleetError | None = None
 
     async def ask(self, message: Message) -> Message:
-        """Return the next page, which may be empty. Raises FleetError."""
+        """Return the next page of log lines or findings, which may be empty. Raises FleetError."""
         if self._reader is None:
             query, running = self._answers.authorize(self._caller, self.challenge, message), self._answers.running
             running.update(query.abilities[:1])
@@ -114,7 +114,7 @@ class Answer:
         return {"items": items, "done": False}
 
     async def close(self) -> None:
-        """Stop reading, and end the program that reads."""
+        """Stop reading logs or findings, and end the child process that reads them."""
         if self._reader is not None:
             self._reader.cancel()
             await asyncio.wait([self._reader])

@@ -24,7 +24,7 @@ Ask = Callable[[Message], Awaitable[Message]]
 
 
 class Relay:
-    """The open requests of this node's API clients. All methods raise FleetError."""
+    """Forwards this node's API requests for logs and findings to other machines. All methods raise FleetError."""
 
     def __init__(self, answers: Answers) -> None:
         self.answers, self._host = answers, answers.host
@@ -32,7 +32,7 @@ class Relay:
         self._expiries: dict[str, asyncio.Task[None]] = {}
 
     async def open(self, peer: PeerId) -> Message:
-        """Begin a request, and return its session with the machine's challenge and this node's peer ID."""
+        """Connect to another machine. Return the session, the challenge to sign, and this node's peer ID."""
         if len(self._sessions) >= MAX_SESSIONS:
             raise FleetError(f"{MAX_SESSIONS} remote requests are already open. Try again later")
         session, stack, me = secrets.token_hex(16), AsyncExitStack(), self._host.me.peer

@@ -63,5 +63,5 @@ _DESCRIPTIONS = {
 
 
 def to_sign(target: PeerId, caller: PeerId, challenge: str, query: str) -> bytes:
-    """Return the bytes that authorize one query, from one member, to one machine, on one stream."""
+    """Return the bytes that the operator key signs. They are valid for only one query, sender, target and stream."""
     return b"kairos fleet remote request 1\n" + json.dumps([str(target), str(caller), challenge, query]).encode()

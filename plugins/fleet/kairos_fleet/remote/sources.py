@@ -30,7 +30,7 @@ _KEY_LINE_LENGTHS = (64, 70)
 
 
 def read(host: JobHost, query: Query) -> AsyncGenerator[Any, None]:
-    """Yield the answer to a query: lines of a log, or findings and then pieces of a bundle. Raises KairosError."""
+    """Yield the requested log lines, or the findings and then chunks of a support bundle. Raises KairosError."""
     return _log(host, query) if query.subject in ("agent", "engine") else _doctor(host, query.subject == "bundle")
 
 

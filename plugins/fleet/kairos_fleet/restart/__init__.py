@@ -1,1 +1,1 @@
-"""`kairos restart`: restarts machines in turns."""
+"""`kairos restart`: a rolling restart of machines."""

@@ -1,4 +1,4 @@
-"""Restarts the agent, Kubernetes or the whole machine during its turn, once for each order.
+"""Carries out `kairos restart` on this machine: restarts the agent, Kubernetes or the machine, once per command.
 
 The target is `{"what": "agent" | "engine" | "machine", "offline": KEYS}`. `prepare` saves a mark of what is running.
 `apply` restarts it only while that mark is current, so it does nothing more when it is called again afterwards.
@@ -76,7 +76,7 @@ class Restart(Action):
         await wait_until_ready(self._host)
 
     def _has_started_since(self, order: Order) -> bool:
-        """Return True if this machine was offline at the time of the order, and has started since then.
+        """Return True if this machine was offline when the restart was ordered, and has started since then.
 
         The clock decides only for offline machines, so a wrong clock cannot make any other machine skip its restart.
         """

@@ -1,4 +1,4 @@
-"""What the commands know about a cluster, and how they choose machines. No I/O."""
+"""The cluster state that the restore, move and grow commands read, and how they choose target machines. No I/O."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kairos_fleet.restore.requests import Progress
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Machine:
-    """A node of the cluster, as the status and its own progress entry describe it. `peer` is its peer id."""
+    """A cluster node, with its status and its published restore progress. `peer` is its peer id."""
 
     peer: str
     name: str
@@ -25,7 +25,7 @@ class Machine:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cluster:
-    """The cluster's current generation. `master_peers` also has the masters that are no longer listed as machines."""
+    """The current state of the cluster. `master_peers` also includes masters that are no longer listed as machines."""
 
     id: str
     generation: int
@@ -39,12 +39,12 @@ class Cluster:
 
     @property
     def ready_masters(self) -> list[Machine]:
-        """The online masters whose API server is ready in this generation."""
+        """The online masters whose API server is ready in the current cluster generation."""
         return [m for m in self.masters if m.alive and m.progress.is_ready and m.progress.generation == self.generation]
 
     @property
     def survivors(self) -> list[Machine]:
-        """The online masters that have the cluster's data, if a restore should use that data instead of a backup.
+        """The online masters that still have the cluster's data. Empty if a restore should use a backup instead.
 
         That is so for etcd, which may only have lost its quorum, and for a master that a command has paused.
         """
@@ -77,7 +77,7 @@ def choose_target(cluster: Cluster, spares: Collection[str]) -> Machine:
 
 
 def choose_additional(cluster: Cluster, count: int, named: Sequence[str], spares: Collection[str]) -> list[Machine]:
-    """Return the workers to promote so that the cluster has `count` masters, `named` first. Raises ControlError."""
+    """Choose workers to promote until there are `count` masters. Those in `named` come first. Raises ControlError."""
     missing = count - len(cluster.master_peers)
     chosen: Mapping[str, Machine] = {machine.peer: machine for machine in map(cluster.find, named)}
     if masters := [machine.name for machine in chosen.values() if machine.peer in cluster.master_peers]:

@@ -1,4 +1,4 @@
-"""The job that prepares this node for a restore, a move or growth, and cleans up afterwards."""
+"""The background job that prepares this node to restore a backup, move a master or add masters, and then cleans up."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ logger = logging.getLogger(__name__)
 
 
 class RestoreJob(Job):
-    """Carries out the request for this node, one at a time, and publishes its progress."""
+    """Carries out the restore commands' requests to this node, one at a time, and publishes the progress."""
 
     def __init__(self) -> None:
         self.host: JobHost | None = None
@@ -88,7 +88,7 @@ def _request_for(host: JobHost, cluster: ClusterInfo) -> Request | None:
 
 
 async def _clean_up(host: JobHost, staging: Staging, origin: str) -> None:
-    """Delete the former masters' Nodes, and then the restored snapshot, which marks that this is still to do."""
+    """Delete the former masters' Node objects. Then delete the restored snapshot, which marks a pending cleanup."""
     from kairos_fleet.restore.old_nodes import delete_old_masters  # noqa: PLC0415
 
     await delete_old_masters(host)

@@ -40,7 +40,7 @@ async def delete_old_masters(host: JobHost) -> None:
 
 
 async def _delete(kubeconfig: str, masters: list[Member], old: dict[str, str | None]) -> None:
-    """Make one attempt. `old` keeps the name and UID of each Node whose pods may still exist. Raises EngineError."""
+    """Try once to delete the old masters' Nodes. `old` tracks Nodes whose pods may still exist. Raises EngineError."""
     for node in await ClusterObjects(kubeconfig, "kairos-fleet").list("Node", CONTROL_PLANE):
         if CONTROL_PLANE in node["metadata"].get("labels", ()) and not is_node_of(node, masters):
             old[node["metadata"]["name"]] = node["metadata"].get("uid")

@@ -1,4 +1,4 @@
-"""The requests of the commands to one node, and the progress that nodes publish. No I/O.
+"""The requests that the restore, move and grow commands send to a node, and the progress that nodes publish. No I/O.
 
 A request is a value that the operator key has signed, or a plain value in a network without that key. There is one per
 cluster, and it is valid in one generation only.
@@ -20,7 +20,7 @@ MAX_MESSAGE = 1000
 
 
 class Task(StrEnum):
-    """What a node is asked to do."""
+    """The kind of work that a restore, move or grow command requests from a node."""
 
     STAGE = "stage"  # fetch, decrypt and check a backup
     FINAL_BACKUP = "final-backup"  # back up a paused master
@@ -28,7 +28,7 @@ class Task(StrEnum):
 
 
 class State(StrEnum):
-    """How far a node is with a request."""
+    """A node's progress with a request from a restore, move or grow command."""
 
     WORKING = "working"
     DONE = "done"
@@ -37,7 +37,7 @@ class State(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """A task for the node with the peer id `node`. The `id` of a STAGE request becomes the origin of the restore.
+    """A task for the node with the peer id `node`. The `id` of a STAGE request later identifies the data to restore.
 
     STAGE also has the backup's file (`digest`, `size`), the peers that hold it, and its key, encrypted for the node.
     """
@@ -75,13 +75,13 @@ class Request:
 
     @property
     def context(self) -> bytes:
-        """Binds the encrypted key to this request."""
+        """The encryption context that binds the backup's encrypted key to this request."""
         return f"kairos restore {self.id}".encode()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Progress:
-    """What a node publishes: the state of its control plane in `generation`, and its answer to the last `request`.
+    """A node's published restore progress: its control plane's state, and its answer to the last request.
 
     `message` is the reason of a failure, or the result of a task that is done.
     """

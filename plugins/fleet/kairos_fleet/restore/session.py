@@ -1,4 +1,4 @@
-"""The steps that the commands share: ask a node to prepare, begin the next generation, and wait for the masters."""
+"""The shared steps of restore, move and grow: prepare a node, begin a new cluster generation, wait for the masters."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ START = 600.0
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """A backup's file, its key, and the peers that hold it."""
+    """A backup to restore: its file, its decryption key, and the peers that store it."""
 
     blob: Blob
     key: str = field(repr=False)
@@ -36,7 +36,7 @@ class Source:
 
 
 class Session:
-    """One run of a command. `cluster` is the latest state that it has read. All methods raise KairosError."""
+    """One run of a restore, move or grow command. `cluster` is the last state read. All methods raise KairosError."""
 
     def __init__(self, client: ApiClient, purpose: str, say: Callable[[str], None]) -> None:
         self.client, self.backups, self.say = client, BackupClient(client), say
@@ -56,7 +56,7 @@ class Session:
         self.client.post({"after": self._generation, "dry_run": True, **change}, "cluster", "continue")
 
     def order(self, **change: Any) -> None:
-        """Begin the next generation with this change, and wait until the agent follows it."""
+        """Begin a new cluster generation with this change of masters, and wait until the local agent has adopted it."""
         try:
             draft = self.client.post({"after": self._generation, **change}, "cluster", "continue")
         except ControlError:
@@ -73,7 +73,7 @@ class Session:
 
     @contextmanager
     def paused(self) -> Iterator[None]:
-        """Stop all API servers. If the block fails before it has begun another generation, start them again."""
+        """Stop all API servers. Restart them if the block fails before it has begun a new cluster generation."""
         if not self.cluster.is_paused:
             self.order(pause=True)
         generation = self._generation
@@ -87,7 +87,7 @@ class Session:
             raise
 
     def stage(self, target: Machine, source: Source) -> str:
-        """Make a node fetch, decrypt and check a backup. Return the origin with which it can then restore it."""
+        """Make a node fetch, decrypt and check a backup. Return the ID by which the restore refers to that data."""
         request = self._request(Task.STAGE, target)
         sealed = seal_for(PeerId.parse(target.peer), source.key.encode(), request.context, secrets.token_bytes(32))
         holders, key = tuple(map(str, source.holders)), b64encode(sealed).decode()
@@ -97,7 +97,7 @@ class Session:
         return request.id
 
     def final_backup(self, master: Machine) -> Source:
-        """Back up a paused master."""
+        """Take a last backup of a master whose API server has been stopped."""
         backup_id = self._send(self._request(Task.FINAL_BACKUP, master), f"{master.name} cannot back up its data")
         for _ in self._polls(SILENCE, f"the backup of {master.name} is not listed. See: kairos backup list"):
             if any(each.record.id == backup_id for each in self.backups.listing()):
@@ -105,12 +105,12 @@ class Session:
         return self.source(self.backups.find(backup_id))
 
     def source(self, listed: Listed) -> Source:
-        """Return where a listed backup is, with its key."""
+        """Return a backup's file, its decryption key and the peers that store it."""
         record = listed.record
         return Source(record.blob, self.backups.key(record), tuple(dict.fromkeys((*listed.copies, record.master))))
 
     def prepare_growth(self, master: Machine) -> None:
-        """Make a master back up its datastore, and convert it if other masters could not join it."""
+        """Make a master back up its datastore, and convert the datastore if it does not support several masters."""
         self._send(self._request(Task.PREPARE_GROWTH, master), f"{master.name} cannot accept more masters")
 
     def wait_for_masters(self) -> None:
@@ -139,7 +139,7 @@ class Session:
             raise
 
     def withdraw(self) -> None:
-        """Withdraw the last request. Its node deletes a backup that it has prepared and was not ordered to restore."""
+        """Cancel the last request. The node then deletes its prepared backup, unless the restore was ordered."""
         with suppress(KairosError):
             self._set(None)
 
@@ -172,7 +172,7 @@ class Session:
             self.client.put(value, "ledger", "values", key)
 
     def _polls(self, seconds: float, failure: str) -> Iterator[None]:
-        """Read the cluster's state before each iteration. Raises ControlError with `failure` after `seconds`."""
+        """Poll the cluster's state, and yield after each read. On timeout, raise ControlError(`failure`)."""
         deadline = time.monotonic() + seconds
         while time.monotonic() < deadline:
             self.cluster = self._read()

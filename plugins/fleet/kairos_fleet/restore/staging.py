@@ -20,7 +20,7 @@ _DESCRIPTION = "snapshot.json"
 
 
 class Staging:
-    """The snapshots that wait for their restore. `staged` has the directory and description of each, by origin."""
+    """Decrypted snapshots that wait to be restored. `staged` maps each restore ID to a directory and description."""
 
     def __init__(self, state_directory: Path) -> None:
         self.staged: dict[str, tuple[Path, Snapshot]] = {}

@@ -1,4 +1,4 @@
-"""Carries out the requests that prepare a node for a restore, a move or growth."""
+"""Carries out the requests that prepare a node to restore a backup, move a master or add masters."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ async def _stage(request: Request, host: JobHost, staging: Staging) -> None:
 
 
 async def _final_backup(host: JobHost) -> str:
-    """Back up this master once the pause has stopped its API server, which no restart of the agent undoes."""
+    """Wait until this master's API server is paused, then take a backup. The pause survives an agent restart."""
     async for _ in host.changes():
         cluster = host.cluster
         if cluster is None or not (cluster.is_paused and cluster.has_data):

@@ -1,1 +1,1 @@
-"""Rollouts: one signed order changes many machines, in turns. See docs/explanation/rollouts.md."""
+"""Rollouts: one signed order changes many machines, a few at a time. See docs/explanation/rollouts.md."""

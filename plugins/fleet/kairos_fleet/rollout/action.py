@@ -10,7 +10,7 @@ from kairos_fleet.rollout.rules import Need
 
 
 class Action(ABC):
-    """Carries out the orders of one kind on this machine. All methods raise KairosError with a message for the user.
+    """Carries out one kind of rollout on this machine. All methods raise KairosError with a message for the user.
 
     A method may be interrupted at any point, also by a restart of the agent that it causes itself. It is then called
     again with the same order.
@@ -18,7 +18,7 @@ class Action(ABC):
 
     @abstractmethod
     async def prepare(self, order: Order) -> Need:
-        """Fetch and check everything that the order needs, without changing anything that runs."""
+        """Fetch and check everything that the rollout needs, without affecting running services."""
 
     @abstractmethod
     async def apply(self, order: Order) -> None:
@@ -26,8 +26,8 @@ class Action(ABC):
 
     @abstractmethod
     async def revert(self, order: Order) -> None:
-        """Go back after `apply` has failed, and return when the machine is healthy. Fail if going back is unsafe."""
+        """Roll back after `apply` has failed, and return when the machine is healthy. Fail if a rollback is unsafe."""
 
     def files(self, order: Order) -> Collection[str]:
-        """Return the hashes of the blobs that this machine keeps for as long as the order exists."""
+        """Return the hashes of the downloaded files that this machine must keep while the rollout order exists."""
         return ()

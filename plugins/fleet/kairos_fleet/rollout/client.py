@@ -28,7 +28,7 @@ _Command = TypeVar("_Command", bound=Callable[..., Any])
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """The values of `rollout_options`."""
+    """The values of the command-line options that all rollout commands share."""
 
     dry_run: bool = False
     yes: bool = False
@@ -102,17 +102,17 @@ class RolloutClient:
         return [Summary(**each | {"status": Status(each["status"])}) for each in self.api.get("rollouts")["rollouts"]]
 
     def orders(self) -> Mapping[str, Order]:
-        """Return the verified orders by kind, oldest first."""
+        """Return the rollout orders whose signatures are valid, keyed by kind of rollout, oldest first."""
         return read_orders(Signer.signed_values(self.api, self._prefix))
 
     def current_target(self, kind: str) -> Mapping[str, Any] | None:
-        """Return the target of the last rollout of a kind that has completed, or None if it is unknown."""
+        """Return the desired state that the last completed rollout of this kind has set, or None if it is unknown."""
         order = self.orders().get(kind)
         is_complete = any(each.kind == kind and each.status is Status.COMPLETE for each in self.summaries())
         return None if order is None else order.target if is_complete else order.previous
 
     def start(self, proposal: Proposal, options: Options) -> None:
-        """Show the plan, ask, sign the order, and show the progress. Raises FleetError if the rollout halts."""
+        """Preview a rollout, ask for confirmation, start it, and show its progress. Raises FleetError if it halts."""
         signer = None if options.dry_run else Signer.require(self.api, "start a rollout")
         self._require_idle()
         batches = plan_batches(self._followers(proposal), canary=proposal.canary, size=options.batch_size)
@@ -136,7 +136,7 @@ class RolloutClient:
         self.send(order, wait=options.wait)
 
     def undo(self, order: Order, options: Options) -> None:
-        """Start a rollout that takes the machines back to the target before this order."""
+        """Start a rollout that returns the machines to their state before the given rollout."""
         if order.previous is None:
             raise FleetError(f"the rollout '{order.title}' cannot be undone. To stop it: kairos rollout abort")
         proposal = Proposal(
@@ -151,7 +151,7 @@ class RolloutClient:
         self.start(proposal, options)
 
     def send(self, order: Order, *, wait: bool) -> None:
-        """Sign an order and send it. With `wait`, show the progress until the rollout has ended."""
+        """Sign a rollout order and send it. If `wait` is set, show the progress until the rollout has ended."""
         Signer.require(self.api, "control a rollout").set_value(f"{self._prefix}{order.kind}", order.to_json())
         if wait:
             click.echo(
@@ -198,7 +198,7 @@ class RolloutClient:
                 raise FleetError(f"the rollout '{each.title}' is {each.status}, so nothing was changed. {advice}")
 
     def _followers(self, proposal: Proposal) -> list[Machine]:
-        """Return the machines that follow the order, and name the others. Masters lead the turns, so all must."""
+        """Return the machines that accept this rollout, and warn about the others. Masters must support rollouts."""
         masters = [each for each in self.machines() if each.is_master]
         if not masters:
             raise FleetError("the cluster has no master yet, and only a master can lead a rollout. See: kairos status")

@@ -1,4 +1,4 @@
-"""Drains nodes for a turn, and uncordons them afterwards.
+"""Drains Kubernetes nodes before a rollout changes them, and uncordons them afterwards.
 
 A label marks the nodes that a rollout has cordoned. So any master can uncordon them after a crash, and a node that an
 administrator has cordoned stays cordoned.

@@ -43,7 +43,7 @@ CORDON_CHECK_DELAY = 10.0
 
 
 class Rollouts:
-    """This node's part in the rollouts. Does nothing, and publishes nothing, until there is an order or a turn."""
+    """Runs this node's part of all rollouts. It stays idle until a rollout is ordered or this master must restart."""
 
     def __init__(self, host: JobHost, directory: Path, blobs: Blobs, backups: Backups, actions: Actions) -> None:
         self._host, self._blobs, self._backups, self.actions = host, blobs, backups, actions
@@ -59,7 +59,7 @@ class Rollouts:
         blobs.store.pins.append(lambda: actions.files(self.orders().values()))
 
     async def run(self) -> None:
-        """Follow the orders until cancelled. Raises KairosError if the state cannot be saved."""
+        """Carry out the operator's rollout orders until cancelled. Raises KairosError if the state cannot be saved."""
         if self._host.engine is None:  # such as a bridge
             return
         watchers = [asyncio.create_task(each) for each in (self._watch_changes(), self._watch_cordons())]
@@ -77,11 +77,11 @@ class Rollouts:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     def orders(self) -> Mapping[str, Order]:
-        """Return the signed orders of this cluster by kind, oldest first."""
+        """Return this cluster's signed rollout orders, keyed by kind of rollout, oldest first."""
         return read_orders(self._host.signed_values(prefix(self._host.me.cluster)))
 
     def view(self) -> View:
-        """Return what this node knows now."""
+        """Return this node's current knowledge of the rollouts: the orders, the machines and their progress."""
         me, cluster = self._host.me, self._host.cluster
         nodes = {peer for peer, entry in self._host.published("peers").items() if entry.get("kind") == "node"}
         members = [each for each in self._host.members() if each.cluster == me.cluster and each.peer in nodes]
@@ -111,12 +111,12 @@ class Rollouts:
         return tuple(findings(self.summaries()))
 
     def facts(self) -> Mapping[str, str]:
-        """Return the line of the status that shows a rollout in progress."""
+        """Return the `kairos status` line that shows a rollout in progress."""
         active = [each for each in self.summaries() if each.status in (Status.RUNNING, Status.PAUSED)]
         return {"rollout": f"{active[0].title}: {active[0].status}; {active[0].message}"} if active else {}
 
     async def fetch(self, order: Order, blob: Blob) -> Path:
-        """Fetch a file of an order, from the laptop or from a machine that has it; once per site. Raises FleetError."""
+        """Fetch a rollout's file from the administrator's machine or a peer, once per site. Raises FleetError."""
         view = self.view()
         steps = {peer: view.step(peer, order) for peer in view.alive if order.applies_to(peer)}
         holders = [peer for peer, step in steps.items() if step not in (None, Step.PREPARING, Step.FAILED)]
@@ -126,7 +126,7 @@ class Rollouts:
 
     @asynccontextmanager
     async def local_turn(self) -> AsyncIterator[None]:
-        """On a master, wait until it may restart Kubernetes. Leave the context when Kubernetes is ready, or has failed.
+        """Wait until this master may restart Kubernetes. Exit the block once Kubernetes is ready or has failed.
 
         That is when no other master has a turn, and all of them are ready. It waits forever for a master that is
         offline, unless that master is in `without_turns`. `LocalTurns.turn` adds the exceptions.
@@ -217,7 +217,7 @@ class Rollouts:
             self._wake.set()
 
     async def _watch_cordons(self) -> None:
-        """After each turn, and when the masters change, check whether a node was left cordoned."""
+        """Check whether a rollout has left a node cordoned, after each batch and when the masters change."""
         checked: object = None
         while True:
             await asyncio.sleep(CORDON_CHECK_DELAY)
@@ -240,7 +240,7 @@ class Rollouts:
         return {peer: state for peer, (_, state) in self._decoded.items() if state is not None}
 
     def _load(self) -> State:
-        """Return the saved state. If it is damaged, start again: a ticket above all published ones is always safe."""
+        """Load the saved rollout state. Discard a damaged one: a new, higher ticket for the masters' lock is safe."""
         try:
             saved = json.loads(self._file.read_bytes())
             active = Order.from_json(saved["active"]) if saved["active"] else None

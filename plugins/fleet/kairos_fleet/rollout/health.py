@@ -1,4 +1,4 @@
-"""Checks that a machine is healthy after its turn."""
+"""Checks that a machine is healthy after a rollout has changed it."""
 
 from __future__ import annotations
 

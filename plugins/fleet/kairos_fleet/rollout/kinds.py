@@ -19,14 +19,14 @@ ACTIONS = {
 
 
 class Actions:
-    """Creates each action on first use. `accepts` lists the kinds that this machine does not refuse."""
+    """Creates the handler for each kind of rollout on first use. `accepts` lists the kinds that this machine allows."""
 
     def __init__(self, fleet: object, accepts: tuple[str, ...]) -> None:
         self._fleet, self._accepts = fleet, accepts
         self._created: dict[str, Action] = {}
 
     def of(self, kind: str) -> Action:
-        """Return the action for a kind of order. Raises FleetError if this machine does not follow such orders."""
+        """Return the handler for a kind of rollout. Raises FleetError if this machine does not accept that kind."""
         if kind not in ACTIONS:
             raise FleetError(f"its version of Kairos does not know orders of the kind {kind}. Upgrade its agent")
         if kind not in self._accepts:
@@ -37,6 +37,6 @@ class Actions:
         return self._created[kind]
 
     def files(self, orders: Iterable[Order]) -> list[str]:
-        """Return the hashes of the blobs that this machine keeps for these orders."""
+        """Return the hashes of the downloaded files that this machine must keep for these rollouts."""
         followed = (order for order in orders if order.kind in ACTIONS and order.kind in self._accepts)
         return [digest for order in followed for digest in self.of(order.kind).files(order)]

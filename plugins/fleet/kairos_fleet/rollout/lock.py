@@ -1,4 +1,4 @@
-"""A lock among the masters, held for each turn. It stays exclusive however outdated their ledgers are. No I/O.
+"""A distributed lock, so that only one master at a time changes machines. It is safe with outdated ledgers. No I/O.
 
 A master that wants the lock takes a ticket above the highest that it has seen. Every master publishes that highest
 ticket, and so promises that its own next ticket will be higher. The lowest ticket wins once all masters have
@@ -16,18 +16,18 @@ from kairos_fleet.rollout.view import View
 
 
 def acknowledged(view: View, state: State) -> State:
-    """Return this master's state with the highest ticket of all masters."""
+    """Return this master's state, updated with the highest ticket number that any master has taken for the lock."""
     seen = (view.states[peer].highest for peer in view.masters if peer in view.states)
     return replace(state, highest=max([state.highest, *seen]))
 
 
 def requested(state: State) -> State:
-    """Return this master's state with a ticket."""
+    """Request the masters' lock: return this master's state with the next ticket number, unless it has a ticket."""
     return state if state.ticket else replace(state, ticket=state.highest + 1, highest=state.highest + 1)
 
 
 def released(state: State) -> State:
-    """Return this master's state without a ticket and a turn."""
+    """Release the masters' lock: return this master's state without its ticket number and its current batch."""
     return replace(state, ticket=0, turn=None)
 
 

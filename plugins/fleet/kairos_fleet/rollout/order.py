@@ -18,17 +18,17 @@ KEY_LENGTH = 11
 
 
 def prefix(cluster: str) -> str:
-    """Return the start of the keys of a cluster's orders."""
+    """Return the common prefix of the keys under which a cluster's rollout orders are stored."""
     return f"rollout/{cluster}/"
 
 
 def key_of(peer: PeerId) -> str:
-    """Return the text that names a machine in an order."""
+    """Return the shortened peer ID that identifies a machine in a rollout order."""
     return str(peer)[-KEY_LENGTH:]
 
 
 class Mode(StrEnum):
-    """What the operator wants of a rollout. A turn that has begun always ends, whatever the mode."""
+    """Whether a rollout should run, pause or abort. Machines that are already being changed always finish."""
 
     RUNNING = "running"
     PAUSED = "paused"
@@ -37,7 +37,7 @@ class Mode(StrEnum):
 
 @dataclass(frozen=True, kw_only=True)
 class Order:
-    """A rollout. Only the `Action` of its `kind` interprets `target`; `previous` is the target that undoes it.
+    """A signed rollout. `target` is the desired state, in a format set by `kind`; `previous` is the state for an undo.
 
     Each of the `batches` has the keys of machines that take a turn together, separated by spaces. With `is_lasting`,
     the order also applies to machines that join later. With `masters_first`, no worker changes before all masters have.
@@ -62,7 +62,7 @@ class Order:
 
     @cached_property
     def positions(self) -> Mapping[str, int]:
-        """The number of the batch of each planned machine, by its key."""
+        """Maps each machine's shortened peer ID to the number of its batch in this rollout."""
         skipped = set(self.skipped.split())
         return {key: at for at, batch in enumerate(self.batches) for key in batch.split() if key not in skipped}
 
@@ -71,7 +71,7 @@ class Order:
         return key_of(peer) in self.positions
 
     def applies_to(self, peer: PeerId) -> bool:
-        """Return True if the machine must follow this order."""
+        """Return True if this rollout must change the machine."""
         return self.is_planned(peer) or (self.is_lasting and key_of(peer) not in self.skipped.split())
 
     def to_json(self) -> dict[str, Any]:
@@ -86,7 +86,7 @@ class Order:
 
 
 def read_orders(values: Mapping[str, Any]) -> dict[str, Order]:
-    """Parse the signed values under `prefix`, and return the orders by kind, oldest first. Skips unknown formats."""
+    """Parse the signed rollout orders under `prefix`. Return them by kind, oldest first. Skips unknown formats."""
     orders = []
     for kind, value in values.items():
         try:

@@ -14,7 +14,7 @@ BATCH_SHARE = 10
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Machine:
-    """A machine of the cluster, as a command sees it. `accepts` lists the kinds of orders that its agent follows."""
+    """A machine that a rollout may change. `accepts` lists the kinds of rollouts that its agent allows."""
 
     peer: PeerId
     name: str
@@ -30,7 +30,7 @@ class Machine:
 
 
 def plan_batches(machines: Sequence[Machine], *, canary: bool, size: int | None = None) -> list[list[Machine]]:
-    """Return the turns in sequence: masters that are down, one worker if `canary`, each other master, then workers."""
+    """Return a rollout's batches in order: masters that are down, an optional canary worker, each master, workers."""
     ranked = sorted(machines, key=lambda each: (not each.is_alive, each.name, each.peer))
     down = [[each] for each in ranked if each.is_master and not each.is_ready]
     masters = [[each] for each in ranked if each.is_master and each.is_ready]

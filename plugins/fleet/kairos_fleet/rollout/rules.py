@@ -17,7 +17,7 @@ from kairos_fleet.rollout.view import View, failure_among, halt_reason, next_mac
 
 
 class Work(StrEnum):
-    """The kinds of tasks. Every machine does the first three; the master that leads a turn does the others."""
+    """The types of rollout tasks. Every machine does the first three; the coordinating master does the others."""
 
     PREPARE = "prepare"
     APPLY = "apply"
@@ -28,7 +28,7 @@ class Work(StrEnum):
 
 
 class Need(StrEnum):
-    """What a machine needs in order to follow an order. This is the result of the task PREPARE."""
+    """The work that a rollout requires on one machine. This is the result of the task PREPARE."""
 
     NOTHING = "nothing"
     TURN = "turn"
@@ -37,7 +37,7 @@ class Need(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """Work that the driver runs for as long as `tasks_of` returns it. Every task is safe to repeat."""
+    """A rollout task, which runs for as long as `tasks_of` returns it. Every task is safe to repeat."""
 
     work: Work
     kind: str = ""
@@ -47,7 +47,7 @@ class Task:
 
 
 def decide(view: View, state: State) -> State:
-    """Return this machine's next state. Call it again until the state stays the same."""
+    """Return this machine's next rollout state. Call this function again until the state stays the same."""
     view = replace(view, states={**view.states, view.me: state})
     for order in view.orders.values():
         state = _follow(view, state, order)
@@ -115,7 +115,7 @@ def _after(progress: Progress, work: Work, error: str, need: Need) -> Progress:
 
 
 def _follow(view: View, state: State, order: Order) -> State:
-    """Start to prepare a new order, and to apply a prepared one when a master gives this machine its turn."""
+    """Start preparing for a new rollout, or start applying a prepared one when a master allows this machine to."""
     if state.active is not None and state.active.kind == order.kind:
         return state
     others = {kind: each for kind, each in state.progress.items() if kind != order.kind}
@@ -145,7 +145,7 @@ def _begin_turn(view: View, state: State) -> State:
 
 
 def _wanted_turn(view: View) -> Turn | None:
-    """Return the turn that this master would lead now. Each master leads its own; the first one leads the workers'."""
+    """Return the machines that this master should change next. Masters change themselves; the first does workers."""
     if view.wants_local_turn and _is_safe(view, (view.me,)):
         return Turn(Phase.LOCAL, machines=(view.me,))
     for order in view.orders.values():
@@ -171,12 +171,12 @@ def _is_running(view: View, order: Order) -> bool:
 
 
 def _is_safe(view: View, machines: tuple[PeerId, ...]) -> bool:
-    """Return True if all masters are ready, or if the turn is only for this master and it is down already."""
+    """Return True if a batch may start: all masters are ready, or the batch is only this master, which is down."""
     return not view.unready_masters() if view.is_ready else view.is_down and machines == (view.me,)
 
 
 def _lead(view: View, state: State, turn: Turn) -> State:
-    """Advance the turn that this master leads."""
+    """Move the batch of machines that this master coordinates to its next phase."""
     if turn.phase in (Phase.LOCAL, Phase.UNCORDON):
         goes_on = view.wants_local_turn if turn.phase is Phase.LOCAL else view.is_ready
         return state if goes_on else lock.released(state)
@@ -194,7 +194,7 @@ def _lead(view: View, state: State, turn: Turn) -> State:
 
 
 def _has_finished(view: View, peer: PeerId, turn: Turn) -> bool:
-    """Return True if a machine has ended its turn, or will never begin it."""
+    """Return True if a machine in the current batch has finished its change, or will never begin it."""
     if peer not in view.names or peer not in view.states:
         return peer not in view.names
     progress = view.states[peer].progress.get(turn.kind)

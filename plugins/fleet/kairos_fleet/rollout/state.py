@@ -19,7 +19,7 @@ MAX_REASON, MAX_KINDS, MAX_BATCH = 600, 16, 100
 
 
 class Step(StrEnum):
-    """How far a machine has come with an order. Before APPLYING, nothing that runs on the machine has changed."""
+    """A machine's progress in a rollout. Before APPLYING, nothing that runs on the machine has changed."""
 
     PREPARING = "preparing"
     PREPARED = "prepared"
@@ -31,7 +31,7 @@ class Step(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """A machine's step in one attempt of an order. `reason` says why it failed."""
+    """A machine's progress in one attempt of a rollout. `reason` says why the machine failed."""
 
     id: str
     attempt: int
@@ -40,12 +40,12 @@ class Progress:
     needs_drain: bool = False
 
     def is_for(self, order: Order | Turn) -> bool:
-        """Return True if this progress counts for the order's current attempt. A finished machine stays finished."""
+        """Return True if this progress belongs to the rollout's current attempt. Success counts for all attempts."""
         return self.id == order.id and (self.attempt == order.attempt or self.step is Step.DONE)
 
 
 class Phase(StrEnum):
-    """What the master that leads a turn is doing."""
+    """The phase of the batch of machines that a master is coordinating in a rollout."""
 
     BACKUP = "backup"
     DRAIN = "drain"
@@ -57,7 +57,7 @@ class Phase(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Turn:
-    """The machines that may change now. Only the master that holds the lock has a turn, and it may name itself."""
+    """The batch of machines that may change now. The master with the lock coordinates it, and may be in it."""
 
     phase: Phase
     kind: str = ""
@@ -69,7 +69,7 @@ class Turn:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class State:
-    """`progress` and `halts` are by kind of order. All fields except `progress` and `active` count only on masters.
+    """One machine's rollout state. Workers use only `progress` and `active`. `progress` and `halts` are keyed by kind.
 
     `active` is the order that the machine is applying; it is not published. `halts` records failures, so that a rollout
     stays halted when the failed machine is off. `backup_for` is the ID of the last order for which this master took a

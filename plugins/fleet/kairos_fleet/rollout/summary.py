@@ -59,7 +59,7 @@ def summarize(view: View, order: Order) -> Summary:
 
 
 def findings(summaries: Sequence[Summary]) -> Iterator[Finding]:
-    """Yield a finding for each halted rollout, and for each late machine that could not follow an order."""
+    """Yield a finding for each halted rollout, and for each machine that failed to catch up with a rollout later."""
     for each in summaries:
         failed = [row for row in each.machines if row["step"] == Step.FAILED]
         if each.status is Status.HALTED:

@@ -1,4 +1,4 @@
-"""What one machine knows about the rollouts, and what follows from that for everyone. No I/O."""
+"""One machine's knowledge of the rollouts, and functions that derive which machines change next. No I/O."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kairos_fleet.rollout.state import MAX_BATCH, Progress, State, Step
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class View:
-    """The signed orders, the members of the cluster (`names`), and their published states, which may be outdated.
+    """A snapshot of the rollout orders, the cluster's machines (`names`), and their possibly outdated progress.
 
     `masters` comes from the election and signed orders, so a worker cannot add itself. `is_ready` describes Kubernetes
     on this machine, and `is_down` is True once it has not been ready for some time. `has_cordons` is True if this
@@ -36,12 +36,12 @@ class View:
         return self.names.get(peer) or peer.short
 
     def progress(self, peer: PeerId, order: Order) -> Progress | None:
-        """Return a machine's progress in the current attempt of an order, or None if it has reported none."""
+        """Return a machine's progress in the current attempt of a rollout, or None if it has reported none."""
         found = self.states[peer].progress.get(order.kind) if peer in self.states else None
         return found if found is not None and found.is_for(order) else None
 
     def step(self, peer: PeerId, order: Order) -> Step | None:
-        """Return a machine's step in an order, or None if it has reported none."""
+        """Return the step that a machine has reached in a rollout, or None if it has reported none."""
         return found.step if (found := self.progress(peer, order)) else None
 
     def unready_masters(self) -> list[PeerId]:
@@ -50,13 +50,13 @@ class View:
         return sorted(self.masters - ready - {self.me})
 
     def planned(self, order: Order) -> list[PeerId]:
-        """Return the members that an order names, in its sequence."""
+        """Return the machines that a rollout order lists, in the sequence in which they are changed."""
         found = (peer for peer in self.names if order.is_planned(peer))
         return sorted(found, key=lambda peer: (order.positions[key_of(peer)], peer))
 
 
 def halt_reason(view: View, order: Order) -> str:
-    """Return why a rollout has halted, or "". Only a master, or a machine that the order names, can halt it."""
+    """Return why a rollout has halted, or "". Only a master or a machine in the rollout can halt it."""
     for master in sorted(view.masters & view.states.keys()):
         halt = view.states[master].halts.get(order.kind)
         if halt is not None and halt.is_for(order):
@@ -84,12 +84,12 @@ def remaining(view: View, order: Order) -> list[PeerId]:
 
 
 def unprepared(view: View, order: Order) -> list[PeerId]:
-    """Return the remaining machines that cannot take a turn yet. No turn begins while there is one."""
+    """Return the remaining machines that are not yet prepared for a rollout. No batch starts until all are."""
     return [peer for peer in remaining(view, order) if view.step(peer, order) is not Step.PREPARED]
 
 
 def next_machines(view: View, order: Order) -> tuple[PeerId, ...]:
-    """Return the machines of a rollout's next turn: one master, one late machine, or the workers of one batch."""
+    """Return the machines that a rollout changes next: one master, one machine that is catching up, or some workers."""
     machines = remaining(view, order)
     if not machines or unprepared(view, order):
         return ()

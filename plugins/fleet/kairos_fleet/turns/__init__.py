@@ -1,1 +1,1 @@
-"""Restarts of Kubernetes that a master needs for reasons of its own, one master at a time."""
+"""Coordinates Kubernetes restarts outside of rollouts, so that only one master restarts at a time."""

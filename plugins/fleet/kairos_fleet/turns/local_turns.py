@@ -1,4 +1,4 @@
-"""Waits for this master's turn to restart Kubernetes, and tells the other machines about rejected arguments."""
+"""Waits until this master may restart Kubernetes, and publishes the error if Kubernetes rejects new arguments."""
 
 from __future__ import annotations
 
@@ -39,14 +39,14 @@ MAX_ERROR, MAX_FINDINGS = 400, 3
 
 
 class LocalTurns:
-    """This master's turns outside of rollouts. They use the lock of the rollouts."""
+    """Coordinates this master's Kubernetes restarts outside of rollouts, using the same lock as the rollouts."""
 
     def __init__(self, host: JobHost, rollouts: Rollouts, inventory: Inventory) -> None:
         self._host, self._rollouts, self._inventory = host, rollouts, inventory
         self._waits: dict[str, tuple[float, str]] = {}  # by purpose: since when, and for what
 
     async def run(self) -> None:
-        """Keep this machine's rejected arguments published until cancelled."""
+        """Keep publishing the error if Kubernetes has rejected this machine's new arguments. Runs until cancelled."""
         async for _ in self._host.changes():
             error = self._host.arguments_error[:MAX_ERROR]
             entry = {"error": error} if error else None
@@ -57,7 +57,7 @@ class LocalTurns:
     async def turn(
         self, purpose: str, *, stops_at_failure: bool = False, is_urgent: Callable[[], bool] = lambda: False
     ) -> AsyncIterator[None]:
-        """Wait until this machine may restart Kubernetes. `purpose` completes "this master restarts Kubernetes".
+        """Wait until this machine may restart Kubernetes. `purpose` is the reason, as shown in messages.
 
         With `stops_at_failure`, it also waits while another master has rejected its new arguments. A master that is
         down, or whose restart `is_urgent`, waits only for a turn that is in progress.
@@ -72,7 +72,7 @@ class LocalTurns:
     async def _wait(
         self, lock: AsyncExitStack, purpose: str, *, stops_at_failure: bool, is_urgent: Callable[[], bool]
     ) -> None:
-        """Return when the restart may begin. `lock` then holds the masters' lock, or the request for it."""
+        """Wait until Kubernetes may restart. `lock` then holds the masters' lock, or a pending request for it."""
         began = last_ready = time.monotonic()
         first, granted = self._host.cluster, None
         while first and (cluster := self._host.cluster or first).generation == first.generation:
@@ -94,18 +94,18 @@ class LocalTurns:
             await asyncio.sleep(POLL)
 
     def facts(self) -> Mapping[str, str]:
-        """Return the line of the status that says what this master is waiting for."""
+        """Return the `kairos status` line that says why this master is waiting to restart Kubernetes."""
         return {"restart": min(self._waits.values())[1]} if self._waits else {}
 
     def examine(self) -> Sequence[Finding]:
-        """Return a finding for a long wait, and for other machines that have rejected their new arguments."""
+        """Return findings for a long wait to restart, and for machines whose Kubernetes has rejected new arguments."""
         remedy = "fix that master first. To restart without a turn: kairos engine stop, then restart the agent"
         long = (text for began, text in self._waits.values() if time.monotonic() - began > LONG_WAIT)
         waits = (Finding("restart", Severity.WRONG, text, remedy) for text in long)
         return [*waits, *(_rejection(*each) for each in sorted(self._errors().values())[:MAX_FINDINGS])]
 
     def _errors(self) -> dict[PeerId, tuple[str, str]]:
-        """Return the name and the error of each other machine of this cluster that has rejected its arguments."""
+        """Return the name and error of each other machine whose Kubernetes has rejected its new arguments."""
         entries = {peer: each for peer, each in self._host.published(TOPIC).items() if peer != self._host.me.peer}
         names = self._rollouts.view().names if entries else {}
         return {peer: (names[peer], clean(entries[peer].get("error"), MAX_ERROR)) for peer in entries if peer in names}
@@ -115,7 +115,7 @@ class LocalTurns:
         return min(cluster.masters.intersection(self._errors()), default=None) if cluster else None
 
     def _without_turns(self, view: View, waited: float) -> frozenset[PeerId]:
-        """Return the masters whose agents do not take turns."""
+        """Return the masters whose agents do not coordinate their restarts with other masters."""
         machines = self._inventory.machines()
         known = {peer for peer in view.masters & machines.keys() if "turns" not in machines[peer].accepts}
         silent = (view.masters & view.alive) - machines.keys() - view.states.keys()
@@ -145,7 +145,7 @@ class LocalTurns:
 
 
 def _active_master(view: View) -> PeerId | None:
-    """Return an online master that has a turn, if any. This master's own local turn does not count."""
+    """Return an online master that is running a restart or a rollout step, except this master's own restart."""
     turns = {peer: view.states[peer].turn for peer in view.masters & view.alive & view.states.keys()}
     active = (peer for peer, turn in turns.items() if turn and (peer != view.me or turn.phase is not Phase.LOCAL))
     return min(active, default=None)

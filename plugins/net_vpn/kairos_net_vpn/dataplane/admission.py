@@ -98,7 +98,7 @@ class Admission:
 
 
 def _min_length(frame: memoryview) -> int:
-    """Return the minimum length that a later frame with the same headers needs to be accepted."""
+    """Return the minimum length at which a later packet with the same headers is still valid."""
     flags, kind, _, _, start, offset = VNET_FIELDS.unpack_from(frame)
     if kind == GSO_NONE:
         return max(_TCP_AT, VNET_HEADER + start + offset + 2) if flags & NEEDS_CSUM else _TCP_AT

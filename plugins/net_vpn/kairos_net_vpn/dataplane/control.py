@@ -120,7 +120,7 @@ class ControlChannel:
             self._register(self._handover_socket)
 
     def serve(self, source: int, event: int, now: float) -> list[Message]:
-        """Handle an event of a control socket; return the agent's messages that the loop must handle."""
+        """Handle an event on a control socket. Return the agent's messages that the main loop must handle."""
         if self._agent is not None and source == self._agent.fileno():
             return self._serve_agent(event, now)
         if self._handover_socket is not None and source == self._handover_socket.fileno():

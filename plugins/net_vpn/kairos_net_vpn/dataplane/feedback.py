@@ -68,7 +68,7 @@ class Feedback:
             self._tunnel.drops[refused.drop] += 1
 
     def exchange_reports(self, session: Session, now: float) -> None:
-        """Pass the peer's last loss report to the tunnel, and send this node's loss report if it is due."""
+        """Process the peer's last packet loss report, and send this node's report if it is due."""
         peer, opener = session.peer, session.opener
         if opener.report is not None:
             self._tunnel.receive_report(peer, *opener.report, now)

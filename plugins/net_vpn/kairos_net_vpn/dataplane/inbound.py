@@ -126,7 +126,7 @@ class InboundPipeline:
             self.feedback.send(session, opener, now)
 
     def _admit_bundle(self, flow: BundleFlow, template: BundleTemplate, length: int, now: float) -> None:
-        """Validate a datagram's frames and write them to the TUN device. Cache their layout if all are valid as is."""
+        """Validate a datagram's frames and write them to the TUN device. Cache their positions if all are valid."""
         frames: list[memoryview] = []
         are_whole = True
         try:
@@ -177,7 +177,7 @@ class InboundPipeline:
     def _open_if_complete(
         self, session: Session, fragments: FragmentBuffer, size: int, source: Endpoint, now: float
     ) -> None:
-        """Decrypt a GSO packet and write it to the TUN device, if the last `size` bytes received completed it."""
+        """Decrypt a GSO packet and write it to the TUN device, if the fragment that just arrived was its last."""
         opener = session.opener
         if fragments.is_over:
             buffer = opener.buffers.take()
@@ -218,7 +218,7 @@ class InboundPipeline:
             at = end
 
     def _receive_many(self, wire: ReceiveBuffer, source: Endpoint, now: float) -> None:
-        """Handle a batch of datagrams. A GSO packet with cached headers takes one step; other data goes one by one."""
+        """Handle received datagrams: all at once if they form a GSO packet with cached headers, else one by one."""
         session = self._tunnel.peek_session(int.from_bytes(wire.octets[_INDEX], "little"), now)
         is_fragment = wire.count < wire.octets[_MEMBERS]
         opened = session.opener.open_by_known_template(wire) if session is not None and not is_fragment else None

@@ -236,7 +236,7 @@ class OutboundPipeline:
             self._send_runs(session, runs, now)
 
     def _send_acknowledgements(self, frames: list[memoryview], now: float) -> bool:
-        """Send a few TCP frames for one host in one datagram. For other frames, send nothing and return False."""
+        """Send a few TCP packets (usually ACKs) for one host in one datagram. Return False for any other traffic."""
         host_flow = self._hosts.get(HOST_FIELDS.unpack_from(frames[0])) if len(frames[0]) >= MIN_HOST_FRAME else None
         if host_flow is None or now >= host_flow.until:
             return False

@@ -249,7 +249,7 @@ class Tunnel:
         return session if session is not None and now < session.born + self._reject_after else None
 
     def inbound_flow_until(self, session: Session) -> float:
-        """Return the expiry time of a session's cached inbound flows: the time at which the session is renewed."""
+        """Return when a session's entries in the inbound flow cache expire, which is when its keys are renewed."""
         return session.born + self._refresh_after
 
     def count_received(  # noqa: PLR0913 - the two flags are keyword-only

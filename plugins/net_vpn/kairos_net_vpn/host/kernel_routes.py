@@ -27,7 +27,7 @@ class KernelRoutes:
         self._declared: Mapping[Prefix, Source] | None = None
 
     def update(self, wanted: Mapping[Prefix, Source], pods: Collection[Prefix] = ()) -> dict[Prefix, str]:
-        """Declare the routes, which deletes Kairos' obsolete ones. Return the error for each route that failed.
+        """Set the desired routes, and delete Kairos' obsolete ones. Return the error for each route that failed.
 
         The previous agent's routes within `pods` are removed immediately, because flannel has its own routes there.
         """

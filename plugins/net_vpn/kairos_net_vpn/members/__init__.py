@@ -1,1 +1,1 @@
-"""The agent's information about the VPN's nodes and guests: their addresses and their state."""
+"""The agent's information about the VPN's nodes and WireGuard guest devices: their addresses and their state."""

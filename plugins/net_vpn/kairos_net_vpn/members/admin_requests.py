@@ -1,4 +1,4 @@
-"""Handles `kairos vpn peer` requests, which add, show and remove guests.
+"""Handles `kairos vpn peer` requests, which add, show and remove guests (WireGuard devices without Kairos).
 
 The requests arrive through the agent's API, at `Network.order`.
 """
@@ -41,7 +41,7 @@ class ThisNode:
 
 
 class AdminRequests:
-    """Adds, shows and removes guests. A request has one key: `peer_add`, `peer_show` or `peer_remove`.
+    """Adds, shows and removes WireGuard guests. A request has one key: `peer_add`, `peer_show` or `peer_remove`.
 
     On a bridge, a second key `via` selects the node that executes the request.
     """
@@ -97,11 +97,11 @@ class AdminRequests:
         )
 
     def own_peers(self) -> dict[str, Guest]:
-        """Return the guests that this node has added, by name."""
+        """Return the WireGuard guest devices that this node has added, by name."""
         return self._admitted().get(self._host.identity.peer_id, {})
 
     def _admitted(self) -> dict[PeerId, dict[str, Guest]]:
-        """Return each node's guests by name, except those that another node has removed."""
+        """Return each node's WireGuard guest devices by name, except those that another node has removed."""
         entries = self._host.published(GUESTS_TOPIC)
         gone = guests.dismissed(entries)
         return {
@@ -139,7 +139,7 @@ class AdminRequests:
             )
 
     def _wanted(self, text: object) -> IPv4Address | None:
-        """Parse the requested guest address; None means any free address. Raises NetworkError."""
+        """Parse the IP address requested for a WireGuard guest; None means any free address. Raises NetworkError."""
         if text is None:
             return None
         pool = self._node.pool
@@ -152,7 +152,7 @@ class AdminRequests:
         return address
 
     def _parse(self, fields: Mapping[str, Any], address: IPv4Address, before: Guest | None) -> Guest:
-        """Parse a guest request. If `allow` is missing, an existing guest keeps its rules; a new one gets defaults."""
+        """Parse a request to add a WireGuard guest. Without `allow`, its access rules stay, or are the defaults."""
         try:
             key = base64.b64decode(str(fields.get("key", "")), validate=True)
         except binascii.Error:
@@ -165,7 +165,7 @@ class AdminRequests:
             raise NetworkError(str(error)) from None
 
     def _check_key(self, name: str, key: bytes) -> None:
-        """Reject a public key that belongs to a node or to another guest, or that another node has removed."""
+        """Reject a WireGuard guest's public key if a node or another guest uses it, or another node has removed it."""
         me = self._host.identity.peer_id
         for node, entry in self._host.published(VPN_TOPIC).items():
             if entry.get("key") == key:
@@ -193,13 +193,13 @@ class AdminRequests:
         return {"name": name}
 
     def _find_on_offline_node(self, name: str) -> bytes | None:
-        """Find a guest of an offline node by name. Return the ID that this node must publish to remove the guest."""
+        """Find a WireGuard guest that a now offline node has added. Return the ID to publish for removing the guest."""
         alive = {link.peer for link in self._host.links() if link.alive}
         others = ((node, admitted[name]) for node, admitted in self._admitted().items() if name in admitted)
         return next((node.public_key + peer.key for node, peer in others if node not in alive), None)
 
     def _publish(self, own: Mapping[str, Guest], removed: bytes | None = None) -> None:
-        """Write this node's ledger entry: its guests, and the guests of other nodes that it has removed."""
+        """Publish this node's WireGuard guests in the ledger, and the guests of other nodes that it has removed."""
         before = self._host.published(GUESTS_TOPIC).get(self._host.identity.peer_id, {})
         gone = [*([removed] if removed else []), *before.get("dismissed", ())][: guests.MAX_DISMISSED]
         value = {
@@ -222,7 +222,7 @@ class AdminRequests:
         )
 
     def _answer(self, name: str, peer: Guest) -> dict[str, Any]:
-        """Return the data for a guest's wg-quick file. It includes the pre-shared key, so treat it as a secret."""
+        """Return the data for a WireGuard guest's wg-quick file. It is secret, since it has the pre-shared key."""
         ula = self._node.ula
         return {
             "name": name,
@@ -272,7 +272,7 @@ def names_of(host: NetworkHost) -> dict[PeerId, str]:
 
 
 def _valid_guests(entry: Mapping[str, Any]) -> dict[str, Guest]:
-    """Return the guests listed in a node's ledger entry. A malformed entry has no guests."""
+    """Return the WireGuard guest devices listed in a node's ledger entry. A malformed entry has none."""
     try:
         return guests.parse_guests(entry)
     except ValueError:

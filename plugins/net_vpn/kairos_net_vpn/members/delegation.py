@@ -1,4 +1,4 @@
-"""Lets a machine that runs `kairos bridge` ask a node to add or remove a guest. The change outlasts that command.
+"""Lets `kairos bridge` ask a node to add or remove a WireGuard guest device. The change outlasts that command.
 
 The bridge publishes `{"to": PEER, "id": TEXT, "request": {…}}`. The node executes the request once and publishes `{ID:
 error}`, where an empty error means success. Then both entries are deleted. Neither contains a secret.
@@ -31,7 +31,7 @@ Request = Mapping[str, Any]
 
 
 class Delegation:
-    """Sends guest requests from a `kairos bridge` machine to a node. The node executes them by calling `carry_out`."""
+    """Asks a node, from `kairos bridge`, to add or remove a WireGuard guest. The node then calls `carry_out`."""
 
     def __init__(self, host: NetworkHost, carry_out: Callable[[Request], Awaitable[object]]) -> None:
         self._host, self._carry_out, self._me = host, carry_out, host.identity.peer_id
@@ -53,7 +53,7 @@ class Delegation:
         return found[0]
 
     async def ask(self, node: PeerId, request: Request, is_done: Callable[[], bool]) -> None:
-        """Send a guest request to a node. Wait until it confirms and `is_done()` is true. Raises NetworkError."""
+        """Ask a node to change a WireGuard guest. Wait for its reply and for `is_done()`. Raises NetworkError."""
         name = secrets.token_hex(_ID_LENGTH // 2)
         async with self._lock:
             self._host.publish(REQUESTS_TOPIC, {"to": str(node), "id": name, "request": request})
@@ -76,7 +76,7 @@ class Delegation:
                 self._host.publish(REQUESTS_TOPIC, None)
 
     async def serve(self) -> None:
-        """Answer requests to manage guests from machines that run `kairos bridge`, until the task is cancelled."""
+        """Answer requests from `kairos bridge` to manage WireGuard guest devices, until the task is cancelled."""
         given = dict(self._host.published(ANSWERS_TOPIC).get(self._me, {}))  # not executed again after a restart
         async for _ in self._host.changes():
             asked = dict(islice(self._requests().items(), MAX_REQUESTS))

@@ -104,7 +104,7 @@ class Exits:
             raise NetworkError(f"{failure}. An exit node needs a kernel with policy routing")
 
     def repair(self) -> None:
-        """Declare the routing rules for the selected exit node. The reconciler keeps them in the kernel.
+        """Set the desired routing rules for the selected exit node. A background task keeps them in the kernel.
 
         After a start, wait until the exit node is reachable: finding it may require DNS or time synchronization.
         """
@@ -115,7 +115,7 @@ class Exits:
         self._kernel.want("exit", exit_rules.desired_state(node.interface, node.address, has_ipv6=node.ula is not None))
 
     def start_offering(self) -> bool:
-        """Act as an exit node if the masquerading table has been loaded. Return True if this call started that."""
+        """Start acting as an exit node once its NAT rules are loaded. Return True if this call made the change."""
         if self.is_offered or not self._kernel.has_table(self.table):
             return False
         self._kernel.want("exit forwarding", DesiredState(forwarded=DEFAULT_ROUTES[:1]))

@@ -1,4 +1,4 @@
-"""Configures guests in the data plane. A restricted guest gets addresses only while its firewall rules are loaded."""
+"""Configures WireGuard guest devices. A restricted one gets addresses only while its firewall rules are loaded."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ CHECK_INTERVAL = 5.0
 def configure_guests(
     peers: Mapping[bytes, SetPeer], admitted: Mapping[bytes, AdmittedGuest], secret: bytes
 ) -> dict[bytes, SetPeer]:
-    """Return the list of VPN peers, after setting each guest's pre-shared key and keepalive interval.
+    """Return the list of VPN peers, after setting each WireGuard guest's pre-shared key and keepalive interval.
 
     Phones are often offline. So the data plane starts a handshake with a guest only when it has a packet for it, or
     when the guest has both an endpoint and a keepalive.
@@ -35,7 +35,7 @@ def configure_guests(
 
 
 class GuestRules:
-    """Keeps the packet filter (`GuestFilter`) in sync with the current guests."""
+    """Keeps the firewall rules (`GuestFilter`) in sync with the current WireGuard guest devices."""
 
     def __init__(self, guest_filter: GuestFilter) -> None:
         self.filter = guest_filter
@@ -43,7 +43,7 @@ class GuestRules:
         self._changed = asyncio.Event()
 
     def restrict(self, peers: Mapping[bytes, SetPeer], admitted: Mapping[bytes, AdmittedGuest]) -> dict[bytes, SetPeer]:
-        """Return the peers for the data plane. A guest gets no IP address until its firewall rules are loaded."""
+        """Return the data plane's peers. A WireGuard guest gets no IP address until its firewall rules are loaded."""
         guests = {
             key: FilteredGuest(
                 access=admission.peer.access,
@@ -59,12 +59,12 @@ class GuestRules:
         return {**peers, **{key: replace(peers[key], addresses=(), routes=(), standby=()) for key in blocked}}
 
     def recheck(self) -> None:
-        """Check soon whether the rules are loaded, so that guests are blocked while they are not."""
+        """Schedule a check of the firewall rules. WireGuard guests are blocked while their rules are missing."""
         if self.filter.is_in_use:
             self._changed.set()
 
     async def maintain(self, refresh: Callable[[], None], flush: Callable[[], Awaitable[object]]) -> None:
-        """Keep the guests' firewall rules loaded in the kernel until the task is cancelled.
+        """Keep the firewall rules for WireGuard guest devices loaded in the kernel until the task is cancelled.
 
         `refresh` calls `restrict` and sends the result; `flush` returns when the data plane has read all that was sent.
         """

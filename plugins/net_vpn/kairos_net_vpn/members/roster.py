@@ -51,7 +51,7 @@ def make_roster(view: RosterView) -> Roster:
 
 
 def _on_demand(own_key: bytes, local_keys: Iterable[bytes]) -> list[bytes]:
-    """Return the LAN peers whose tunnels open on demand: all except this node's nearest neighbors in key order."""
+    """Return the LAN peers that get a tunnel only when needed: all but the few next to this node when sorted by key."""
     ring = sorted(local_keys, key=lambda key: (key < own_key, key))
     return ring[NEIGHBORS:-NEIGHBORS]
 

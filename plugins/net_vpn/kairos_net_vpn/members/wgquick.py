@@ -1,4 +1,4 @@
-"""Formats a guest's configuration file for wg-quick(8) and the WireGuard apps."""
+"""Formats the configuration file with which a device joins the VPN through wg-quick(8) or a WireGuard app."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def generate_key() -> tuple[str, str]:
 
 
 def format_file(answer: Mapping[str, Any], private_key: str | None = None) -> str:
-    """Return a guest's wg-quick file. It contains the pre-shared key, and the private key or a placeholder for it."""
+    """Return a WireGuard guest's wg-quick file, with the pre-shared key and the private key or a placeholder."""
     lines = [
         f"# {_comment(answer['name'])}: a peer of this Kairos network",
         *([f"# It may reach: {' '.join(answer['allow']) or 'nothing'}"] if "allow" in answer else []),

@@ -63,7 +63,7 @@ class OutboundFlow(NamedTuple):
 
 
 class InboundFlow(NamedTuple):
-    """The cached session and headers for GSO packets, encrypted in one piece, with the same first 8 bytes and length.
+    """A flow cache entry for received GSO packets that are encrypted in one piece and share first 8 bytes and length.
 
     A frame whose header fields `traits` equal `admitted` needs no further check.
     """
@@ -83,8 +83,8 @@ class InboundFlow(NamedTuple):
 
 
 class BundleFlow(NamedTuple):
-    """The cached session for received datagrams that contain small frames. It matches datagrams that have the same
-    first 8 bytes and are the first of their send call."""
+    """A flow cache entry for received datagrams that contain several small packets. It matches a datagram by its first
+    8 bytes, and only if the datagram was the first of the sender's system call."""
 
     session: Session
     opener: Opener
@@ -117,7 +117,7 @@ class FlowCache:
         self.bundles.clear()
 
     def cache_outbound(self, frame: memoryview, key: FlowKey, flow: OutboundFlow) -> None:
-        """Cache the session and datagram layout of an outgoing GSO packet, if they hold for its whole flow.
+        """Cache the session and datagram layout of an outgoing GSO packet, if later packets of its flow can reuse them.
 
         The caller has checked that its host has a cached flow.
         """
@@ -127,7 +127,7 @@ class FlowCache:
             self.outbound[key] = flow
 
     def cache_bundles(self, wire: ReceiveBuffer, session: Session, until: float) -> None:
-        """Cache the session of a received datagram with small frames, if it was the first datagram of a send call."""
+        """Cache the session of a received datagram of small packets, if it was first in the sender's system call."""
         peer, (kind, _, _, group) = session.peer, wire.octets[4:WORD]
         if session is peer.current and not group:
             if len(self.bundles) >= MAX_FLOWS:

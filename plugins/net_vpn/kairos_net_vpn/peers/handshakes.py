@@ -167,7 +167,7 @@ class Handshakes:
         return not self._cookie_checker.has_reply_for(self._host_of(source), now)
 
     def _update_peer_hosts(self, now: float) -> None:
-        """Refresh the peer addresses for cookie replies, at most once per PEER_HOSTS_LIFETIME (0.5 us each)."""
+        """Refresh the list of peer addresses that get cookie replies, at most once per PEER_HOSTS_LIFETIME."""
         if now >= self._hosts_expire_at:
             self._hosts_expire_at = now + PEER_HOSTS_LIFETIME
             places = (place for peer in self._table for place in (peer.endpoint, *peer.candidates) if place)

@@ -159,7 +159,7 @@ class PathSelection:
             peer.wake = min(peer.wake, peer.path.mtu.due)
 
     def relays(self, peer: Peer, turn: int, now: float) -> list[Endpoint]:
-        """Return a few relayed paths to a peer. The number `turn` rotates through the directly connected relays."""
+        """Return a few relayed paths to a peer. Increase the number `turn` to get other relays."""
         able = sorted(other.remote.public for other in self._table if other is not peer and self.can_relay(other, now))
         first = turn * MAX_RELAYS % len(able) if able else 0
         chosen = (able[first:] + able[:first])[:MAX_RELAYS]

@@ -84,7 +84,7 @@ class Relaying:
         return target.current, control_frames.encode_relay_frame(control_frames.RELAYED, relayed._replace(key=origin))
 
     def unwrap(self, session: Session, plain: bytes, source: Endpoint) -> tuple[RelayFrame, Via]:
-        """Return the datagrams in a RELAYED frame, and the path back to their origin.
+        """Return the datagrams in a RELAYED frame, and the path back to the peer that sent them.
 
         Raises Refused (malformed, relay_loop, relay_forged).
         """

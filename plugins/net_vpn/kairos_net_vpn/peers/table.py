@@ -77,7 +77,7 @@ class Table:
         return self._pods.find(address) if self._pods is not None else None
 
     def cache_host(self, host: tuple[bytes, bytes], host_flow: HostFlow) -> None:
-        """Cache the session for a destination that is a peer or one of its pods, unless it needs MSS clamping."""
+        """Cache the session for packets to a peer or to one of its pods, unless those packets need MSS clamping."""
         peer, hosts = host_flow.session.peer, self.flows.hosts
         if not (peer.has_subnets or self.inside.routes) and peer is (self.find_host(host[1]) or self.find_pod(host[1])):
             if len(hosts) >= MAX_HOST_FLOWS:

@@ -42,7 +42,7 @@ _NO_FIELDS = struct.Struct("")
 
 
 def prepare(datagram: memoryview, to: memoryview, decrypt: Decrypt) -> BundleTemplate:
-    """Return a template for decrypting a datagram into the buffer `to`. The template lists no frames yet."""
+    """Return the cached arguments for decrypting a datagram into the buffer `to`, without frame positions yet."""
     plain = to[: len(datagram) - HEADER_SIZE - TAG]
     arguments = datagram[4:HEADER_SIZE], datagram[HEADER_SIZE:], None, plain
     return BundleTemplate(plain, decrypt, arguments, _NO_FIELDS, (), ())

@@ -65,8 +65,8 @@ WHOLE = slice(None)
 
 
 class Overlay(NamedTuple):
-    """The buffer positions (in 8-byte words) where datagram headers overwrite ciphertext, and where that ciphertext is
-    saved. The first header of an encrypted chunk overwrites nothing. A header has two words, called halves."""
+    """The buffer positions, in 8-byte words, at which datagram headers overwrite ciphertext, and at which that
+    ciphertext is saved. A header has two words (halves). An encrypted chunk's first header overwrites nothing."""
 
     first_halves: slice
     second_halves: slice
@@ -75,7 +75,7 @@ class Overlay(NamedTuple):
 
 
 def can_overlay(size: int, members: int) -> bool:
-    """Return True if the headers of `members` datagrams of `size` bytes can be written over their ciphertext."""
+    """Return True if datagram headers can be written in place over ciphertext. `members` is the datagram count."""
     return members == 1 or (not size % WORD and HEADER_SIZE * members <= size)
 
 
@@ -105,7 +105,7 @@ def restore_covered(words: memoryview, places: Overlay) -> None:
 
 
 class ReceiveBuffer(Buffer):
-    """The `length` bytes of one receive call: `count` datagrams of `size` bytes each; the last has `tail` bytes."""
+    """The data of one receive call: `count` datagrams of `size` bytes (the last: `tail`), in total `length` bytes."""
 
     __slots__ = ("_headers", "count", "length", "size", "tail")
 

@@ -159,7 +159,7 @@ class FragmentBuffer:
         return not self._arrived & span and self.size in (0, piece.size) and not self._tail
 
     def add_fragment(self, piece: Fragment, wire: ReceiveBuffer) -> None:
-        """Add the datagrams of one receive call. The caller has checked them with `can_add` and a header template."""
+        """Add the datagrams of one receive call. They must have passed `can_add` and match the cached headers."""
         octets, size, received = self.buffer.octets, piece.size, piece.received
         first, end = received[0], received[-1] + 1
         has = (1 << end) - (1 << first)

@@ -113,7 +113,7 @@ class HeaderTemplate:
         )
 
     def find_fragment(self, wire: ReceiveBuffer) -> Fragment | None:
-        """Return the received datagrams as a Fragment if they belong to a matching one-chunk GSO packet, else None.
+        """Return the received datagrams as a Fragment of a GSO packet if they match these cached headers, else None.
 
         After a lost datagram the kernel's GRO begins a new receive for IPv4, but not for IPv6. So datagrams may be
         missing in the middle.
@@ -153,7 +153,7 @@ class HeaderTemplate:
 
 
 class HeaderTemplates:
-    """The cache of a session's header templates, keyed by the number of datagrams."""
+    """A session's cache of expected datagram headers, keyed by the number of datagrams in a GSO packet."""
 
     __slots__ = ("_known", "latest")
 
@@ -170,7 +170,7 @@ class HeaderTemplates:
         return latest if latest is not None and latest.datagrams == datagrams else self._known.get(datagrams)
 
     def learn(self, run: GroupRun) -> None:
-        """Cache the datagram headers of `run`, if it is a complete message at the start of the receive buffer.
+        """Cache the headers of received datagrams, if they are a complete message at the start of the receive buffer.
 
         The size of its datagrams must be a multiple of 8.
         """

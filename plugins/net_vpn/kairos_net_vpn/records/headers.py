@@ -25,7 +25,7 @@ _COLUMN = [bytes([value]) * MAX_DATAGRAMS for value in range(256)]
 
 @lru_cache(maxsize=4096)
 def _columns(members: int, count: int, group: int) -> tuple[bytes, bytes, bytes, int]:
-    """Return three header fields (`members`, `member`, `group`) for `count` datagrams, and the last chunk's start."""
+    """Return the header fields that vary among `count` datagrams, and where the last encrypted chunk starts."""
     last = (count - 1) // members * members
     sizes = bytes([members]) * last + bytes([count - last]) * (count - last)
     groups = bytes((group + i // members) & 0xFF for i in range(count))

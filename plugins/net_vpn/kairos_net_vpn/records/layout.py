@@ -37,7 +37,7 @@ class GroupLayout(NamedTuple):
 
 
 class RecordLayout(NamedTuple):
-    """Describes how every GSO packet of a given length is split into datagrams of `size` bytes.
+    """Describes how GSO packets of one length are split into encrypted datagrams of `size` bytes.
 
     `first_halves` are the first halves of all headers. The second half of each is `stride` (2 bytes) and the number.
     `single_group` is set for a record of one group only.

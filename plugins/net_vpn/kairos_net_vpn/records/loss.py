@@ -50,7 +50,7 @@ class LossCounter:
         """The earliest time of the next report."""
 
     def note(self, counter: int, groups: int, datagrams: int) -> None:
-        """Count received data: `groups` encrypted chunks in `datagrams` datagrams. `counter` is the last chunk's."""
+        """Count received data. `groups` is the number of encrypted chunks, and `counter` is the last chunk's nonce."""
         if counter > self.highest:  # noqa: PLR1730 - max() takes three times as long, for each packet
             self.highest = counter
         self.opened += groups

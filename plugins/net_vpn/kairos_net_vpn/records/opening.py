@@ -105,7 +105,7 @@ class Opener:
             at += used
 
     def open_by_template(self, views: TemplateViews, decrypt: Decrypt, to: Buffer | None = None) -> memoryview | None:
-        """Decrypt a one-chunk GSO packet quickly. Its first 8 bytes, length and datagram size must match `views`.
+        """Decrypt a GSO packet that was encrypted in one piece, using cached headers. The packet must match `views`.
 
         Decrypts into `to` if given. Returns None, and changes nothing, if a header differs from the template, the
         counter is not the highest so far, or authentication fails; then `open` must parse the datagrams. Four times as
@@ -254,7 +254,7 @@ class Opener:
         return (self._chacha if kind & CHACHA else self._aes).decrypt_into
 
     def open_by_bundle_template(self, wire: ReceiveBuffer, template: BundleTemplate) -> bool:
-        """Decrypt the first datagram of a send call, using its cached layout. Return False if it is rejected."""
+        """Decrypt a datagram of small packets, using cached packet positions. Return False if it is rejected."""
         window = self._window
         counter = _SECOND_HALF.unpack_from(wire.octets)[0] >> 16
         is_next = counter == window.highest + 1
@@ -291,7 +291,7 @@ class Opener:
         return frames
 
     def _open(self, run: GroupRun, frames: list[memoryview]) -> None:
-        """Decrypt the datagrams of `run` and append their frames. Raises Refused; earlier frames stay valid."""
+        """Decrypt consecutive encrypted chunks, and append their frames. Raises Refused; earlier frames stay valid."""
         kind, out = run.head.kind & KIND, self._out
         last_size = run.last_ciphertext_size
         if last_size < TAG:

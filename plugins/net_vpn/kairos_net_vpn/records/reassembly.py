@@ -56,7 +56,7 @@ class Header(NamedTuple):
 
 
 class GroupRun(NamedTuple):
-    """A series of complete encrypted chunks that are decrypted together. It has `datagrams` datagrams of `size` bytes.
+    """Consecutive complete encrypted chunks that are decrypted together. `datagrams` is their datagram count.
 
     They lie from byte `start` to `end` in `buffer`. Group i begins `i * step` bytes behind group 0; the last group may
     be shorter. Its nonce is the 12 bytes of `headers` from `nonce + i * nonce_step` on, its counter is `counter + i`.
@@ -355,7 +355,7 @@ def _first_difference(one: bytes | bytearray, other: bytes | bytearray) -> int:
 
 
 def _is_whole(wire: ReceiveBuffer, at: int, members: int, end: int) -> bool:
-    """Return True if `members` datagrams, from index `at`, form one complete encrypted chunk in the right order."""
+    """Return True if the datagrams from index `at` form one complete encrypted chunk, in the right order."""
     if members > end - at:
         return False
     place = HEADER_SIZE * at

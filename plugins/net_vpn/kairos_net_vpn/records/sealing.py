@@ -67,7 +67,7 @@ class Sealer:
         return wire
 
     def layout(self, frame: memoryview, size: int, members: int) -> RecordLayout:
-        """Compute how to split a GSO packet into encrypted chunks of about `members` datagrams of `size` bytes.
+        """Compute how to split a GSO packet into encrypted chunks. `members` is the desired datagrams per chunk.
 
         Raises Refused (malformed, oversized).
         """
@@ -118,7 +118,7 @@ class Sealer:
         return to.octets[:end]
 
     def seal_packets(self, plain: bytes) -> bytes:
-        """Encrypt a bundle of small frames as a single datagram. The caller has checked that it fits."""
+        """Encrypt several small packets as a single datagram. The caller has checked that they fit."""
         head = self._single_packets + (self.counter << 16).to_bytes(WORD, "little")
         self.counter += 1
         return head + self._cipher.encrypt(head[4:], plain, None)

@@ -43,5 +43,5 @@ class Routes:
         self.repair()
 
     def repair(self) -> None:
-        """Pass the desired routes to the reconciler, which keeps them in the kernel."""
+        """Pass the desired routes to the background task that keeps them in the kernel."""
         self._kernel.update(self.wanted, self._ranges)

@@ -100,7 +100,7 @@ class CookieChecker:
         return now < self._loaded_until
 
     def is_exhausted(self, message: bytes, now: float) -> bool:
-        """Return True if this node is overloaded, a message has no cookie (mac2), and no cookie replies are left.
+        """Return True if a handshake must be dropped: it has no cookie, and this overloaded node can send no more.
 
         Called first, together with `has_reply_for`. So most messages of a large flood cost no hash.
         """
