@@ -8,7 +8,7 @@ from pathlib import Path
 ROOT = Path(__file__).parent.parent
 SOURCES = [*(ROOT / "kairos_core").rglob("*.py"), *ROOT.glob("plugins/*/kairos_*/**/*.py")]
 REMEDY_ARGUMENT = {"Finding": 3, "AgentError": 1, "HungAgentError": 1, "LeftError": 1}
-GROUPS = "cluster|engine|role|operator|vpn|name|ledger|plugins|backup"
+GROUPS = "cluster|engine|role|operator|vpn|name|ledger|plugins|backup|rollout"
 COMMAND = re.compile(
     rf"(?<![\w/.-])(kairos (?:(?:{GROUPS}) )?[a-z][a-z-]*|ip (?:rule|route|link|address)|nft insert|kubectl \w+"
     r"|systemctl [a-z-]+"
@@ -26,6 +26,7 @@ _COPY = "test_remedies_services.py::test_the_advice_for_a_copied_disk_gives_the_
 _SHARES = "test_remedies_plugins.py::test_the_advice_for_names_and_shares_clears_the_findings"
 _BACKUPS = "test_remedies_plugins.py::test_the_advice_for_failed_backups_and_for_a_missing_copy_works"
 _RESTORE = "test_remedies_cluster.py::test_the_advice_for_an_interrupted_move_and_a_lost_master_clears_the_findings"
+_ROLLOUT = "test_rollouts.py::test_a_machine_that_fails_halts_the_rollout_until_the_operator_skips_it"
 CLEARED_BY = {
     **dict.fromkeys(("chmod", "sysctl", "ip route", "ip link"), _HOST),
     **dict.fromkeys(("kairos start", "kairos engine start"), _AGENT),
@@ -37,13 +38,15 @@ CLEARED_BY = {
     **dict.fromkeys(("kairos install", "kairos uninstall"), _COPY),
     **dict.fromkeys(("kairos name remove", "kubectl create", "kubectl label"), _SHARES),
     **dict.fromkeys(("kairos cluster move-master", "kairos restore"), _RESTORE),
+    **dict.fromkeys(("kairos rollout abort", "kairos rollout resume"), _ROLLOUT),
     "kairos backup create": _BACKUPS,
+    "kairos engine stop": "test_local_changes.py::test_the_advice_for_a_waiting_master_restarts_it_without_a_turn",
     "kairos cluster confirm": "test_remedies_cluster.py::test_the_advice_for_two_disputed_clusters_leaves_one",
     "kairos leave": "test_remedies_cluster.py::test_the_advice_for_a_distant_master_replaces_it",
     "kairos ledger delete": "test_full_ledger.py::test_a_cluster_forms_and_grows_with_a_full_ledger",
     "kairos role spare": "test_remedies_cluster.py::test_the_advice_for_a_cluster_without_a_spare_clears_the_finding",
     "kairos rotate": "test_remedies_cluster.py::test_the_advice_for_two_rotations_and_for_a_revoked_machine_works",
-    "kubectl delete": "test_health_summary.py::test_a_deleted_worker_is_no_alarm_and_no_worker_is_ready_without_a_master",  # noqa: E501
+    "kubectl delete": "test_health_summary.py::test_the_health_summary_ignores_a_deleted_worker_but_not_a_lost_master",
     "systemctl enable": "test_remedies_services.py::test_the_advice_for_a_stopped_containerd_starts_it",
     "useradd": "test_remedies_plugins.py::test_the_advice_for_missing_k0s_users_creates_them",
     "ip rule": "test_doctor_networks.py::test_the_vpn_starts_next_to_wider_routes_and_the_doctor_asks_the_kernel_which_wins",  # noqa: E501

@@ -66,3 +66,22 @@ async def test_a_misspelt_flag_stops_the_rolling_restart_of_the_masters(lab: Lab
             changed += new
             await asyncio.sleep(0.2)
     await until(masters, lambda seen: are_ready(seen) and "did not start" not in str(seen), 120, "no warning")
+
+
+async def test_the_advice_for_a_waiting_master_restarts_it_without_a_turn(lab: Lab) -> None:
+    """The finding appears only after 15 minutes, so this test watches the status line that has the same text."""
+    install_engine(lab)
+    network = Network.new(3, 2)
+    masters = await launch([await lab.add(f"node-{number}") for number in range(3)], network)
+    await until(masters, lambda seen: are_ready(seen) and all("certs" in s["facts"] for s in seen), 240, "a cluster")
+    first, _, offline = masters
+    await offline.stop(signal.SIGKILL)
+    await change_all([first], network, GOOD)
+    await until([first], lambda seen: "is offline" in seen[0]["facts"].get("restart", ""), 120, "a waiting master")
+    assert not has_argument(first, GOOD)
+
+    await first.machine.run("kairos", "engine", "stop")
+    await first.stop(signal.SIGTERM)
+    await first.start()
+    await until([first], lambda seen: are_ready(seen) and "restart" not in seen[0]["facts"], 120, "no waiting")
+    assert has_argument(first, GOOD)

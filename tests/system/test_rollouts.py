@@ -8,6 +8,7 @@ import pytest
 
 from kairos_testing.agents import CONFIG, Agent, Network, install_engine, launch, until
 from kairos_testing.lab import Lab
+from tests.system.test_doctor_advice import advice, cleared
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
@@ -84,7 +85,13 @@ async def test_a_machine_that_fails_halts_the_rollout_until_the_operator_skips_i
     output = await kairos(laptop, "restart", "--engine", "--yes", master.name, first, second, code=1)
     assert f"the rollout has halted: {first}: Kubernetes is not installed on it" in output
     assert not any(": apply" in agent.process.last_lines(1000) for agent in (master, *workers))
-    assert "kairos rollout resume" in await kairos(master, "doctor", code=1)
-    assert "The rollout is complete" in await kairos(laptop, "rollout", "resume", "--skip", first)
+    await advice(master.machine, "rollout", "kairos rollout resume restart")
+    assert "The rollout is complete" in await kairos(laptop, "rollout", "resume", "restart", "--skip", first)
+    await cleared(master.machine, "rollout")
     assert "has halted" not in await kairos(laptop, "rollout", "status")
     assert "cannot be undone" in await kairos(laptop, "rollout", "undo", "--yes", code=1)
+
+    await kairos(laptop, "restart", "--engine", "--yes", first, code=1)
+    await advice(master.machine, "rollout", "kairos rollout abort restart")
+    await kairos(laptop, "rollout", "abort", "restart")
+    await cleared(master.machine, "rollout")

@@ -144,7 +144,7 @@ class RolloutClient:
             title=f"Undo: {order.title}"[:200],
             machines=[each for each in self.machines() if order.applies_to(each.peer)],
             target=order.previous,
-            previous=order.target,
+            previous=self.current_target(order.kind),  # never a target that has not completed
             is_lasting=order.is_lasting,
             masters_first=order.masters_first,
         )

@@ -43,7 +43,8 @@ def status(kind: str | None, watch: bool, api: str | None, as_json: bool) -> Non
         return
     if summary.message:
         click.echo(summary.message)
-    click.echo(format_columns(("MACHINE", "STEP", "REASON"), [tuple(row.values()) for row in summary.machines]))
+    rows = [(row["name"], row["step"], row["reason"]) for row in summary.machines]
+    click.echo(format_columns(("MACHINE", "STEP", "REASON"), rows))
 
 
 @group.command()
@@ -71,6 +72,8 @@ def resume(kind: str | None, skip: tuple[str, ...], wait: bool, api: str | None)
     """Continue a paused or halted rollout. Machines that have failed try again."""
     client = RolloutClient(ApiClient(api))
     order, summary = _select(client, kind)
+    if order.mode is Mode.ABORTED and kind is None:
+        raise _aborted(order)
     machines = [client.find(name) for name in skip]
     if order.masters_first and (master := next((each for each in machines if each.is_master), None)):
         raise FleetError(f"the master {master.name} cannot be skipped: no worker may be newer than a master")
@@ -94,8 +97,14 @@ def _set_mode(client: RolloutClient, kind: str | None, mode: Mode) -> None:
     order, summary = _select(client, kind)
     if summary.status not in _OPEN and kind is None:
         raise FleetError(f"no rollout is in progress; the last one, '{order.title}', is {summary.status}")
+    if order.mode is Mode.ABORTED and mode is Mode.PAUSED:
+        raise _aborted(order)
     client.send(replace(order, mode=mode), wait=False)
     click.echo(f"The rollout '{order.title}' is {mode}. A turn that has begun still ends.")
+
+
+def _aborted(order: Order) -> FleetError:
+    return FleetError(f"the rollout '{order.title}' is aborted. To start it again: kairos rollout resume {order.kind}")
 
 
 def _select(client: RolloutClient, kind: str | None) -> tuple[Order, Summary]:

@@ -42,7 +42,8 @@ async def _drainer(host: JobHost) -> Drainer:
 def _node_names(host: JobHost, view: View, machines: Sequence[PeerId]) -> list[str]:
     """Return the machines' node names. A name that two members report is refused, since one of them is lying."""
     entries = host.published("peers")
-    names = {peer: safe_name(entries[peer].get("node"), peer).lower() for peer in view.names if peer in entries}
+    reported = {peer: entries[peer].get("node") for peer in view.names if peer in entries}
+    names = {peer: safe_name(name, peer).lower() for peer, name in reported.items() if safe_name(name, peer) == name}
     counts = Counter(names.values())
     for peer in machines:
         if counts[names.get(peer, "")] != 1:

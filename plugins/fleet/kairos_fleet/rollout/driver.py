@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
-from kairos_fleet.rollout import cordons, rules
+from kairos_fleet.rollout import cordons, lock, rules
 from kairos_fleet.rollout.kinds import Actions
 from kairos_fleet.rollout.order import Order, prefix, read_orders
 from kairos_fleet.rollout.rules import Need, Task, Work
@@ -51,7 +51,8 @@ class Rollouts:
         self._state: State | None = None
         self._tasks: dict[Task, asyncio.Task[Need | str]] = {}
         self._decoded: dict[PeerId, tuple[Mapping[str, Any], State | None]] = {}
-        self._wake, self._local_turn, self._local_lock = asyncio.Event(), asyncio.Event(), asyncio.Lock()
+        self._wake, self._local_lock = asyncio.Event(), asyncio.Lock()
+        self._request = asyncio.Event()  # the latest request for a local turn; it is set when the turn is granted
         self._is_ready = self._has_cordons = False
         self._last_ready = time.monotonic()
         self.without_turns: frozenset[PeerId] = frozenset()
@@ -69,6 +70,8 @@ class Rollouts:
                 self._wake.clear()
                 if self._host.cluster is not None and not self._is_idle():
                     await self._reconcile()
+                else:
+                    self._note_engine(self._host.engine_state)
         finally:
             tasks = [*watchers, *self._tasks.values()]
             self._tasks.clear()
@@ -131,14 +134,14 @@ class Rollouts:
         That is when no other master has a turn, and all of them are ready. It waits forever for a master that is
         offline, unless that master is in `without_turns`. `LocalTurns.turn` adds the exceptions.
         """
-        try:
-            async with self._local_lock:
-                self._wake.set()
-                await self._local_turn.wait()
-                yield
-        finally:
-            self._local_turn.clear()
+        async with self._local_lock:
+            self._request = asyncio.Event()
             self._wake.set()
+            try:
+                await self._request.wait()
+                yield
+            finally:
+                self._wake.set()
 
     def _is_idle(self) -> bool:
         has_work = self._local_lock.locked() or self._host.published(TOPIC) or self.orders()
@@ -147,29 +150,40 @@ class Rollouts:
     async def _reconcile(self) -> None:
         await self._observe_engine()
         saved = await asyncio.to_thread(self._load) if self._state is None else self._state
-        view, state = self.view(), saved
+        view, state, request = self.view(), saved, self._request
+        if _is_local(state) and not request.is_set():  # a new request must not inherit the turn of an earlier one
+            state = lock.released(state)
         if view.wants_local_turn:
             view = replace(view, masters=view.masters - self.without_turns)
         for task, running in list(self._tasks.items()):
             if running.done() and task in rules.tasks_of(view, state):
-                result = self._tasks.pop(task).result()
+                del self._tasks[task]
+                result = f"the step {task.work} was interrupted" if running.cancelled() else running.result()
                 state = rules.finish(state, task, *(("", result) if isinstance(result, Need) else (result,)))
         while (decided := rules.decide(view, state)) != state:
             state = decided
         if state != saved:
-            await asyncio.to_thread(self._save, state)
-        if state != self._state and (state != State() or view.me in view.states):
+            try:
+                await asyncio.to_thread(self._save, state)
+            except FleetError as error:
+                self._host.publish(TOPIC, encode(_unsaved(saved, state, str(error))))
+                raise
+        is_lost = view.me in view.names and view.me not in view.states
+        if (state != self._state or is_lost) and (state != State() or view.me in view.states):
             self._host.publish(TOPIC, encode(state))
         self._state = state
         self._host.announce_maintenance(state.turn is not None and view.me in state.turn.machines)
-        if state.turn and state.turn.phase is Phase.LOCAL and self._local_lock.locked():
-            self._local_turn.set()
+        if _is_local(state):
+            request.set()
         await self._run_tasks(view, state)
 
     async def _observe_engine(self) -> None:
         state, engine = self._host.engine_state, self._host.engine
         if state is EngineState.ABSENT and engine is not None:  # a restarted agent has not applied a plan yet
             state = (await engine.status()).state
+        self._note_engine(state)
+
+    def _note_engine(self, state: EngineState) -> None:
         if self._is_ready or state is EngineState.READY:
             self._last_ready = time.monotonic()
         self._is_ready = state is EngineState.READY
@@ -193,7 +207,8 @@ class Rollouts:
         except Exception as error:  # a bug must halt the rollout, and not leave it waiting
             is_known = isinstance(error, KairosError)
             logger.warning("%s: %s failed: %s", title, task.work, error, exc_info=not is_known)
-            return str(error) if is_known else f"the step {task.work} failed with {type(error).__name__}; see its log"
+            reason = " ".join(self._host.redact(str(error)).split()) if is_known else ""  # every member can read it
+            return reason or f"the step {task.work} failed with {type(error).__name__}; see its log"
 
     async def _perform(self, task: Task, order: Order | None, view: View) -> Need | None:
         if task.work is Work.CORDON:
@@ -215,6 +230,7 @@ class Rollouts:
     async def _watch_changes(self) -> None:
         async for _ in self._host.changes():
             self._wake.set()
+            await asyncio.sleep(0)  # `run` works now, so `changes` sees the CPU time and pauses in proportion
 
     async def _watch_cordons(self) -> None:
         """Check whether a rollout has left a node cordoned, after each batch and when the masters change."""
@@ -243,8 +259,9 @@ class Rollouts:
         """Load the saved rollout state. Discard a damaged one: a new, higher ticket for the masters' lock is safe."""
         try:
             saved = json.loads(self._file.read_bytes())
-            active = Order.from_json(saved["active"]) if saved["active"] else None
-            return replace(decode(saved) or State(), active=active)
+            if (state := decode(saved)) is None:
+                raise ValueError("not a rollout state")
+            return replace(state, active=Order.from_json(saved["active"]) if saved["active"] else None)
         except FileNotFoundError:
             return State()
         except (OSError, KeyError, TypeError, ValueError):
@@ -256,3 +273,17 @@ class Rollouts:
             write_file(
                 self._file, json.dumps({**encode(state), "active": state.active and state.active.to_json()}).encode()
             )
+
+
+def _is_local(state: State) -> bool:
+    return state.turn is not None and state.turn.phase is Phase.LOCAL
+
+
+def _unsaved(saved: State, wanted: State, error: str) -> State:
+    """Return what to publish after a failed save: the saved state, with a failure for each order in preparation."""
+    failed = {
+        kind: replace(each, step=Step.FAILED, reason=error)
+        for kind, each in wanted.progress.items()
+        if each != saved.progress.get(kind) and each.step in (Step.PREPARING, Step.PREPARED, Step.FAILED)
+    }
+    return replace(saved, progress={**saved.progress, **failed})

@@ -82,7 +82,16 @@ class Order:
     def from_json(cls, value: Mapping[str, Any]) -> Order:
         """Parse the result of `to_json`; unknown keys are ignored. Raises KeyError, TypeError or ValueError."""
         known = {each.name: value[each.name] for each in fields(cls) if each.name in value}
-        return cls(**known | {"batches": tuple(value["batches"]), "mode": Mode(value["mode"])})
+        order = cls(**known | {"batches": tuple(value["batches"]), "mode": Mode(value["mode"])})
+        texts = (order.kind, order.id, order.title, order.skipped, order.source, *order.batches)
+        if not (
+            all(isinstance(each, str) for each in texts)
+            and all(type(each) is int and 0 <= each < 1 << 53 for each in (order.time, order.attempt))
+            and isinstance(order.target, Mapping)
+            and isinstance(order.previous, Mapping | None)
+        ):
+            raise TypeError("a field of the order has an unknown format")
+        return order
 
 
 def read_orders(values: Mapping[str, Any]) -> dict[str, Order]:

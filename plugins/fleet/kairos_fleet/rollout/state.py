@@ -17,6 +17,9 @@ TOPIC = "fleet-rollout"
 MAX_REASON, MAX_KINDS, MAX_BATCH = 600, 16, 100
 """Limits that keep a state within one ledger entry: characters of a reason, kinds of orders, machines in a turn."""
 
+REASON_BYTES = 2400
+"""Bytes that all reasons of a state share. The largest turn takes two thirds of a ledger entry."""
+
 
 class Step(StrEnum):
     """A machine's progress in a rollout. Before APPLYING, nothing that runs on the machine has changed."""
@@ -88,9 +91,11 @@ class State:
 
 def encode(state: State) -> dict[str, Any]:
     """Return the published part of a state in JSON types."""
+    reasons = sum(bool(each.reason) for each in (*state.progress.values(), *state.halts.values()))
+    limit = REASON_BYTES // max(reasons, 1)
     return {
-        "progress": _encode_table(state.progress),
-        "halts": _encode_table(state.halts),
+        "progress": _encode_table(state.progress, limit),
+        "halts": _encode_table(state.halts, limit),
         "backup_for": state.backup_for,
         "turn": None if state.turn is None else _encode_turn(state.turn),
         "ticket": state.ticket,
@@ -115,8 +120,15 @@ def decode(value: Any) -> State | None:
         return None
 
 
-def _encode_table(table: Mapping[str, Progress]) -> dict[str, Any]:
-    return {kind: {**asdict(each), "step": each.step.value} for kind, each in table.items()}
+def _encode_table(table: Mapping[str, Progress], limit: int) -> dict[str, Any]:
+    return {
+        kind: {**asdict(each), "step": each.step.value, "reason": _shortened(each.reason, limit)}
+        for kind, each in table.items()
+    }
+
+
+def _shortened(text: str, size: int) -> str:
+    return text.encode(errors="replace")[:size].decode(errors="ignore")
 
 
 def _decode_table(table: Any) -> dict[str, Progress]:

@@ -62,12 +62,13 @@ def findings(summaries: Sequence[Summary]) -> Iterator[Finding]:
     """Yield a finding for each halted rollout, and for each machine that failed to catch up with a rollout later."""
     for each in summaries:
         failed = [row for row in each.machines if row["step"] == Step.FAILED]
+        resume = f"fix the cause, then run: kairos rollout resume {each.kind}"
         if each.status is Status.HALTED:
-            advice = "fix the cause, then run: kairos rollout resume. To give up: kairos rollout abort"
+            advice = f"{resume}. To give up: kairos rollout abort {each.kind}"
             yield Finding("rollout", Severity.WRONG, f"the rollout '{each.title}' has halted: {each.message}", advice)
         elif failed and each.status is not Status.ABORTED:
             message = f"{failed[0]['name']} did not follow the rollout '{each.title}': {failed[0]['reason']}"
-            yield Finding("rollout", Severity.NOTE, message, "fix the cause, then run: kairos rollout resume")
+            yield Finding("rollout", Severity.NOTE, message, resume)
 
 
 def _row(view: View, order: Order, peer: PeerId, turn: Turn | None) -> dict[str, str]:
@@ -82,7 +83,10 @@ def _row(view: View, order: Order, peer: PeerId, turn: Turn | None) -> dict[str,
 
 def _status(view: View, order: Order, turn: Turn | None) -> tuple[Status, str]:
     if turn is not None:  # a turn always ends first, whatever else has happened
-        return Status.RUNNING, _ACTIVITY[turn.phase].format(_names(view, turn.machines))
+        away = (view.masters & view.states.keys()) - view.alive - set(turn.machines)
+        is_stalled = any(view.states[peer].turn is turn for peer in away)
+        activity = _ACTIVITY[turn.phase].format(_names(view, turn.machines))
+        return Status.RUNNING, _obstacle(view, order) if is_stalled else activity
     if order.mode is Mode.ABORTED:
         return Status.ABORTED, "no further machine will change"
     if reason := halt_reason(view, order):

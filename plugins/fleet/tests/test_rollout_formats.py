@@ -1,0 +1,95 @@
+"""Published states and signed orders survive a round trip, and no damaged value raises an error."""
+
+import json
+import random
+from dataclasses import replace
+
+import pytest
+from kairos_fleet.rollout.order import Order, key_of, read_orders
+from kairos_fleet.rollout.state import (
+    MAX_BATCH,
+    MAX_KINDS,
+    MAX_REASON,
+    Phase,
+    Progress,
+    State,
+    Step,
+    Turn,
+    decode,
+    encode,
+)
+from kairos_fleet.rollout.summary import Status, summarize
+from kairos_fleet.rollout.view import View
+
+from kairos_core import PeerId
+from kairos_core.ledger.entry import MAX_VALUE, pack
+
+PEERS = tuple(PeerId(bytes([number]) * 32) for number in range(MAX_BATCH))
+MASTER, WORKER = PEERS[:2]
+ORDER = Order(kind="restart", id="0123456789ab", title="Restart", time=1, batches=(key_of(WORKER),), previous={})
+FAILURE = Progress(ORDER.id, 1, Step.FAILED, "the disk is full")
+TURN = Turn(Phase.DRAIN, ORDER.kind, ORDER.id, 1, (WORKER,), (WORKER,))
+STATE = State(progress={"restart": FAILURE}, halts={"restart": FAILURE}, turn=TURN, ticket=2, highest=3, is_ready=True)
+JUNK = (None, True, -1, 7, 1 << 63, 1.5, "", "\x1b[2J\n", "1" * 9000, b"1", [], [[]], [7], [b"1"], {}, {1: {}})
+
+
+def damaged(value, dice):
+    """Return a copy in which one part, at any depth, is missing or replaced."""
+    if not (isinstance(value, dict | list) and value) or dice.random() < 0.1:
+        return dice.choice(JUNK)
+    copy, at = value.copy(), dice.choice(list(value) if isinstance(value, dict) else range(len(value)))
+    if dice.random() < 0.1:
+        del copy[at]
+    else:
+        copy[at] = damaged(value[at], dice)
+    return copy
+
+
+def view_of(order=ORDER, state=STATE):
+    names = {MASTER: "boss", WORKER: "worker"}
+    states = dict.fromkeys(names, state)
+    return View(
+        me=WORKER, orders={order.kind: order}, names=names, alive=frozenset(names), masters={MASTER}, states=states
+    )
+
+
+def test_a_state_and_an_order_survive_a_round_trip_through_json():
+    assert decode(json.loads(json.dumps(encode(STATE)))) == STATE
+    assert read_orders(json.loads(json.dumps({"restart": ORDER.to_json()}))) == {"restart": ORDER}
+
+
+def test_a_damaged_state_is_ignored_or_gives_short_printable_text():
+    states = [decode(damaged(encode(STATE), random.Random(seed))) for seed in range(1500)]
+    assert None in states
+    assert any(states)
+    for state in filter(None, states):
+        assert decode(encode(state)) == state
+        summary = summarize(view_of(state=replace(state, turn=None)), ORDER)
+        for text in (summary.message, *summary.machines[0].values()):
+            assert text.isprintable()
+            assert len(text) < 2 * MAX_REASON
+
+
+def test_a_damaged_order_is_usable_or_skipped_and_never_hides_another_order():
+    other, kept = replace(ORDER, kind="agent"), 0
+    for seed in range(1500):
+        orders = read_orders({"restart": damaged(ORDER.to_json(), random.Random(seed)), "agent": other.to_json()})
+        assert orders.pop("agent") == other
+        for order in orders.values():
+            kept += 1
+            assert isinstance(summarize(view_of(order), order).title, str)
+            assert decode(encode(State(progress={"restart": Progress(order.id, order.attempt, Step.DONE)})))
+    assert 0 < kept < 1500
+
+
+@pytest.mark.parametrize("letter", ["x", "\N{PENGUIN}", "\udc80"], ids=["ascii", "four bytes", "surrogate"])
+def test_the_largest_state_fits_into_a_ledger_entry(letter):
+    table = {f"kubernetes{at}": replace(FAILURE, reason=letter * MAX_REASON) for at in range(MAX_KINDS)}
+    state = replace(STATE, progress=table, halts=table, turn=replace(TURN, machines=PEERS, drained=PEERS))
+    assert len(pack(encode(state))) <= MAX_VALUE
+
+
+def test_the_summary_names_a_master_that_went_offline_while_it_led_a_turn():
+    assert summarize(view_of(), ORDER).message == "draining worker"
+    summary = summarize(replace(view_of(), alive=frozenset({WORKER})), ORDER)
+    assert (summary.status, summary.message) == (Status.RUNNING, "waiting for a master that is offline: boss")
