@@ -38,9 +38,10 @@ def variant(
     for compiled in package.glob("__pycache__/agent.*"):
         compiled.unlink()
     if is_foreign:  # swap the ELF machine types of amd64 and arm64
-        program = bytearray((directory / "kairos/libexec/kairos").read_bytes())
+        [python] = directory.glob("kairos/libexec/python*")
+        program = bytearray(python.read_bytes())
         program[18] ^= 62 ^ 183
-        (directory / "kairos/libexec/kairos").write_bytes(program)
+        python.write_bytes(program)
     result = directory / "kairos.tar.gz"
     subprocess.run(["tar", "-I", "gzip -1", "-cf", result, "-C", directory, "kairos"], check=True)
     subprocess.run(["rm", "-r", directory / "kairos"], check=True)

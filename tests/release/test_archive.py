@@ -15,8 +15,11 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from kairos_fleet.agent.archive import read_archive
+from kairos_fleet.files import file_digest
 from release.runtime import MACHINES, native_architecture
 
+from kairos_core import __version__
 from kairos_core.cli import kairos
 from kairos_testing.agents import CONFIG, Agent, Network, until
 from kairos_testing.lab import Lab, Machine
@@ -178,3 +181,8 @@ def test_a_machine_without_a_debian_source_gets_one_clear_error(tmp_path: Path) 
     assert (done.returncode, done.stdout) == (1, "")
     (line,) = done.stderr.splitlines()
     assert line.startswith("Error: the archive is built from Debian's packages")
+
+
+def test_kairos_upgrade_agent_recognizes_the_real_archive(archive: Path) -> None:
+    found = read_archive(archive, [file_digest(archive)])
+    assert (found.arch, found.build.partition("-")[0]) == (os.uname().machine, __version__)

@@ -17,7 +17,7 @@ ARM64 = b"\x7fELF".ljust(18, b"\0") + b"\xb7\0"
 def write_archive(directory: Path, build: bytes = b"0.3.0-abc\n") -> Path:
     path = directory / "kairos-0.3.0-linux-amd64.tar.gz"
     with tarfile.open(path, "w:gz") as archive:
-        for name, content in (("kairos/BUILD", build), ("kairos/libexec/kairos", ARM64)):
+        for name, content in (("kairos/BUILD", build), ("kairos/libexec/python3.11", ARM64)):
             entry = tarfile.TarInfo(name)
             entry.size = len(content)
             archive.addfile(entry, io.BytesIO(content))

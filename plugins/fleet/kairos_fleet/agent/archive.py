@@ -63,17 +63,18 @@ def read_archive(path: Path, checksums: Collection[str]) -> Archive:
         raise FleetError(f"cannot verify {path}: no SHA256SUMS beside it lists it. Copy that file, or use --sha256")
     if digest not in expected:
         raise FleetError(f"{path} is damaged: its SHA-256 is {digest}, expected {' or '.join(expected)}. Get it again")
-    heads, unpacked = dict.fromkeys(("kairos/BUILD", "kairos/libexec/kairos"), b""), 0
+    heads, unpacked = dict.fromkeys(("kairos/BUILD", "kairos/libexec/python"), b""), 0
     try:
-        with tarfile.open(path, "r|gz") as archive:
+        with tarfile.open(path, "r:gz") as archive:  # "r|gz" would stop after the first of several gzip members
             for entry in archive:
                 unpacked += -(-max(entry.size, 1) // _BLOCK) * _BLOCK
-                if entry.name in heads and entry.isfile() and (content := archive.extractfile(entry)):
-                    heads[entry.name] = content.read(100)
+                name = entry.name.rstrip("0123456789.")  # the version of Python
+                if name in heads and entry.isfile() and (content := archive.extractfile(entry)):
+                    heads[name] = content.read(100)
     except (OSError, EOFError, tarfile.TarError, zlib.error):
         heads = dict.fromkeys(heads, b"")
     build = heads["kairos/BUILD"].decode(errors="replace").strip()
-    arch = _MACHINES.get(int.from_bytes(heads["kairos/libexec/kairos"][18:20], "little"))
+    arch = _MACHINES.get(int.from_bytes(heads["kairos/libexec/python"][18:20], "little"))
     if arch is None or not _BUILD.fullmatch(build):
         raise FleetError(f"{path} is not an archive of Kairos. Expected a file kairos-VERSION-linux-ARCH.tar.gz")
     return Archive(blob=Blob(digest, size), arch=arch, build=build, unpacked=unpacked)
