@@ -34,6 +34,7 @@ async def deploy_shop(cluster, replicas, min_available):
         "image": BUSYBOX,
         "imagePullPolicy": "Never",
         "command": ["sh", "-c", "mkdir /www; echo open >/www/index.html; trap exit TERM; httpd -f -h /www & wait"],
+        "resources": {"requests": {"cpu": "250m"}},
         "readinessProbe": {"tcpSocket": {"port": 80}, "periodSeconds": 1},
         "lifecycle": {"preStop": {"sleep": {"seconds": 2}}},
     }

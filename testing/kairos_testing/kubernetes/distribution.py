@@ -30,6 +30,9 @@ PATCHES = "/etc/kubeadm-patches"
 
 _UNUSED = ("kube-aggregator", "kubectl-convert")
 _COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy")
+_SHORT_REQUESTS = {"name": "request-timeout", "value": "10s"}
+"""Before the kubelet starts a new etcd, it waits for a request that hangs until the API server gives up."""
+
 _UPGRADE_CHECKS = ("CoreDNSUnsupportedPlugins", "CoreDNSMigration", "CreateJob")
 """The checks of `kubeadm upgrade` that this old CoreDNS, or a busy host, can fail."""
 
@@ -109,6 +112,7 @@ class Distribution:
                 "imageRepository": REPOSITORY,
                 "encryptionAlgorithm": "ECDSA-P256",  # RSA keys take seconds to generate
                 "etcd": {"local": {"dataDir": "/var/lib/etcd", "imageTag": f"{ETCD}-0", "extraArgs": [no_fsync]}},
+                **({"apiServer": {"extraArgs": [_SHORT_REQUESTS]}} if self.older else {}),
                 "dns": {"imageTag": f"v{COREDNS}"},
             },
             "kubelet": {
