@@ -30,7 +30,7 @@ _EXPORTS = {
     "crypto.keyring": "NetworkKey",
     "crypto.seal": "seal_for unseal",
     "datastore.compatibility": "check_restorable version_numbers",
-    "datastore.files": "SnapshotFiles",
+    "datastore.files": "SnapshotFiles check_restore_space",
     "datastore.operations": "datastore_errors finish_in_thread",
     "deprecation": "keep_old_names",
     "doctor.agent_log": "agent_log",

@@ -36,6 +36,7 @@ from kairos_core.crypto.seal import unseal as unseal
 from kairos_core.datastore.compatibility import check_restorable as check_restorable
 from kairos_core.datastore.compatibility import version_numbers as version_numbers
 from kairos_core.datastore.files import SnapshotFiles as SnapshotFiles
+from kairos_core.datastore.files import check_restore_space as check_restore_space
 from kairos_core.datastore.operations import datastore_errors as datastore_errors
 from kairos_core.datastore.operations import finish_in_thread as finish_in_thread
 from kairos_core.deprecation import keep_old_names as keep_old_names

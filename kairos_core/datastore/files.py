@@ -105,10 +105,7 @@ class SnapshotFiles:
 
     def check_space(self, directory: Path, copies: int) -> None:
         """Raise ValueError if a directory lacks space for copies of the snapshot's data. It need not exist yet."""
-        existing = next(path for path in (directory, *directory.parents) if path.exists())
-        needed, free = copies * self._data.stat().st_size + SPARE_SPACE, shutil.disk_usage(existing).free
-        if free < needed:
-            raise ValueError(f"it needs {needed >> 20} MiB in {existing}, and {free >> 20} MiB are free")
+        _check_space(directory, copies * self._data.stat().st_size)
 
     async def etcd_version(self) -> tuple[int, ...]:
         """Return the version of the etcd that wrote the data, such as (3, 6, 0)."""
@@ -160,6 +157,20 @@ class SnapshotFiles:
                 raise ValueError(f"its file {name[:80]!r} is missing, truncated or altered")
         if (found := _FORMATS[self.kind].cluster_uid(self._data)) != cluster_uid:
             raise ValueError(f"it contains the cluster {found}, and its description names {cluster_uid}")
+
+
+def check_restore_space(directory: Path, size: int) -> None:
+    """Raise EngineError if a restore cannot write `size` bytes into a directory. A size of 0 skips the check."""
+    if size:
+        with datastore_errors("restore this backup"):
+            _check_space(directory, size)
+
+
+def _check_space(directory: Path, size: int) -> None:
+    existing = next(path for path in (directory, *directory.parents) if path.exists())
+    needed, free = size + SPARE_SPACE, shutil.disk_usage(existing).free
+    if free < needed:
+        raise ValueError(f"it needs {needed >> 20} MiB in {existing}, and {free >> 20} MiB are free")
 
 
 def _write_private(path: Path, content: bytes) -> None:

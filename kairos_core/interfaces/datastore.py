@@ -48,7 +48,8 @@ class Datastore(ABC):
 
     All methods raise EngineError, and those that need the data raise ExternalDatastoreError if an external database
     has it. They also work in a process that has applied no plan. A snapshot is a directory of regular files, without
-    subdirectories. The files contain the cluster's keys, so they have the mode 0600, and the directory 0700.
+    subdirectories; a name has at most 91 characters. The files contain the cluster's keys, so they have the mode 0600,
+    and the directory 0700.
     """
 
     @abstractmethod
@@ -75,15 +76,12 @@ class Datastore(ABC):
         """
 
     @abstractmethod
-    async def set_aside(self) -> None:
-        """Call `stop_api` and move this master's data aside, so that the machine can join a restored cluster.
+    async def check(self, snapshot: Snapshot, plan: NodePlan, size: int = 0) -> None:
+        """Raise EngineError if this machine cannot restore the snapshot, such as a newer version's. Changes nothing.
 
-        Nothing is deleted. Does nothing on a worker.
+        `plan` is a first master's, as for `restore`. If `size` (the bytes of the snapshot's files) is given, also check
+        the free space in the engine's data directory.
         """
-
-    @abstractmethod
-    async def check(self, snapshot: Snapshot) -> None:
-        """Raise EngineError if this machine cannot restore the snapshot, such as a newer version's. Changes nothing."""
 
     @abstractmethod
     async def restore(self, directory: Path, snapshot: Snapshot, plan: NodePlan) -> NodePlan:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from kairos_core.errors import PluginError, TransportError
 from kairos_core.interfaces.transport import Stream
-from kairos_core.model import EngineState, Finding, NodePlan, PeerId, Role
+from kairos_core.model import Attachment, EngineState, Finding, NodePlan, PeerId, Role
 from kairos_core.settings import SecretStr
 
 if TYPE_CHECKING:
@@ -105,6 +105,16 @@ class JobHost(ABC):
     def engine_state(self) -> EngineState:
         """The state of Kubernetes on this node. `changes` yields when it changes."""
         return EngineState.ABSENT
+
+    @property
+    def has_automatic_roles(self) -> bool:
+        """False if `p2p.auto.enable` is false, or if Kubernetes runs standalone. This node then elects no cluster."""
+        return True
+
+    @property
+    def master_plan(self) -> NodePlan:
+        """This node's engine plan if it were the only master, without tokens. It is only for `Datastore.check`."""
+        return NodePlan(Role.MASTER, self.me.name, Attachment(node_ip=self.me.address))
 
     def engine_maintenance(self, message: str) -> AbstractAsyncContextManager[None]:
         """Return a context manager that holds back Kubernetes configuration changes. The node reports `starting`.

@@ -22,7 +22,7 @@ from kairos_core.interfaces import Engine, Stream
 from kairos_core.interfaces.datastore import Snapshot
 from kairos_core.interfaces.job import ClusterInfo, Job, JobHost, Member
 from kairos_core.ledger.buckets import LEASES, PEERS, REPORTS, VALUES
-from kairos_core.model import EngineState, PeerId, Role
+from kairos_core.model import Attachment, EngineState, NodePlan, PeerId, Role
 from kairos_core.node.reconciler import RESTS
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.leases import Leases
@@ -110,6 +110,15 @@ class NodeJobHost(JobHost):
     @property
     def engine_state(self) -> EngineState:
         return self._reconciler.engine.status.state if self._reconciler.engine else EngineState.ABSENT
+
+    @property
+    def has_automatic_roles(self) -> bool:
+        return self._reconciler.spec.automatic
+
+    @property
+    def master_plan(self) -> NodePlan:
+        spec, attachment = self._reconciler.spec, self._reconciler.attachments.used or Attachment()
+        return NodePlan(Role.MASTER, spec.name, attachment, datastore=spec.datastore)
 
     def engine_maintenance(self, message: str) -> AbstractAsyncContextManager[None]:
         runner = self._reconciler.engine

@@ -36,7 +36,7 @@ async def check_datastore(engine: Engine, plan: NodePlan, directory: Path, patie
     snapshot = await datastore.snapshot(directory / "first")
     assert snapshot.node_name == plan.node_name, f"a snapshot must name its master: {snapshot}"
     _check_files(directory / "first")
-    await datastore.check(snapshot)
+    await datastore.check(snapshot, plan, size=1)
     await _check_refusals(datastore, directory / "first", snapshot, plan)
     status = await engine.status()
     assert status.state is EngineState.READY, f"a snapshot or a refusal must not disturb the master: {status.message}"
@@ -74,8 +74,7 @@ async def check_move(make: Callable[[str], EngineMachine], directory: Path, role
 
     await worker.apply(other.plan(Role.WORKER, moved))
     await reached(worker, EngineState.READY)
-    await datastore_of(first).set_aside()
-    await first.apply(old.plan(Role.WORKER if role is Role.MASTER else Role.HA, moved))
+    await first.apply(old.plan(Role.WORKER, moved))
     await reached(first, EngineState.READY)
     await knows(second, "new", "old", "other")
 
@@ -88,8 +87,9 @@ def _check_files(directory: Path) -> None:
 
 async def _check_refusals(datastore: Datastore, directory: Path, snapshot: Snapshot, plan: NodePlan) -> None:
     for foreign in (replace(snapshot, engine="other"), replace(snapshot, version="v99.0.0")):
-        await _refused(datastore.check(foreign), f"check() must refuse {foreign}")
+        await _refused(datastore.check(foreign, plan), f"check() must refuse {foreign}")
         await _refused(datastore.restore(directory, foreign, plan), f"restore() must refuse {foreign}")
+    await _refused(datastore.check(snapshot, plan, size=1 << 60), "check() must refuse a snapshot that does not fit")
     other = replace(snapshot, cluster_uid="other")
     await _refused(datastore.restore(directory, other, plan), "restore() must refuse the data of another cluster")
     for name in _names(directory):

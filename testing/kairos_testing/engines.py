@@ -11,13 +11,14 @@ from __future__ import annotations
 
 import asyncio
 import json
+import tempfile
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from kairos_core.datastore.compatibility import check_restorable
-from kairos_core.datastore.files import SnapshotFiles
+from kairos_core.datastore.files import SnapshotFiles, check_restore_space
 from kairos_core.errors import EngineError, ExternalDatastoreError
 from kairos_core.host.lan_addresses import lan_attachment
 from kairos_core.interfaces import Engine, EngineService
@@ -301,14 +302,14 @@ class FakeDatastore(Datastore):
         if self._master_plan() is not None:
             await self._engine._service.stop()
 
-    async def set_aside(self) -> None:
-        await self.stop_api()
-
-    async def check(self, snapshot: Snapshot) -> None:
+    async def check(self, snapshot: Snapshot, plan: NodePlan, size: int = 0) -> None:
+        if plan.datastore is not None:
+            raise ExternalDatastoreError
         check_restorable(snapshot, "fake", await self._engine.installed())
+        check_restore_space(Path(tempfile.gettempdir()), size)
 
     async def restore(self, directory: Path, snapshot: Snapshot, plan: NodePlan) -> NodePlan:
-        await self.check(snapshot)
+        await self.check(snapshot, plan)
         files, cluster = await SnapshotFiles.verified(directory, snapshot), self._cluster
         content = json.loads(read_database(directory / "sqlite.db"))
         cluster.uid, cluster.token = snapshot.cluster_uid, files.read("token").decode()

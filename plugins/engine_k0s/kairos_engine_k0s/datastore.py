@@ -28,6 +28,7 @@ from kairos_core import (
     Supervisor,
     argument_value,
     check_restorable,
+    check_restore_space,
     datastore_errors,
     finish_in_thread,
     run_program,
@@ -47,6 +48,7 @@ OTHER_KEYS = ("sa.key", "sa.pub", "front-proxy-ca.crt", "front-proxy-ca.key", "e
 """The files in `pki` that all controllers share. k0s issues the other certificates from them."""
 
 _STATE = ("tokens.json", "revocations")
+_COPIES = 4  # of the data, on the disk at the same time during a restore
 _SERVICE = "k0scontroller"
 _STORAGE = "p2p.auto.ha.external_db, or a spec.storage other than k0s' own etcd"
 _log = logging.getLogger(__name__)
@@ -79,23 +81,18 @@ class K0sDatastore(Datastore):
             if self._disk.state().service == _SERVICE:
                 await self._supervisor.stop(_SERVICE)
 
-    async def set_aside(self) -> None:
-        await self.stop_api()
-        state = self._disk.state()
-        if state.service == _SERVICE:
-            self._disk.remove(TOKENS)
-            self._retire(f"{state.data_directory}/etcd")
-
-    async def check(self, snapshot: Snapshot) -> None:
+    async def check(self, snapshot: Snapshot, plan: NodePlan, size: int = 0) -> None:
         check_restorable(snapshot, "k0s", None)
         check_restorable(snapshot, "k0s", await program_version(self._program()))
+        launch = await finish_in_thread(self._prepare, plan)  # k0s was found, so this installs nothing
+        if not launch.spec.has_etcd:
+            raise ExternalDatastoreError(_STORAGE)
+        check_restore_space(self._disk.path(launch.data_directory), _COPIES * size)
 
     async def restore(self, directory: Path, snapshot: Snapshot, plan: NodePlan) -> NodePlan:
         check_restorable(snapshot, "k0s", None)
         launch = await finish_in_thread(self._prepare, plan)
-        if not launch.spec.has_etcd:
-            raise ExternalDatastoreError(_STORAGE)
-        await self.check(snapshot)
+        await self.check(snapshot, plan)
         files = await SnapshotFiles.verified(directory, snapshot)
         work = self._disk.path(f"{launch.data_directory}/kairos-restore")
         async with self._changing:
@@ -120,7 +117,7 @@ class K0sDatastore(Datastore):
     async def _create_data(self, files: SnapshotFiles, launch: Launch, work: Path) -> None:
         """Stop k0s, and run it to restore etcd's data into `work/data`. After a failure, restart k0s unchanged."""
         await finish_in_thread(shutil.rmtree, work, ignore_errors=True)
-        files.check_space(work, copies=4)
+        files.check_space(work, _COPIES)
         await finish_in_thread(work.parent.mkdir, mode=0o755, parents=True, exist_ok=True)
         await files.export_data(work / "etcd-snapshot.db")
         path = argument_value(launch.arguments, "config") or CONFIG

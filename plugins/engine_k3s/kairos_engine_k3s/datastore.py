@@ -23,6 +23,7 @@ from kairos_core import (
     Supervisor,
     argument_value,
     check_restorable,
+    check_restore_space,
     datastore_errors,
     finish_in_thread,
     version_numbers,
@@ -43,6 +44,7 @@ CONVERTS_SINCE = (1, 22, 2)
 REPLAY_TIMEOUT = 45.0
 """Seconds that etcd gets to apply its log before a final snapshot. Without a quorum, all of this time passes."""
 
+_COPIES = 4  # of the data, on the disk at the same time during a restore
 _NODE_PASSWORD = "etc/rancher/node/password"  # noqa: S105 - a path
 _AGENT_PASSWORD = "agent-token"  # noqa: S105 - a file name
 _log = logging.getLogger(__name__)
@@ -92,26 +94,18 @@ class K3sDatastore(Datastore):
             if self._disk.state().service == "k3s":
                 await self._parts.supervisor.stop("k3s")
 
-    async def set_aside(self) -> None:
-        await self.stop_api()
-        async with self._parts.changing:
-            await self._recover()
-            data = self._disk.state().data_directory
-            if data and ServerDirectory(self._disk, data).kind:
-                with datastore_errors("move the data of k3s aside"):
-                    async with ServerDirectory(self._disk, data).replacement():
-                        pass
-
-    async def check(self, snapshot: Snapshot) -> None:
+    async def check(self, snapshot: Snapshot, plan: NodePlan, size: int = 0) -> None:
+        launch = self._parts.launch_of(plan)
+        _check_is_ours(launch)
         program, install = find_program(self._disk.root), self._parts.settings.install
         wanted = self._parts.installer.upgrader.ordered or install.version
         check_restorable(snapshot, "k3s", wanted or (await program_version(program) if program else None))
         if program is None and install.source is None and not install.is_download:
             raise EngineError(MISSING)
+        check_restore_space(self._disk.path(launch.data_directory), _COPIES * size)
 
     async def restore(self, directory: Path, snapshot: Snapshot, plan: NodePlan) -> NodePlan:
-        _check_is_ours(self._parts.launch_of(plan))
-        await self.check(snapshot)
+        await self.check(snapshot, plan)
         files = await SnapshotFiles.verified(directory, snapshot)
         async with self._parts.changing:
             version = await program_version(await self._parts.installer.provide_program())
@@ -123,7 +117,7 @@ class K3sDatastore(Datastore):
                 launch = self._parts.launch_of(plan)
                 if files.kind == "sqlite" and launch.has_etcd:
                     _check_converts(version)
-                files.check_space(self._disk.path(launch.data_directory), copies=4)
+                files.check_space(self._disk.path(launch.data_directory), _COPIES)
                 await self._replace(files, snapshot, launch)
                 if snapshot.node_name == _node_name(launch):  # the cluster knows this name by the old password
                     await finish_in_thread(files.export_keys, self._disk.root, [_NODE_PASSWORD])

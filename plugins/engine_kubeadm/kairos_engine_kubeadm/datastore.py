@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
@@ -18,13 +17,14 @@ from kairos_core import (
     SnapshotFiles,
     Supervisor,
     check_restorable,
+    check_restore_space,
     datastore_errors,
     load_yaml_documents,
 )
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.bootstrap import Bootstrap, kubeadm_version
 from kairos_engine_kubeadm.control_plane import stop_control_plane
-from kairos_engine_kubeadm.etcd_restore import EtcdRestore
+from kairos_engine_kubeadm.etcd_restore import COPIES, EtcdRestore
 from kairos_engine_kubeadm.membership import Membership
 from kairos_engine_kubeadm.programs import PROGRAMS, require
 from kairos_engine_kubeadm.reconciler import Reconciler
@@ -39,7 +39,6 @@ KEYS = (
 """The files in /etc/kubernetes/pki that all masters share. kubeadm issues the other certificates from them."""
 
 _TOKEN = "token.json"  # noqa: S105 - a file name
-_log = logging.getLogger(__name__)
 
 
 class KubeadmDatastore(Datastore):
@@ -70,24 +69,19 @@ class KubeadmDatastore(Datastore):
             await self._stop_work()
             await stop_control_plane(self._disk, self._supervisor)
 
-    async def set_aside(self) -> None:
-        await self.stop_api()
-        record = self._bootstrap.record()
-        if record is not None and record.is_master and (kept := self._disk.retire(self._member)):
-            _log.warning("the etcd data of this machine's previous control plane is kept in %s", kept)
-
-    async def check(self, snapshot: Snapshot) -> None:
+    async def check(self, snapshot: Snapshot, plan: NodePlan, size: int = 0) -> None:
+        if plan.datastore is not None:
+            raise ExternalDatastoreError
+        if plan.attachment.node_ip is None or ":" in plan.attachment.node_ip:
+            raise EngineError("this machine has no IPv4 address, which the kubeadm engine needs. Turn on the VPN.")
         check_restorable(snapshot, "kubeadm", None)
+        check_restore_space(self._disk.path(self._settings.etcd_directory), COPIES * size)
         programs = {name: require(name, self._disk.root) for name in PROGRAMS}
         check_restorable(snapshot, "kubeadm", await kubeadm_version(programs["kubeadm"]))
         self._bootstrap.check_is_ours()
 
     async def restore(self, directory: Path, snapshot: Snapshot, plan: NodePlan) -> NodePlan:
-        if plan.datastore is not None:
-            raise ExternalDatastoreError
-        if plan.attachment.node_ip is None or ":" in plan.attachment.node_ip:
-            raise EngineError("this machine has no IPv4 address, which the kubeadm engine needs. Turn on the VPN.")
-        await self.check(snapshot)
+        await self.check(snapshot, plan)
         files, etcd = await SnapshotFiles.verified(directory, snapshot), EtcdRestore(self._disk, self._settings, plan)
         try:
             with datastore_errors("restore this backup"):

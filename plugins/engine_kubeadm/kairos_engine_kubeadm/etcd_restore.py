@@ -30,6 +30,9 @@ from kairos_engine_kubeadm.settings import KubeadmSettings
 TIMEOUT = 600.0
 """Seconds for the kubelet to start the pod, and for the pod to write the data."""
 
+COPIES = 2
+"""Copies of the data that are on etcd's disk at the same time during a restore."""
+
 MANIFEST = f"{paths.STATIC_PODS}/kairos-etcd-restore.yaml"
 _ETCD_MANIFEST = f"{paths.STATIC_PODS}/etcd.yaml"
 _ETCDUTL_SINCE = (3, 6)  # etcdctl can restore until then, and older images may lack etcdutl
@@ -47,7 +50,7 @@ class EtcdRestore:
     async def stage(self, files: SnapshotFiles) -> None:
         """Copy the snapshot to etcd's disk. The existing data is not touched."""
         await self.clean()
-        files.check_space(self._disk.path(self._directory), copies=2)
+        files.check_space(self._disk.path(self._directory), COPIES)
         self._tool = "etcdutl" if await files.etcd_version() >= _ETCDUTL_SINCE else "etcdctl"
         await files.export_data(self._disk.path(f"{self._directory}/snapshot.db"))
 

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
-from kairos_core import EngineState, Finding, Job, JobHost, Metric, NodePlan, PeerService, Stream
+from kairos_core import EngineState, Finding, Job, JobHost, Metric, NodePlan, PeerService, Role, Severity, Stream
 from kairos_fleet.errors import FleetError
 from kairos_fleet.settings import NAME, BackupSettings, FleetSettings
 
@@ -17,6 +17,13 @@ if TYPE_CHECKING:
 
 LONGEST_WAIT = 10
 """Seconds after the election at which the job starts, even if Kubernetes is still starting and needs the CPU."""
+
+_NO_BACKUPS = Finding(
+    "backup",
+    Severity.NOTE,
+    "Kairos takes no backups of this cluster, because automatic roles are off",
+    "back up the datastore with the tools of your Kubernetes. To hide this note, set p2p.backup.enable to false",
+)
 
 
 class FleetJob(Job):
@@ -67,19 +74,28 @@ class FleetJob(Job):
             yield
 
     def examine(self) -> Sequence[Finding]:
+        notes = (_NO_BACKUPS,) if self._lacks_backups() else ()
         if (fleet := self._fleet) is None:
-            return ()
-        local = (*fleet.turns.examine(), *fleet.renewal.examine())
+            return notes
+        local = (*fleet.turns.examine(), *fleet.renewal.examine(), *notes)
         return (*fleet.inventory.examine(), *fleet.backups.health().findings(), *fleet.rollouts.examine(), *local)
 
     def facts(self) -> Mapping[str, str]:
+        notes = {"backup": "none, because automatic roles are off"} if self._lacks_backups() else {}
         if (fleet := self._fleet) is None:
-            return {}
-        local = {**fleet.renewal.facts(), **fleet.turns.facts()}
+            return notes
+        local = {**fleet.renewal.facts(), **fleet.turns.facts(), **notes}
         return {**fleet.inventory.facts(), **fleet.backups.health().facts(), **fleet.rollouts.facts(), **local}
 
     def metrics(self) -> Sequence[Metric]:
         return (*self._fleet.backups.health().metrics(), *self._fleet.renewal.metrics()) if self._fleet else ()
+
+    def _lacks_backups(self) -> bool:
+        """Return True if this node runs Kubernetes outside an elected cluster, where no master takes backups."""
+        host = self._host
+        if host is None or host.has_automatic_roles or not self._backup.enable:
+            return False
+        return host.cluster is None and host.me.role not in (None, Role.NONE)
 
 
 async def fleet_of(node: JobHost | Control) -> Fleet:

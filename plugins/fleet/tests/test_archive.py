@@ -131,3 +131,17 @@ def test_a_large_snapshot_is_packed_and_read_in_little_memory(files: Path) -> No
         assert tracemalloc.get_traced_memory()[1] < 3_000_000
     finally:
         tracemalloc.stop()
+
+
+@pytest.mark.parametrize("kind", [tarfile.XHDTYPE, tarfile.XGLTYPE, tarfile.GNUTYPE_LONGNAME, tarfile.GNUTYPE_LONGLINK])
+def test_a_large_tar_extension_header_is_refused_without_reading_it(tmp_path: Path, kind: bytes) -> None:
+    header, key = archive._header("extension", 20_000_000, 0), pyrage.x25519.Identity.generate()
+    header.type = kind
+    content = gzip.compress(header.tobuf() + bytes(header.size), 1)
+    (tmp_path / "a.age").write_bytes(pyrage.encrypt(content, [key.to_public()]))
+    tracemalloc.start()
+    try:
+        assert "damaged" in refusal(tmp_path / "a.age", str(key))
+        assert tracemalloc.get_traced_memory()[1] < 3_000_000
+    finally:
+        tracemalloc.stop()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
+from dataclasses import replace
 
 import pytest
 from kairos_fleet.backup import master, packing
@@ -15,9 +16,9 @@ from kairos_fleet.job import FleetJob
 from kairos_fleet.messages import ask
 from kairos_fleet.settings import BackupSettings, FleetSettings
 
-from kairos_core import EngineError, EngineState, ExternalDatastoreError, Identity, __version__
+from kairos_core import EngineError, EngineState, ExternalDatastoreError, Identity, Role, __version__
 from kairos_testing.engines import FakeDatastore
-from kairos_testing.jobs import check_job
+from kairos_testing.jobs import FakeJobHost, check_job, running
 
 
 async def copied(network, node, record, count: int = 2) -> None:
@@ -376,3 +377,25 @@ async def test_the_version_inventory_is_updated_after_a_kubernetes_upgrade(netwo
         f"Kairos {__version__} (boss, one), unknown ({evil.peer.short}); Kubernetes v1.33.4 (boss), v1.34.0 (one)"
     )
     assert boss.published("fleet-inventory")[one.peer]["cpus"] == os.cpu_count()
+
+
+@pytest.mark.parametrize(
+    ("is_automatic", "role", "enable", "verdicts"),
+    [
+        (False, Role.MASTER, True, ["note"]),
+        (False, Role.MASTER, False, []),
+        (False, Role.NONE, True, []),
+        (True, Role.MASTER, True, []),
+    ],
+)
+async def test_the_status_notes_that_there_are_no_backups_without_automatic_roles(
+    tmp_path, is_automatic, role, enable, verdicts
+) -> None:
+    class Host(FakeJobHost):
+        has_automatic_roles, me = is_automatic, replace(FakeJobHost.me, role=role)
+
+    job = FleetJob(FleetSettings(), BackupSettings(enable=enable))
+    async with running(job, Host(tmp_path)):
+        await asyncio.sleep(0)
+        assert [finding.verdict for finding in job.examine()] == verdicts
+        assert ("backup" in job.facts()) == bool(verdicts)

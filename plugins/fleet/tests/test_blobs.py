@@ -201,3 +201,31 @@ async def test_an_invalid_request_gets_no_data(network, change) -> None:
         await messages.ask(caller, source.peer, request)
     with suppress(KairosError):
         await asyncio.gather(*network.streams)  # raises any other exception of the service
+
+
+async def test_a_slow_peer_loses_its_turn_even_after_a_hash_mismatch(network, monkeypatch) -> None:
+    async def trickle(stream, request):
+        await messages.send(stream, {"state": "complete"})
+        if request["offset"]:
+            return await stream.send(DATA[request["offset"] :])
+        await asyncio.sleep(0.6)
+        await stream.send(bytes(CHUNK))
+        return await asyncio.Future()
+
+    monkeypatch.setattr(transfer, "SOURCE_TURN", 0.25)
+    slow, honest, target = [await network.add(name) for name in ("slow", "honest", "target")]
+    blob, slow.fleet.handlers["blob"] = honest.put(DATA), trickle
+    target.store.directory.mkdir(parents=True, exist_ok=True)
+    await target.store.append(blob, bytes(8 * CHUNK))
+    async with asyncio.timeout(messages.TIMEOUT - 1):
+        assert (await target.blobs.fetch(blob, [slow.peer, honest.peer])).read_bytes() == DATA
+
+
+async def test_a_peer_that_sent_a_whole_wrong_file_in_several_turns_is_not_asked_again(network, monkeypatch) -> None:
+    monkeypatch.setattr(transfer, "SOURCE_TURN", 0)
+    liar, honest, target = [await network.add(name) for name in ("liar", "honest", "target")]
+    blob, liar.tamper = liar.put(DATA), lie
+    honest.put(DATA)
+    async with asyncio.timeout(60):
+        assert (await target.blobs.fetch(blob, [liar.peer, honest.peer])).read_bytes() == DATA
+    assert network.traffic["liar", "target"] < 6 * len(DATA)

@@ -1,6 +1,9 @@
 """The node's part of a restore: which requests it accepts, and what a failed preparation leaves behind."""
 
 import asyncio
+import os
+import shutil
+from base64 import b64encode
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,8 +15,10 @@ from kairos_fleet.restore.job import RestoreJob
 from kairos_fleet.restore.old_nodes import is_node_of
 from kairos_fleet.restore.requests import PREFIX, TOPIC, Progress, Request, Task
 from kairos_fleet.restore.staging import Staging
+from kairos_fleet.restore.tasks import carry_out
 
-from kairos_core import ClusterInfo, ControlError, Member, PeerId, Snapshot
+from kairos_core import ClusterInfo, ControlError, EngineError, Member, PeerId, SecretStr, Snapshot, seal_for
+from kairos_core.datastore.files import SPARE_SPACE
 from kairos_testing.jobs import FakeJobHost, check_job, running
 
 SNAPSHOT = Snapshot(engine="k3s", version="v1.33.0", kind="sqlite", cluster_uid="uid", node_name="a")
@@ -120,3 +125,19 @@ def test_a_master_with_an_overridden_node_name_is_recognised_by_its_address() ->
     node = {"metadata": {"name": "renamed"}, "status": {"addresses": [{"address": "10.1.0.2"}]}}
     assert is_node_of(node, [Member(MASTER, "edge-2", address="10.1.0.2")])
     assert not is_node_of(node, [Member(MASTER, "edge-3", address="10.1.0.3"), Member(MASTER, "edge-4")])
+
+
+@pytest.mark.parametrize(("database", "reason"), [(None, "MiB are free"), (SecretStr("mysql://db"), "external")])
+async def test_staging_refuses_a_target_with_a_full_disk_or_an_external_database(
+    network, monkeypatch, database, reason
+) -> None:
+    (boss,) = await network.with_master()
+    record, key = await boss.backups.create()
+    task = Request(id="x", task=Task.STAGE, node="", generation=1, digest=record.blob.digest, size=record.blob.size)
+    sealed = seal_for(boss.peer, key.encode(), task.context, os.urandom(32))
+    usage, staging = shutil.disk_usage("/")._replace(free=SPARE_SPACE), Staging(boss.state_directory)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    monkeypatch.setattr(type(boss), "master_plan", replace(boss.master_plan, datastore=database))
+    with pytest.raises(EngineError, match=reason):
+        await carry_out(replace(task, sealed_key=b64encode(sealed).decode()), boss, staging)
+    assert not staging.staged

@@ -38,8 +38,17 @@ COMPRESSION = 1
 """The gzip level. Higher levels take several times as long on the master, and save little."""
 
 _BUFFER = 1 << 16
-_MEMBER = re.compile(r"snapshot/(?!\.\.?$)([\w.-]{1,200})", re.ASCII)
+_MEMBER = re.compile(r"snapshot/(?!\.\.?$)([\w.-]{1,91})", re.ASCII)  # a tar header holds 100 characters
 _DAMAGED = "the backup is truncated or damaged. Use another copy or another backup: kairos backup list"
+
+
+class _RegularFile(tarfile.TarInfo):
+    """Refuses all other tar headers before `tarfile` processes them: it reads extension headers without a limit."""
+
+    def _proc_member(self, tar: tarfile.TarFile) -> Any:  # the method that tarfile provides for subclasses
+        if self.type != tarfile.REGTYPE or self.size < 0:
+            raise ValueError("not a regular file")
+        return super()._proc_member(tar)  # type: ignore[misc]
 
 
 def pack(directory: Path, output: Path, public_key: bytes, manifest: dict[str, Any]) -> str:
@@ -52,7 +61,10 @@ def pack(directory: Path, output: Path, public_key: bytes, manifest: dict[str, A
         files = {f"snapshot/{path.name}": path for path in sorted(directory.iterdir())}
         size = sum(path.stat().st_size for path in files.values())
         text = json.dumps({"format": 1, **manifest, "size": size, "key": str(key)}, indent=2).encode()
-        with gzip.open(pipe, "wb", COMPRESSION) as packed, tarfile.open(fileobj=packed, mode="w|") as tar:
+        with (
+            gzip.open(pipe, "wb", COMPRESSION) as packed,
+            tarfile.open(fileobj=packed, mode="w|", format=tarfile.GNU_FORMAT) as tar,  # any size fits in one header
+        ):
             tar.addfile(_header(MANIFEST, len(text), manifest["time"]), io.BytesIO(text))
             for name, path in files.items():
                 with path.open("rb") as file:
@@ -108,7 +120,7 @@ def _read(path: Path, keys: Sequence[str], directory: Path | None) -> dict[str, 
 
     with _produced(produce) as pipe:
         try:
-            with gzip.open(pipe) as unpacked, tarfile.open(fileobj=unpacked, mode="r|") as tar:
+            with gzip.open(pipe) as unpacked, tarfile.open(fileobj=unpacked, mode="r|", tarinfo=_RegularFile) as tar:
                 manifest = _extract(tar, directory)
                 unpacked.read(1 << 20)  # gzip verifies its checksum at the end
         except (tarfile.TarError, gzip.BadGzipFile, zlib.error, EOFError, ValueError, RecursionError):
@@ -126,7 +138,7 @@ def _explain(reason: str) -> str:
 def _extract(tar: tarfile.TarFile, directory: Path | None) -> dict[str, Any]:
     """Read all members of the archive, and return the manifest. Raises ValueError for anything unexpected."""
     first = tar.next()
-    if first is None or first.name != MANIFEST or not first.isreg() or first.size > MAX_MANIFEST:
+    if first is None or first.name != MANIFEST or first.size > MAX_MANIFEST:
         raise ValueError("no manifest")
     manifest: dict[str, Any] = json.load(tar.extractfile(first) or io.BytesIO())
     if not isinstance(manifest, dict) or any(type(manifest.get(name)) is not int for name in ("size", "time")):
@@ -140,7 +152,7 @@ def _extract(tar: tarfile.TarFile, directory: Path | None) -> dict[str, Any]:
         )
     while (member := tar.next()) is not None:
         name, left = _MEMBER.fullmatch(member.name), left - member.size
-        if name is None or name[1] in names or not member.isreg() or left < 0 or len(names) >= MAX_FILES:
+        if name is None or name[1] in names or left < 0 or len(names) >= MAX_FILES:
             raise ValueError("invalid member")
         names.add(name[1])
         if directory is not None:

@@ -51,6 +51,10 @@ class MissingError(FleetError):
         self.received = received
 
 
+class MismatchError(FleetError):
+    """The complete download did not match its hash, and was deleted."""
+
+
 class LocalError(FleetError):
     """This machine cannot store the file, so another source would not help."""
 
@@ -165,18 +169,26 @@ class Blobs:
             if first != me.peer and await self._fetch_through(download, first):
                 return
         problems, queue = [], deque(sorted(known, key=lambda peer: (not members[peer].alive, peer not in near)))
+        turn, only_sender = SOURCE_TURN, None
         while queue:
             peer, before = queue.popleft(), self.store.received(blob)
+            only_sender = peer if before == 0 or only_sender == peer else None
             try:
-                if await self._fetch_from(download, peer, time.monotonic() + SOURCE_TURN if queue else math.inf):
+                if await self._fetch_from(download, peer, time.monotonic() + turn if queue else math.inf):
                     return
                 # A source that keeps a good speed continues, so a large file does not cross to another site.
-                is_fast = self.store.received(blob) - before >= GOOD_SPEED * SOURCE_TURN
+                is_fast = self.store.received(blob) - before >= GOOD_SPEED * turn
                 queue.insert(0 if is_fast else len(queue), peer)
             except LocalError:
                 raise
             except KairosError as error:
-                problems.append(f"{safe_name(members[peer].name, peer)}: {error}")
+                if isinstance(error, MismatchError) and only_sender is None:
+                    # The wrong bytes may be another source's, so this one starts again. All turns become longer, until
+                    # an honest source can send the whole file alone.
+                    turn *= 2
+                    queue.appendleft(peer)
+                else:
+                    problems.append(f"{safe_name(members[peer].name, peer)}: {error}")
         raise FleetError(f"cannot fetch the file {blob.digest[:8]}: {'; '.join(problems) or 'no member has it'}")
 
     async def _fetch_through(self, download: Download, peer: PeerId) -> bool:
@@ -206,18 +218,14 @@ class Blobs:
             if time.monotonic() > deadline and self.store.received(blob) < blob.size:
                 raise TimeoutError
 
-        while True:
-            start = self.store.received(blob)
-            try:
-                if start < blob.size:
-                    await self._read(blob, peer, range(start, blob.size), consume)
-            except TimeoutError:
-                return False
-            if await self.store.finish(blob):
-                return True
-            if start == 0:
-                raise FleetError(MISMATCH)
-            deadline = math.inf  # the wrong bytes may be another source's, so this one must send the whole file alone
+        try:
+            if (start := self.store.received(blob)) < blob.size:
+                await self._read(blob, peer, range(start, blob.size), consume)
+        except TimeoutError:
+            return False
+        if not await self.store.finish(blob):
+            raise MismatchError(MISMATCH)
+        return True
 
     async def _read(self, blob: Blob, peer: PeerId, part: range, consume: Callable[[bytes], Awaitable[None]]) -> None:
         request = {"digest": blob.digest, "size": blob.size, "offset": part.start, "length": len(part)}

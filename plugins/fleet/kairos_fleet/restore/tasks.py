@@ -37,8 +37,9 @@ async def _stage(request: Request, host: JobHost, staging: Staging) -> None:
     except (ProtocolError, ValueError):
         raise ControlError("the request is damaged, or is meant for another machine") from None
     file = await (await fleet_of(host)).backups.fetch(blob, sources)
-    snapshot = await unpack(file, key, staging.directory(request.id))
-    await datastore.check(snapshot)
+    directory = staging.directory(request.id)
+    snapshot = await unpack(file, key, directory)
+    await datastore.check(snapshot, host.master_plan, sum(path.stat().st_size for path in directory.iterdir()))
     await staging.commit(request.id, snapshot)
 
 
