@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-TURN_TIMEOUT = 1200.0
+TURN_TIMEOUT = 2100.0
 """Seconds that workers may take for a turn, including a reboot and going back. Then the rollout halts."""
 
 DOWN_AFTER = 60.0
