@@ -1,4 +1,4 @@
-"""Three real kubeadm masters whose certificates are about to expire, and which then get a misspelt flag."""
+"""Real kubeadm masters whose certificates are about to expire, and which then get a misspelt flag."""
 
 import asyncio
 import base64
@@ -57,9 +57,10 @@ async def restart_agents(agents: list[Agent]) -> None:
     await asyncio.gather(*(agent.start() for agent in agents))
 
 
-async def test_masters_renew_their_certificates_in_turns_and_survive_a_misspelt_flag(forks):
+@pytest.mark.parametrize(("nodes", "masters"), [(2, 1), (3, 3)], ids=["one-master", "three-masters"])
+async def test_masters_renew_their_certificates_in_turns_and_survive_a_misspelt_flag(forks, nodes, masters):
     """One cluster serves both steps, since forming it takes most of the time."""
-    async with cluster_of(forks, 3, masters=3, p2p=NO_VPN) as cluster:
+    async with cluster_of(forks, nodes, masters=masters, p2p=NO_VPN) as cluster:
         await check_renewal(cluster)
         await check_misspelt_flag(cluster)
 
@@ -80,7 +81,7 @@ async def check_renewal(cluster: Cluster) -> None:
             assert log.count("renewing the certificates") <= renewed + 1, "two masters renew at the same time"
             assert "cannot renew" not in log
             note = ("annotate", "--overwrite", "--request-timeout=5s", "namespace", "default", f"write={writes}")
-            await eventually(lambda note=note: cluster.kubectl.run(*note), 30)
+            await eventually(lambda note=note: cluster.kubectl.run(*note), 30 if len(masters) > 1 else TIMEOUT)
             await asyncio.sleep(2)
 
     for master, before in zip(masters, processes, strict=True):
@@ -92,7 +93,8 @@ async def check_renewal(cluster: Cluster) -> None:
         assert len(after) == 4
         assert not after & before, "a process still has its old certificate"
     kubeconfig = await eventually(lambda: handed_out(cluster, is_new=True), TIMEOUT)
-    assert len(await eventually(Kubectl.with_kubeconfig(cluster.laptop, kubeconfig).nodes, TIMEOUT)) == 3
+    nodes = await eventually(Kubectl.with_kubeconfig(cluster.laptop, kubeconfig).nodes, TIMEOUT)
+    assert len(nodes) == len(cluster.agents)
     await until(masters, lambda seen: "Kubernetes certificates" not in str(seen), TIMEOUT, "no warning")
     assert await cluster.workload.pods() == pods
 
@@ -107,7 +109,7 @@ async def check_misspelt_flag(cluster: Cluster) -> None:
 
     def has_stopped(seen):
         waiting = [each for each in seen if "did not start" in each["facts"].get("restart", "")]
-        return len(waiting) == 2 and are_ready(seen) and all("--max-pod" in str(each) for each in seen)
+        return len(waiting) == len(seen) - 1 and are_ready(seen) and all("--max-pod" in str(each) for each in seen)
 
     await until(masters, has_stopped, TIMEOUT, "one master goes back, and the others wait")
     await cluster.until_working()
