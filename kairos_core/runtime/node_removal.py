@@ -108,6 +108,8 @@ class NodeRemovalDriver:
         logger.log(logging.DEBUG if each.is_revoked else logging.INFO, "removing %s from the cluster", each.node_name)
         try:
             await self._engine.expel(each.node_name)
+            if not each.is_revoked:
+                await self._delete_remaining_pods(each.node_name)
         except EngineError as error:
             reason = str(error)
         except Exception as error:  # a plugin bug must not stop the node
@@ -117,3 +119,15 @@ class NodeRemovalDriver:
             return RemovalStatus(is_done=True, stopped=each.stopped)
         logger.error("%s", reason)
         return RemovalStatus(is_done=False, message=shortened(reason))
+
+    async def _delete_remaining_pods(self, node_name: str) -> None:
+        """Delete the pods that a drain skips, such as those of DaemonSets. After a failure, Kubernetes does it later.
+
+        A machine that rejoins before then may get another pod subnet, and these pods would keep unreachable addresses.
+        """
+        from kairos_core.kubernetes.node_pods import NodePods  # noqa: PLC0415 - few networks ever need it
+
+        if self.kubeconfig is not None:
+            pods = NodePods(self.kubeconfig.get_secret_value(), node_name)
+            with suppress(EngineError):  # pods with finalizers are left to their controllers
+                await pods.delete([pod for pod in await pods.list() if not pod["metadata"].get("finalizers")])

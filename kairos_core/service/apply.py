@@ -21,12 +21,14 @@ class WantedService:
     The service reads the files in `read_at_start` only when it starts; changes to those in `read_later` need no
     restart. `has_news` forces a restart even if no file has changed. `compared`, if given, is used instead of
     `read_at_start` to decide on a restart: the same files, without the parts that vary on their own.
+    `removed_at_restart` lists files that the service writes at each start, and that must not remain from its last run.
     """
 
     name: str
     read_at_start: tuple[File, ...]
     read_later: tuple[File, ...] = ()
     compared: tuple[File, ...] | None = None
+    removed_at_restart: tuple[str, ...] = ()
     has_news: bool = False
     data_directory: str
     kubeconfig: str = ""
@@ -63,6 +65,8 @@ async def converge_service(supervisor: Supervisor, disk: Disk, wanted: WantedSer
     if before.service == wanted.name and is_current and not wanted.has_news:
         await supervisor.start(wanted.name)
     else:
+        for name in wanted.removed_at_restart:
+            await asyncio.to_thread(disk.remove, name)
         await supervisor.restart(wanted.name)
     if before.running != digest:
         await asyncio.to_thread(disk.remember, running=digest)

@@ -123,6 +123,19 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
         yield kubeconfig
 
 
+async def test_the_pods_that_a_drain_skips_are_deleted_with_their_node(
+    cluster: str, remover: NodeRemovalDriver, reported
+) -> None:
+    objects = ClusterObjects(cluster, "test")
+    for name, node, finalizers in (("skipped", FIRST, []), ("held", FIRST, ["a.b/c"]), ("other", SECOND, [])):
+        metadata = {"name": name, "namespace": "default", "finalizers": finalizers}
+        await objects.apply({"kind": "Pod", "metadata": metadata, "spec": {"nodeName": node.node_name}})
+    remover.kubeconfig = SecretStr(cluster)
+    remover.want((FIRST,))
+    assert await reported.get() == (FIRST, RemovalStatus(is_done=True))
+    assert {pod["metadata"]["name"] for pod in await objects.list("Pod")} == {"held", "other"}
+
+
 async def test_the_secrets_of_a_revoked_node_are_reported_before_it_is_drained(
     cluster: str, remover: NodeRemovalDriver, reported
 ) -> None:

@@ -52,7 +52,7 @@ from kairos_engine_k3s.certificates import CERTIFICATES
 from kairos_engine_k3s.config_checks import advise
 from kairos_engine_k3s.configuration import read_configuration
 from kairos_engine_k3s.dual_stack import stable_ipv6
-from kairos_engine_k3s.flannel import pod_networks
+from kairos_engine_k3s.flannel import pod_networks, stale_files
 from kairos_engine_k3s.health import HealthChecker
 from kairos_engine_k3s.installer import Installer
 from kairos_engine_k3s.launch import (
@@ -140,6 +140,7 @@ class K3sEngine(Engine):
                 read_at_start=self._supervisor.files(launch.definition, program),
                 read_later=(*launch.manifests, *emptied, *saved),
                 compared=self._supervisor.files(launch.lasting, program),
+                removed_at_restart=await asyncio.to_thread(stale_files, self._disk, launch),
                 has_news=has_news,
                 data_directory=launch.data_directory,
                 kubeconfig=launch.kubeconfig if launch.is_server else "",

@@ -43,6 +43,17 @@ def pod_networks(disk: Disk, launch: Launch) -> PodNetworks | None:
     return parse_subnets(text, interface) if text else None
 
 
+def stale_files(disk: Disk, launch: Launch) -> tuple[str, ...]:
+    """Return the files to delete before k3s restarts: the subnet file, if k3s' own flannel will write it again.
+
+    A Node that was deleted may get another pod subnet when it registers again. The kubelet starts pods before flannel
+    updates the file, so they would get unreachable addresses. Without the file, the CNI plugin fails and is retried.
+    """
+    flags = replace(launch, configured=(*launch.of_masters, *launch.configured))
+    is_off = argument_value(flags.effective, "flannel-backend") == "none" or flags.is_on("no-flannel")
+    return (SUBNETS,) if not is_off and _read(disk, f"{launch.data_directory}/{BACKEND}") else ()
+
+
 def carrier_of(launch: Launch, attachment: Attachment) -> str:
     """Describe the path of pod traffic to other nodes. Return "" if the VPN cannot route pods, or none run here."""
     if not attachment.carries_pods or not launch.runs_node:

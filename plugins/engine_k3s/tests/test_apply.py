@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 from kairos_engine_k3s import K3sEngine, ServerSettings
 from kairos_engine_k3s.binary import PROGRAM
-from kairos_engine_k3s.launch import HOME
+from kairos_engine_k3s.flannel import BACKEND, SUBNETS
+from kairos_engine_k3s.launch import DATA_DIRECTORY, HOME
 
-from kairos_core import Attachment, Disk, EngineError, NodePlan, Role, SecretStr
+from kairos_core import Attachment, Disk, EngineError, File, Join, NodePlan, Role, SecretStr
 from kairos_testing.supervisors import FakeSupervisor
 
 OLD, NEW = "v1.30.8+k3s1", "v1.31.4+k3s1"
@@ -105,3 +106,27 @@ async def test_removing_the_engine_deletes_a_partial_download(tmp_path: Path) ->
     k3s, _ = engine(tmp_path)
     await k3s.remove()
     assert list(part.parent.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("flags", "has_run_flannel", "is_kept"),
+    [((), True, False), ((), False, True), (("--flannel-backend=none",), True, True)],
+)
+async def test_a_former_master_rejoins_without_its_old_pod_subnet_unless_another_flannel_wrote_it(
+    source: Path, tmp_path: Path, flags: tuple[str, ...], has_run_flannel: bool, is_kept: bool
+) -> None:
+    release(source, NEW)
+    disk, settings = (
+        Disk(HOME, tmp_path / "root"),
+        ServerSettings.checked({"install": {"source": source}, "args": flags}),
+    )
+    k3s = K3sEngine(settings, root=disk.root, supervisor=FakeSupervisor())
+    await k3s.apply(PLAN)
+    disk.write(File(SUBNETS, "FLANNEL_SUBNET=10.42.2.1/24\n"))
+    if has_run_flannel:
+        disk.write(File(f"{DATA_DIRECTORY}/{BACKEND}", "{}"))
+    await k3s.apply(PLAN)
+    assert disk.path(SUBNETS).exists()  # k3s keeps running, so it would not write the file again
+    join = Join("https://127.0.0.2:6443", SecretStr("the-token"))
+    await k3s.apply(NodePlan(Role.WORKER, "a", PLAN.attachment, join=join))
+    assert disk.path(SUBNETS).exists() == is_kept
