@@ -6,6 +6,7 @@ Source: kubernetes.io, tasks/administer-cluster/kubeadm/kubeadm-upgrade.
 from __future__ import annotations
 
 import asyncio
+import logging
 import re
 import shutil
 import time
@@ -24,12 +25,17 @@ from kairos_core import (
 )
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.bootstrap import Bootstrap
-from kairos_engine_kubeadm.programs import find, require, run_kubeadm
+from kairos_engine_kubeadm.programs import find, kubectl_command, require, run_kubeadm
 from kairos_engine_kubeadm.settings import KubeadmSettings
 
 API_TIMEOUT, POLL = 120.0, 1.0
 """Seconds to wait for an expected answer of the API server, and between two requests."""
 
+STATIC_POD_RESTART = 10.0
+"""Seconds in which a new kubelet may restart the API server once more. The master must not count as done before."""
+
+_log = logging.getLogger(__name__)
+_ANYTHING = re.compile(".*", re.DOTALL)
 _RELEASE = re.compile(r"v?(\d+\.\d+\.\d+)")
 _VERSION = re.compile(r"v\d+\.\d+\.\d+\S*")
 _VERSION_ARGUMENTS = {
@@ -80,8 +86,7 @@ class KubeadmUpgrader(BinaryUpgrader):
             "--output=jsonpath={.data.ClusterConfiguration}",
         )
         current = (await self._wait_for(_CLUSTER_VERSION, "cannot read the cluster's configuration", *query))[1]
-        record = Bootstrap(self.disk, self._settings).record()
-        is_master = record is not None and record.is_master
+        is_master = self._is_master()
         if not is_master and (version_numbers(version) or ())[:2] < (version_numbers(current) or ())[:2]:
             return  # a worker is going back, and its old kubeadm does not support this cluster
         verb = "apply" if is_master and current != version else "node"
@@ -96,15 +101,42 @@ class KubeadmUpgrader(BinaryUpgrader):
         """Wait until the new kubelet has reported. Until then, the Node keeps the old kubelet's Ready condition."""
         query = (f"node/{self._node_name()}", "--output=jsonpath={.status.nodeInfo.kubeletVersion}")
         await self._wait_for(re.compile(rf"^{re.escape(version)}$"), f"the kubelet {version} has not started", *query)
+        if self._is_master():
+            await asyncio.sleep(STATIC_POD_RESTART)
+            try:
+                await self._restart_proxy()
+            except EngineError as error:
+                _log.warning("Services may use outdated endpoints on this node for two minutes: %s", error)
+
+    async def _restart_proxy(self) -> None:
+        """Replace this master's kube-proxy pod, if it has one. Its rules stay in the kernel meanwhile.
+
+        After the restarts of the local API server, kube-proxy backs off for a minute or more. It would miss the drain
+        of the next node, and keep sending requests to the evicted pods.
+        """
+        node = f"--field-selector=spec.nodeName={self._node_name()}"
+        pods = ("pods", "--namespace=kube-system", "--selector=k8s-app=kube-proxy", node)
+        names = (await self._wait_for(_ANYTHING, "cannot list the pods", *pods, "--output=name", is_admin=True))[0]
+        if names.strip():
+            await run_program(*kubectl_command(self.disk), "delete", "--namespace=kube-system", *names.split())
+            is_ready = "--output=jsonpath={.items[*].status.containerStatuses[*].ready}"
+            await self._wait_for(re.compile("true"), "kube-proxy has not started", *pods, is_ready, is_admin=True)
+
+    def _is_master(self) -> bool:
+        record = Bootstrap(self.disk, self._settings).record()
+        return record is not None and record.is_master
 
     def remove(self) -> None:
         if self.ordered:  # kubeadm leaves a copy of etcd's data there
             shutil.rmtree(self.disk.path("/etc/kubernetes/tmp"), ignore_errors=True)
         super().remove()
 
-    async def _wait_for(self, expected: re.Pattern[str], problem: str, *query: str) -> re.Match[str]:
-        """Repeat `kubectl get` with the kubelet's credentials until its output matches."""
-        options = (f"--kubeconfig={self.disk.path(paths.KUBELET_KUBECONFIG)}", "--request-timeout=10s")
+    async def _wait_for(
+        self, expected: re.Pattern[str], problem: str, *query: str, is_admin: bool = False
+    ) -> re.Match[str]:
+        """Repeat `kubectl get` until its output matches, with the kubelet's credentials unless `is_admin`."""
+        kubeconfig = self.disk.path(paths.ADMIN_KUBECONFIG if is_admin else paths.KUBELET_KUBECONFIG)
+        options = (f"--kubeconfig={kubeconfig}", "--request-timeout=10s")
         command = ("env", "NO_PROXY=*", require("kubectl", self.disk.root), *options, "get", *query)
         deadline = time.monotonic() + API_TIMEOUT
         while True:
