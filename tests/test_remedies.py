@@ -16,17 +16,17 @@ COMMAND = re.compile(
     r"(?= |$))"
 )
 
-_HOST = "test_doctor_remedies.py::test_a_command_for_the_host_clears_its_finding"
-_AGENT = "test_doctor_remedies.py::test_the_commands_for_the_agent_and_the_engine_clear_their_findings"
-_FIREWALLS = "test_doctor_firewalls.py::test_the_advice_opens_the_ports_and_the_forwarding_of_a_subnet_router"
+_HOST = "test_doctor_remedies.py::test_the_command_that_doctor_suggests_fixes_each_host_problem"
+_AGENT = "test_doctor_remedies.py::test_doctor_advice_starts_a_stopped_agent_and_stopped_kubernetes"
+_FIREWALLS = "test_doctor_firewalls.py::test_firewall_advice_opens_ports_and_allows_forwarding_on_a_subnet_router"
 _GENERATION = "test_generations.py::test_a_new_cluster_generation_replaces_a_permanently_lost_master"
-_SERVICES = "test_remedies_services.py::test_the_advice_for_services_and_for_a_machine_that_left_clears_the_findings"
-_IMAGE = "test_remedies_services.py::test_the_advice_for_an_upstream_image_clears_the_findings"
-_COPY = "test_remedies_services.py::test_the_advice_for_a_copied_disk_gives_the_copy_its_own_identity"
-_SHARES = "test_remedies_plugins.py::test_the_advice_for_names_and_shares_clears_the_findings"
-_BACKUPS = "test_remedies_plugins.py::test_the_advice_for_failed_backups_and_for_a_missing_copy_works"
-_RESTORE = "test_remedies_cluster.py::test_the_advice_for_an_interrupted_move_and_a_lost_master_clears_the_findings"
-_ROLLOUT = "test_rollouts.py::test_a_machine_that_fails_halts_the_rollout_until_the_operator_skips_it"
+_SERVICES = "test_remedies_services.py::test_doctor_advice_fixes_systemd_services_and_rejoins_a_machine_that_left"
+_IMAGE = "test_remedies_services.py::test_doctor_advice_fixes_the_problems_on_an_upstream_kairos_os_image"
+_COPY = "test_remedies_services.py::test_doctor_advice_gives_a_cloned_machine_its_own_identity"
+_SHARES = "test_remedies_plugins.py::test_doctor_advice_fixes_problems_with_dns_names_and_shared_services"
+_BACKUPS = "test_remedies_plugins.py::test_doctor_advice_fixes_failed_backups_and_a_missing_backup_copy"
+_RESTORE = "test_remedies_cluster.py::test_doctor_advice_fixes_an_interrupted_master_move_and_a_lost_master"
+_ROLLOUT = "test_rollouts.py::test_a_failed_machine_halts_the_rollout_until_the_operator_skips_that_machine"
 CLEARED_BY = {
     **dict.fromkeys(("chmod", "sysctl", "ip route", "ip link"), _HOST),
     **dict.fromkeys(("kairos start", "kairos engine start"), _AGENT),
@@ -40,19 +40,19 @@ CLEARED_BY = {
     **dict.fromkeys(("kairos cluster move-master", "kairos restore"), _RESTORE),
     **dict.fromkeys(("kairos rollout abort", "kairos rollout resume"), _ROLLOUT),
     "kairos backup create": _BACKUPS,
-    "kairos engine stop": "test_local_changes.py::test_the_advice_for_a_waiting_master_restarts_it_without_a_turn",
-    "kairos cluster confirm": "test_remedies_cluster.py::test_the_advice_for_two_disputed_clusters_leaves_one",
-    "kairos leave": "test_remedies_cluster.py::test_the_advice_for_a_distant_master_replaces_it",
+    "kairos engine stop": "test_local_changes.py::test_the_suggested_command_restarts_a_master_that_waits_for_other_masters",  # noqa: E501
+    "kairos cluster confirm": "test_remedies_cluster.py::test_doctor_advice_merges_two_competing_clusters_into_one",
+    "kairos leave": "test_remedies_cluster.py::test_doctor_advice_replaces_a_master_with_high_network_latency",
     "kairos ledger delete": "test_full_ledger.py::test_a_cluster_forms_and_grows_with_a_full_ledger",
-    "kairos role spare": "test_remedies_cluster.py::test_the_advice_for_a_cluster_without_a_spare_clears_the_finding",
-    "kairos rotate": "test_remedies_cluster.py::test_the_advice_for_two_rotations_and_for_a_revoked_machine_works",
+    "kairos role spare": "test_remedies_cluster.py::test_doctor_advice_marks_a_worker_as_the_replacement_for_a_lost_master",  # noqa: E501
+    "kairos rotate": "test_remedies_cluster.py::test_doctor_advice_fixes_conflicting_secret_rotations_and_a_revoked_machine",  # noqa: E501
     "kubectl delete": "test_health_summary.py::test_the_health_summary_ignores_a_deleted_worker_but_not_a_lost_master",
-    "systemctl enable": "test_remedies_services.py::test_the_advice_for_a_stopped_containerd_starts_it",
-    "useradd": "test_remedies_plugins.py::test_the_advice_for_missing_k0s_users_creates_them",
-    "ip rule": "test_doctor_networks.py::test_the_vpn_starts_next_to_wider_routes_and_the_doctor_asks_the_kernel_which_wins",  # noqa: E501
+    "systemctl enable": "test_remedies_services.py::test_doctor_advice_starts_a_stopped_containerd",
+    "useradd": "test_remedies_plugins.py::test_doctor_advice_creates_the_missing_k0s_system_users",
+    "ip rule": "test_doctor_networks.py::test_doctor_reports_whether_an_overlapping_route_overrides_the_vpn_route",
     "kairos admit": "test_secret_rotation.py::test_machines_that_require_approval_form_no_cluster_until_they_are_approved",  # noqa: E501
     "kairos operator adopt": "test_secret_rotation.py::test_a_lost_operator_key_can_be_replaced_in_a_running_cluster",
-    "kairos role set": "test_doctor_remedies.py::test_the_advice_for_a_second_forced_master_makes_it_a_worker",
+    "kairos role set": "test_doctor_remedies.py::test_the_suggested_command_demotes_a_second_manually_configured_master",  # noqa: E501
     "kairos vpn exit": "test_exit_node.py::test_a_machine_behind_nat_routes_through_a_node_that_allows_exit_traffic",
 }
 """The system test that runs each command and sees the problem go away."""

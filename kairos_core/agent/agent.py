@@ -326,7 +326,7 @@ class Node:
         return partial(run_client, self.job_host, Address(server.endpoint, server.port))
 
     async def _has_kubernetes(self) -> bool:
-        """Return True if this machine has a Kubernetes service or runs `kairos bridge`, or if the check fails."""
+        """Return whether Kubernetes is installed on this machine. Assume so for `kairos bridge` and after an error."""
         try:
             engine = self.parts.engine
             return self.kind == "operator" or (engine is not None and await engine.service() is not None)

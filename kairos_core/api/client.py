@@ -119,7 +119,9 @@ class ApiClient:
                 raise ControlError(
                     f"the agent at {endpoint} stopped sending events: {_reason(error)}. Try again."
                 ) from None
-        raise ControlError(f"the agent at {endpoint} ended the stream: it is stopping, or this client was too slow.")
+        raise ControlError(
+            f"the agent at {endpoint} ended the event stream: it is stopping, or this client was too slow."
+        )
 
     def _request(
         self, method: str, segments: tuple[str, ...], body: bytes | None = None, query: str = ""

@@ -91,8 +91,8 @@ def adopt(without: tuple[str, ...], yes: bool, api: str | None) -> None:
     left_out = {PeerId.parse(find_row(members, name, "is a member")["peer"]) for name in without}
     plan = plan_rotation(signer, left_out) if rotates else None
     click.echo(
-        "Orders to sign again with the new operator key (previous key: "
-        f"{', '.join(key.short for key in signer.book.former)}): {len(inherited)}."
+        f"The new operator key will sign the {len(inherited)} order(s) below again (previous key: "
+        f"{', '.join(key.short for key in signer.book.former)}):"
     )
     for line in sorted(f"{order.kind} {order.subject} {dict(order.body)}" for order in inherited):
         click.echo(f"  {printable(line)}")

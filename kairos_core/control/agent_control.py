@@ -110,14 +110,14 @@ class AgentControl(Control):
     async def order(self, network: str, order: Mapping[str, Any]) -> Mapping[str, Any]:
         trust, guest = self._node.trust, order.get("peer_add")
         if trust and isinstance(guest, Mapping) and not trust.approvals.guest(guest.get("name"), guest.get("key")):
-            raise ControlError(f"a guest {NEEDS_ORDER} kairos vpn peer add")
+            raise ControlError(f"adding a VPN guest {NEEDS_ORDER} kairos vpn peer add")
         try:
             answer = await self._network(network).order(order)
             await self._driver.saved()
         except NetworkError as error:
             raise ControlError(str(error)) from error
         except StoreError as error:
-            raise StoreError(f"done, but not saved on this machine yet: {error}") from error
+            raise StoreError(f"the VPN change is applied, but not saved on this machine yet: {error}") from error
         return answer
 
     def _network(self, name: str) -> Network:
@@ -295,7 +295,7 @@ class AgentControl(Control):
         except ValueError as error:
             raise ControlError(str(error)) from error
         except StoreError as error:
-            raise StoreError(f"written, but not saved on this machine yet: {error}") from error
+            raise StoreError(f"the ledger entry is written, but not saved on this machine yet: {error}") from error
 
     async def delete(self, bucket: str, key: str) -> None:
         await self.put(bucket, key, None)
@@ -307,7 +307,7 @@ class AgentControl(Control):
     async def set_role(self, peer: PeerId, role: Role | None) -> None:
         view = self._reconciler.look()
         if view.mandate is not None and view.mandate.roles.get(peer) != role:
-            raise ControlError(f"a role {NEEDS_ORDER} kairos role set {peer.short} {role or 'auto'}")
+            raise ControlError(f"changing a role {NEEDS_ORDER} kairos role set {peer.short} {role or 'auto'}")
         if view.mandate is None and peer not in view.nodes:
             raise ControlError(f"no node of this network is called {peer}. See: kairos role list")
         self._check_may_set(peer, role)
@@ -416,7 +416,9 @@ def _findings_of(name: str, provider: Network | Discovery | Job) -> Sequence[Fin
         return provider.examine()
     except Exception as error:  # a bug in a plugin must not hide the other findings
         logger.exception("the health checks of the plugin %s failed", name)
-        return [Finding(name, Severity.WRONG, f"it failed with {error!r}", "see the agent's log")]
+        return [
+            Finding(name, Severity.WRONG, f"the plugin's health check failed with {error!r}", "see the agent's log")
+        ]
 
 
 def figures(state: Mapping[str, Any]) -> dict[str, float]:

@@ -52,7 +52,7 @@ class BoltFile:
         self._file = file
         found = [meta for offset in (0, *_PAGE_SIZES) if (meta := self._meta_at(offset))]
         if not found:
-            raise ValueError("it is not an etcd database")
+            raise ValueError("the file is not an etcd database")
         self._meta = max(found, key=lambda meta: meta.transaction)
         if os.fstat(file.fileno()).st_size < self.size:
             raise ValueError("it is truncated")
@@ -70,7 +70,7 @@ class BoltFile:
                     root, _ = _BUCKET.unpack_from(entry.value)
                     yield from self._walk(self._read(root) if root else entry.value[_BUCKET.size :], set())
         except struct.error:
-            raise ValueError("a page is damaged") from None
+            raise ValueError("a page of the etcd database is damaged") from None
 
     def replace_buckets(self, buckets: Mapping[bytes, Mapping[bytes, bytes]]) -> None:
         """Replace the content of small top-level bbolt buckets. This is not atomic, so use it only on a copy."""
@@ -87,17 +87,17 @@ class BoltFile:
     def _read(self, number: int) -> bytes:
         size = self._meta.page_size
         if not 2 <= number < self._meta.pages:
-            raise ValueError(f"page {number} is missing")
+            raise ValueError(f"the etcd database is incomplete: page {number} is missing")
         page = os.pread(self._file.fileno(), size, number * size)
         found, _, _, more = _PAGE.unpack_from(page)
         if found != number or number + more >= self._meta.pages or more * size > _MAX_NODE:
-            raise ValueError(f"page {number} is damaged")
+            raise ValueError(f"the etcd database is invalid: page {number} is damaged")
         return page + os.pread(self._file.fileno(), more * size, (number + 1) * size) if more else page
 
     def _walk(self, page: bytes, branches: set[int], depth: int = 0) -> Iterator[Entry]:
         number, kind, count, _ = _PAGE.unpack_from(page)
         if kind not in (_BRANCH, _LEAF) or depth > _MAX_DEPTH or number in branches:
-            raise ValueError(f"page {number} is damaged")
+            raise ValueError(f"the etcd database is invalid: page {number} is damaged")
         for start in range(_PAGE.size, _PAGE.size + count * _LEAF_ENTRY.size, _LEAF_ENTRY.size):
             if kind == _BRANCH:
                 branches.add(number)
@@ -106,7 +106,7 @@ class BoltFile:
             flags, offset, key_size, value_size = _LEAF_ENTRY.unpack_from(page, start)
             middle = start + offset + key_size
             if middle + value_size > len(page):
-                raise ValueError(f"page {number} is damaged")
+                raise ValueError(f"the etcd database is invalid: page {number} is damaged")
             yield Entry(page[start + offset : middle], page[middle : middle + value_size], flags)
 
 

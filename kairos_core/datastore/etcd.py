@@ -45,7 +45,7 @@ def download(context: ssl.SSLContext, target: Path, port: int = CLIENT_PORT) -> 
                         raise ValueError(f"etcd answered {line[:200].decode(errors='replace').strip()!r}")
                     file.write(base64.b64decode(json.loads(line)["result"].get("blob", "")))
         except (ConnectionError, TimeoutError, ssl.SSLError, http.client.HTTPException) as error:
-            raise ValueError(f"etcd at 127.0.0.1:{port} did not send it ({error})") from None
+            raise ValueError(f"etcd at 127.0.0.1:{port} did not send the snapshot ({error})") from None
 
 
 def copy_stopped(database: Path, target: Path) -> None:
@@ -66,7 +66,7 @@ def cluster_uid(snapshot: Path) -> str:
     with snapshot.open("rb") as file:
         size = snapshot.stat().st_size - _DIGEST
         if _digest(file, size) != file.read():
-            raise ValueError("it is truncated or altered")
+            raise ValueError("the etcd snapshot is truncated or altered")
         for entry in BoltFile(file).entries(b"key"):
             if protobuf_field(entry.value, 1) == wanted:
                 stored = protobuf_field(entry.value, 5)

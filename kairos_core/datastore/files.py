@@ -53,7 +53,7 @@ class SnapshotFiles:
         try:
             with datastore_errors("restore this backup"):
                 if snapshot.kind not in _FORMATS:
-                    raise ValueError(f"its kind of datastore, {snapshot.kind!r}, is unknown")
+                    raise ValueError(f"the backup's kind of datastore, {snapshot.kind!r}, is unknown")
                 files = cls(directory, snapshot.kind)
                 await finish_in_thread(files._verify, snapshot.cluster_uid)
         except EngineError as error:
@@ -131,7 +131,7 @@ class SnapshotFiles:
     def _begin(self) -> None:
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         if any(self._directory.iterdir()):
-            raise ValueError(f"{self._directory} is not empty")
+            raise ValueError(f"the snapshot directory {self._directory} is not empty")
         self._directory.chmod(0o700)
         _write_private(self._data, b"")
 
@@ -154,9 +154,9 @@ class SnapshotFiles:
         listed = {name: digest for digest, _, name in (line.partition("  ") for line in lines)}
         for name in sorted({self._data.name, *listed}):
             if name not in present or listed.get(name) != _sha256(present[name]):
-                raise ValueError(f"its file {name[:80]!r} is missing, truncated or altered")
+                raise ValueError(f"the backup's file {name[:80]!r} is missing, truncated or altered")
         if (found := _FORMATS[self.kind].cluster_uid(self._data)) != cluster_uid:
-            raise ValueError(f"it contains the cluster {found}, and its description names {cluster_uid}")
+            raise ValueError(f"the backup contains the cluster {found}, but its description names {cluster_uid}")
 
 
 def check_restore_space(directory: Path, size: int) -> None:
@@ -170,7 +170,7 @@ def _check_space(directory: Path, size: int) -> None:
     existing = next(path for path in (directory, *directory.parents) if path.exists())
     needed, free = size + SPARE_SPACE, shutil.disk_usage(existing).free
     if free < needed:
-        raise ValueError(f"it needs {needed >> 20} MiB in {existing}, and {free >> 20} MiB are free")
+        raise ValueError(f"the operation needs {needed >> 20} MiB in {existing}, and {free >> 20} MiB are free")
 
 
 def _write_private(path: Path, content: bytes) -> None:

@@ -31,7 +31,7 @@ def cluster_uid(snapshot: Path) -> str:
     """Read a whole snapshot, and return the UID of its cluster."""
     with _open(snapshot, "immutable=1") as connection:
         if connection.execute("PRAGMA quick_check(1)").fetchall() != [("ok",)]:
-            raise ValueError("it is truncated or altered")
+            raise ValueError("the SQLite snapshot is truncated or altered")
         query = "SELECT CAST(value AS BLOB), deleted FROM kine WHERE name = ? ORDER BY id DESC LIMIT 1"
         stored, is_deleted = connection.execute(query, (SYSTEM_NAMESPACE,)).fetchone() or (None, True)
     return uid_of(None if is_deleted else stored)

@@ -27,7 +27,7 @@ def uid_of(stored: bytes | None) -> str:
     Source: kubernetes.io, reference/using-api/api-concepts, "Kubernetes Protobuf encoding".
     """
     if not stored:
-        raise ValueError("it contains no Kubernetes cluster")
+        raise ValueError("the snapshot contains no Kubernetes cluster")
     try:
         if stored.startswith(_PROTOBUF):  # Unknown.raw, Namespace.metadata, ObjectMeta.uid
             uid = protobuf_field(protobuf_field(protobuf_field(stored[len(_PROTOBUF) :], 2), 1), 5).decode()
@@ -36,7 +36,7 @@ def uid_of(stored: bytes | None) -> str:
     except (ValueError, KeyError, TypeError):
         uid = ""
     if not (isinstance(uid, str) and uid and uid.isprintable()):
-        raise ValueError("the namespace kube-system in it is damaged or encrypted")
+        raise ValueError("the namespace kube-system in the snapshot is damaged or encrypted")
     return uid
 
 
@@ -58,4 +58,4 @@ def _varint(message: bytes, start: int) -> tuple[int, int]:
         value |= (byte & 0x7F) << 7 * index
         if byte < 0x80:
             return value, start + index + 1
-    raise ValueError("a record is damaged")
+    raise ValueError("a Kubernetes object in the snapshot is damaged")

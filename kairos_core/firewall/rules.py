@@ -102,7 +102,12 @@ def is_of_kairos(entry: Mapping[str, Any]) -> bool:
 def examine_closed(wanted: PortFilter, ruleset: Ruleset | None, *, has_nft: bool) -> Finding:
     """Return a finding on whether the rules are loaded, for a machine with `p2p.vpn.firewall` enabled."""
     if not has_nft:
-        return Finding(_CHECK, Severity.WRONG, "Kubernetes' ports are open: the nft command is missing", INSTALL_NFT)
+        return Finding(
+            _CHECK,
+            Severity.WRONG,
+            "the firewall is not loaded, so Kubernetes' ports are open: the nft command is missing",
+            INSTALL_NFT,
+        )
     if ruleset is None:
         return Finding(
             _CHECK, Severity.NOTE, "cannot check that Kubernetes' ports are closed", "run as root: kairos doctor"

@@ -115,7 +115,7 @@ def _one_cluster(it: ClusterFacts) -> Finding | None:
     if decision is not None and is_disputed(it.view, decision):
         names = it.situation.names_of([peer for peer, claim in it.view.claims.items() if claim != decision])
         message = f"a cluster other than {decision.cluster_id} is claimed by {names}; new machines join neither"
-        return Finding("one cluster", Severity.WRONG, message, f"name a machine of the right one: {CONFIRM}")
+        return Finding("one cluster", Severity.WRONG, message, f"name a machine of the cluster to keep: {CONFIRM}")
     if decision is not None:
         others = {c.cluster_id for c in it.view.claims.values()} - {decision.cluster_id}
         if others:
@@ -128,7 +128,7 @@ def _one_cluster(it: ClusterFacts) -> Finding | None:
     by_hand = sorted(it.name_of(p) for p, r in it.view.reports.items() if r.role == Role.MASTER and p in it.view.nodes)
     if not it.spec.automatic and len(by_hand) > 1:
         message = f"{len(by_hand)} masters were set by hand, each with a cluster of its own: {', '.join(by_hand)}"
-        return Finding("one cluster", Severity.WRONG, message, "set p2p.role: worker on all but one of them")
+        return Finding("one cluster", Severity.WRONG, message, "set p2p.role: worker on all but one of these masters")
     return None
 
 
@@ -144,7 +144,7 @@ def _initialiser(it: ClusterFacts) -> Finding | None:
         message = f"{name} is revoked, and had the keys of the cluster"
         return Finding("first master", verdict, message, "kairos cluster new-generation")
     if decision.init in roles.assigned(view, decision).expelled:
-        return Finding("first master", Severity.OK, f"another master has replaced {name}")
+        return Finding("first master", Severity.OK, f"another master has replaced the first master {name}")
     if node is not None and node.incarnation != decision.incarnation:
         message = f"the disk of {name}, which initialised the cluster, was replaced; it will not initialise another"
         return Finding("first master", verdict, message, f"on {name}: kairos status" if others else RESTORE)
@@ -163,7 +163,7 @@ def _pause(it: ClusterFacts) -> Finding | None:
     if it.actions.decision is None or not it.actions.decision.is_paused:
         return None
     remedy = "if that command was interrupted, run it again, or: kairos cluster move-master --cancel"
-    return Finding("pause", Severity.WRONG, "the API is paused for a move or a restore", remedy)
+    return Finding("pause", Severity.WRONG, "the Kubernetes API is paused for a master move or a restore", remedy)
 
 
 def _further_masters(it: ClusterFacts) -> Finding | None:
@@ -183,7 +183,7 @@ def _further_masters(it: ClusterFacts) -> Finding | None:
     if len(listed) < decision.masters:
         message = f"{len(listed)} of {decision.masters} additional masters are assigned"
         return Finding("further masters", Severity.NOTE, message, "start more nodes: kairos start")
-    return Finding("further masters", Severity.OK, f"all {len(listed)} are online")
+    return Finding("further masters", Severity.OK, f"all {len(listed)} additional masters are online")
 
 
 def _spares(it: ClusterFacts) -> Finding | None:
@@ -261,7 +261,9 @@ def _clock(it: ClusterFacts) -> Finding | None:
 def _plugins(it: ClusterFacts) -> Finding | None:
     broken = [f"{row.get('name', '')} ({row['reason']})" for row in it.plugins if row.get("state") == "failed"]
     if broken:
-        return Finding("plugins", Severity.WRONG, f"cannot be loaded: {'; '.join(broken)}", "kairos plugins list")
+        return Finding(
+            "plugins", Severity.WRONG, f"these plugins cannot be loaded: {'; '.join(broken)}", "kairos plugins list"
+        )
     return Finding("plugins", Severity.OK, f"{len(it.plugins)} are installed")
 
 

@@ -40,8 +40,12 @@ def examine_eras(holder: SecretRotation, visitors: Sequence[PendingMachine]) -> 
         yield Finding(SECRET, Severity.NOTE, message, "kairos rotate")
     if holder.is_inherited or orders_to_adopt(holder.book):
         message = "the operator key was replaced, and new machines cannot verify the orders of the former key"
-        yield Finding(SECRET, Severity.NOTE, message, "with the new key, against this agent: kairos operator adopt")
+        yield Finding(
+            SECRET, Severity.NOTE, message, "with the new operator key, run against this agent: kairos operator adopt"
+        )
     if visitors:
         names = ", ".join(f"{each.name} ({each.peer.short})" for each in visitors[:MAX_NAMED])
         more = f" and {len(visitors) - MAX_NAMED} more" if len(visitors) > MAX_NAMED else ""
-        yield Finding(DOOR, Severity.NOTE, f"pending approval: {names}{more}", "kairos admit NODE, if it is yours")
+        yield Finding(
+            DOOR, Severity.NOTE, f"machines pending approval: {names}{more}", "kairos admit NODE, if it is yours"
+        )

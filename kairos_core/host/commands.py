@@ -51,7 +51,7 @@ class Command:
             async with asyncio.timeout(self.timeout):
                 output, errors = await process.communicate()
         except TimeoutError:
-            raise EngineError(self._killed()) from None
+            raise EngineError(self._timeout_message()) from None
         finally:
             if process.returncode is None:
                 process.kill()
@@ -70,7 +70,7 @@ class Command:
         except OSError as error:
             raise ServiceError(self._not_started(error)) from None
         except subprocess.TimeoutExpired:
-            raise ServiceError(f"{self._killed()} Try running it manually.") from None
+            raise ServiceError(f"{self._timeout_message()} Try running it manually.") from None
         if done.returncode not in self.accept:
             failure = self._failed(done.returncode, " ".join((done.stderr or done.stdout).split()))
             raise ServiceError(f"{failure} See: {see}" if see else failure)
@@ -79,7 +79,7 @@ class Command:
     def _not_started(self, error: OSError) -> str:
         return f"cannot run '{self}': {error.strerror}. Is {self.argv[0]} installed?"
 
-    def _killed(self) -> str:
+    def _timeout_message(self) -> str:
         return f"'{self}' did not exit within {self.timeout:.0f} s and was killed."
 
     def _failed(self, code: int, output: str) -> str:

@@ -28,7 +28,7 @@ def watch(trial: Trial, agent: Init, timeout: float = TIMEOUT) -> None:
             trial.reject()
         time.sleep(POLL)
     if trial.step is TrialStep.FAILED:
-        logger.warning("undoing the change: %s", trial.reason)
+        logger.warning("undoing the change to the agent, because it failed: %s", trial.reason)
         trial.restore()
         try:
             agent.start(afresh=True)

@@ -131,7 +131,9 @@ class BinaryUpgrader(Upgrader):
         search = [os.path.realpath(each) for each in os.get_exec_path()]
         ours, theirs = os.path.realpath(BINARIES), os.path.realpath(Path(found).parent)
         if theirs in (search[: search.index(ours)] if ours in search else search):
-            raise EngineError(f"{found} would hide the new {name}. Put {BINARIES} first into the agent's PATH.")
+            raise EngineError(
+                f"the program {found} would hide the new {name}. Put {BINARIES} first in the agent's PATH."
+            )
 
     def _delete_except(self, versions: Collection[str]) -> None:
         for directory in (*self._binaries.glob("*"), *self._images.glob("*")):

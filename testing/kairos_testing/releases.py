@@ -18,7 +18,7 @@ Headers = dict[str, str | None]
 
 @dataclass
 class Releases:
-    """The server's files and faults, and the requests that it received."""
+    """The state of the fake download server: its files, the failures to simulate, and the requests it received."""
 
     files: dict[str, bytes] = field(default_factory=dict)
     redirects: dict[str, str] = field(default_factory=dict)

@@ -193,7 +193,7 @@ def test_the_client_raises_an_error_when_the_event_stream_ends(agent: ServedNode
     changes = ApiClient(agent.unix, {}).changes()
     stopper = threading.Thread(target=stop_once_watched)
     stopper.start()
-    with pytest.raises(ControlError, match="ended the stream"):
+    with pytest.raises(ControlError, match="ended the event stream"):
         next(changes)
     stopper.join()
 

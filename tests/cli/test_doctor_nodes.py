@@ -18,7 +18,9 @@ def test_without_a_plugin_the_command_names_the_plugin_to_install(monkeypatch: p
     assert (result.exit_code, "Install kairos-fleet" in result.output) == (1, True)
 
 
-def test_all_shows_only_the_problems_and_escapes_control_characters(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_for_all_nodes_shows_only_problems_and_escapes_control_characters(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     command = click.Command("nodes", callback=lambda **_: {"node-1": [HEALTHY], "node-2": [HEALTHY, HOSTILE]})
     monkeypatch.setattr(plugin_commands, "find_plugin_command", lambda _: SimpleNamespace(create=lambda: command))
     result = CliRunner().invoke(kairos, ["doctor", "--all"])
@@ -26,5 +28,5 @@ def test_all_shows_only_the_problems_and_escapes_control_characters(monkeypatch:
     assert (result.exit_code, result.output.splitlines()) == (1, lines)
 
 
-def test_a_node_and_all_cannot_be_combined() -> None:
+def test_doctor_rejects_a_node_name_together_with_the_all_option() -> None:
     assert CliRunner().invoke(kairos, ["doctor", "node-1", "--all"]).exit_code == 2

@@ -63,7 +63,7 @@ def test_an_unresponsive_first_master_is_an_error_only_if_it_is_the_only_master(
     place = ("kairos-1", C)
     replaced = {"assignments": {place: (C, B)}, "epochs": {place: 1}, "expelled": {place: (A,)}}
     finding = findings(replace(it, view=replace(it.view, **replaced)))["first master"]
-    assert (finding.verdict, finding.message) == (Severity.OK, "another master has replaced a")
+    assert (finding.verdict, finding.message) == (Severity.OK, "another master has replaced the first master a")
 
 
 def test_doctor_reports_an_error_if_the_first_masters_disk_was_replaced() -> None:

@@ -83,7 +83,9 @@ async def test_agents_installed_from_archives_are_upgraded_one_at_a_time(
     small_disk = "mount -t tmpfs -o size=200m tmpfs /mnt; cp -a /opt/kairos/. /mnt; mount --bind /mnt /opt/kairos"
     await workers[1].machine.run("sh", "-ec", small_disk, timeout=300)
     output = await fleet.kairos("upgrade", "agent", *newer, "--yes", code=1)
-    assert "master is left out: its agent was installed with pip or uv. Upgrade it with that tool" in output
+    assert (
+        "master is left out of the upgrade: its agent was installed with pip or uv. Upgrade it with that tool" in output
+    )
     assert "halted: second: the disk of /opt/kairos is almost full" in output
     assert [await running_build(each) for each in workers] == [old] * 2
 

@@ -110,7 +110,7 @@ async def test_a_master_applies_new_arguments_only_when_it_is_its_turn_to_restar
     assert not node.has_turn
 
 
-async def test_a_master_applies_a_new_engine_plan_only_in_its_turn_to_restart(node):
+async def test_a_master_applies_a_new_kubernetes_configuration_only_in_its_turn_to_restart(node):
     await node.start_agent("--old", replace(PLAN, tls_names=("api",)))
     assert node.started == ["--old"]
     node.granted.set()
@@ -156,7 +156,7 @@ async def test_a_master_blocks_other_restarts_while_it_reverts_to_its_previous_a
     assert node.started.count("--bad") == 2
 
 
-async def test_new_arguments_are_not_blamed_if_the_previous_ones_fail_too(node):
+async def test_new_arguments_are_not_marked_as_faulty_if_the_previous_ones_fail_too(node):
     node.is_broken = True
     await node.start_agent("--new", seconds=200)
     assert (node.started, node.restarts.error) == (["--old", "--new", "--old", "--new"], "")

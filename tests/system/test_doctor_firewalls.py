@@ -73,7 +73,7 @@ async def by_check(machine: Machine) -> dict[str, dict[str, str]]:
 
 
 @pytest.mark.parametrize("name", FIREWALLS)
-async def test_the_advice_opens_the_ports_and_the_forwarding_of_a_subnet_router(lab: Lab, name: str) -> None:
+async def test_firewall_advice_opens_ports_and_allows_forwarding_on_a_subnet_router(lab: Lab, name: str) -> None:
     variant, script, who = FIREWALLS[name]
     gate = await configured(lab, Network.new(1).cloud_config(vpn={"routes": ["192.168.5.0/24"]}))
     neighbor = await lab.add("neighbor")
@@ -97,7 +97,7 @@ async def test_the_advice_opens_the_ports_and_the_forwarding_of_a_subnet_router(
     assert [found[check]["verdict"] for check in ("firewall", "forwarding")] == ["ok", "ok"], found
 
 
-async def test_the_advice_lets_pods_through_the_forward_policy_of_docker(lab: Lab) -> None:
+async def test_firewall_advice_allows_pod_traffic_that_docker_rules_block(lab: Lab) -> None:
     node = await configured(lab, Network.new(1).cloud_config())
     await install_firewalls(node)
     await node.run("sh", "-ec", f"echo 1 >/proc/sys/net/ipv4/ip_forward\n{DOCKER}")
@@ -114,7 +114,7 @@ async def test_the_advice_lets_pods_through_the_forward_policy_of_docker(lab: La
     assert (await by_check(node))["forwarding"]["verdict"] == "ok"
 
 
-async def test_a_rule_that_cannot_be_evaluated_is_not_reported_as_ok(lab: Lab) -> None:
+async def test_doctor_does_not_report_ok_for_a_firewall_rule_it_cannot_evaluate(lab: Lab) -> None:
     node = await configured(lab, Network.new(1).cloud_config())
     await install_firewalls(node, "legacy")
     await node.run("sh", "-ec", "iptables -A INPUT -p udp -m statistic --mode random --probability 0.5 -j DROP")

@@ -17,7 +17,7 @@ WG_QUICK = (
 )
 
 
-async def test_the_vpn_starts_next_to_wider_routes_and_the_doctor_asks_the_kernel_which_wins(lab: Lab) -> None:
+async def test_doctor_reports_whether_an_overlapping_route_overrides_the_vpn_route(lab: Lab) -> None:
     machine = await lab.add("node-1")
     wide = "; ".join(f"ip route add {each} dev corp" for each in ("0.0.0.0/1", "128.0.0.0/1", "10.0.0.0/8"))
     await machine.run("sh", "-ec", f"{TUNNEL}; {wide}")
@@ -41,14 +41,14 @@ async def test_the_vpn_starts_next_to_wider_routes_and_the_doctor_asks_the_kerne
         ("10.1.0.0/16 via 192.168.77.254", "note"),
     ],
 )
-async def test_doctor_reports_a_routed_network_that_overlaps_the_pool(lab: Lab, route: str, verdict: str) -> None:
+async def test_doctor_reports_a_routed_network_that_overlaps_the_vpn_subnet(lab: Lab, route: str, verdict: str) -> None:
     machine = await configured(lab, Network.new(1).cloud_config())
     await machine.run("sh", "-ec", f"{TUNNEL}; ip route add {route}")
     found = await finding(machine, "VPN addresses")
     assert (found["verdict"], route.split(maxsplit=1)[0] in found["message"]) == (verdict, True)
 
 
-async def test_tunnels_and_container_bridges_are_recognized_under_any_name(lab: Lab) -> None:
+async def test_doctor_recognizes_tunnels_and_container_bridges_with_any_interface_name(lab: Lab) -> None:
     machine = await configured(lab, Network.new(1).cloud_config())
     bridge = "ip link add apps up type bridge; ip address add 10.43.0.1/24 dev apps"
     uplink = (

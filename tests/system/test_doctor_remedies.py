@@ -26,14 +26,14 @@ async def ready(agents: list[Agent]) -> list[str]:
 
 
 @pytest.mark.parametrize("command", FAULTS)
-async def test_a_command_for_the_host_clears_its_finding(lab: Lab, command: str) -> None:
+async def test_the_command_that_doctor_suggests_fixes_each_host_problem(lab: Lab, command: str) -> None:
     machine = await configured(lab, Network.new(1).cloud_config(vpn={"routes": ["192.168.77.0/24"]}))
     check, script = FAULTS[command]
     await machine.run("sh", "-ec", script)
     assert (await follow_advice(machine, check, command))["remedy"].startswith(command)
 
 
-async def test_the_commands_for_the_agent_and_the_engine_clear_their_findings(lab: Lab) -> None:
+async def test_doctor_advice_starts_a_stopped_agent_and_stopped_kubernetes(lab: Lab) -> None:
     machine = await configured(lab, Network.new(1).cloud_config())
     agent = Agent(machine)
     agent.process = await machine.start(*(await finding(machine, "agent"))["remedy"].split())
@@ -80,7 +80,7 @@ async def test_a_second_master_is_refused_without_ha(lab: Lab, has_key: bool) ->
     assert seen[0]["cluster_id"] == seen[1]["cluster_id"]
 
 
-async def test_the_advice_for_a_second_forced_master_makes_it_a_worker(lab: Lab) -> None:
+async def test_the_suggested_command_demotes_a_second_manually_configured_master(lab: Lab) -> None:
     install_engine(lab)
     network = Network.new(1)
     agents = await launch([await lab.add("one")], network)

@@ -130,7 +130,7 @@ async def install_next_to_the_kubelet_package(machine):
     await kairos(machine, "install")
 
 
-async def test_a_cluster_survives_restarts_a_power_cut_a_revocation_a_lost_master_and_a_leave(forks):
+async def test_a_cluster_survives_restarts_a_power_cut_and_the_loss_of_machines(forks):
     """One cluster serves all steps, since forming it takes most of the time."""
     async with cluster_of(forks, 4) as cluster:
         [master], (first, second, third) = cluster.masters, cluster.workers
@@ -285,7 +285,7 @@ async def check_restore(cluster, target, worker):
 
 @pytest.mark.thorough
 @pytest.mark.timeout(2400)
-async def test_the_master_moves_without_losing_a_write_then_the_cluster_grows_and_survives_its_loss(forks):
+async def test_a_cluster_survives_moving_its_master_adding_masters_and_losing_one(forks):
     async with cluster_of(forks, 3) as cluster:
         [old], (target, worker) = cluster.masters, cluster.workers
         uid, running, written = await cluster.uid(), await processes(worker), set()
@@ -320,7 +320,7 @@ def newest_certificate(agent):
 
 @pytest.mark.thorough
 @pytest.mark.timeout(2400)
-async def test_three_masters_survive_a_power_cut_lost_data_and_a_leave(forks):
+async def test_three_masters_survive_a_power_cut_data_loss_and_one_master_leaving(forks):
     async with cluster_of(forks, 4, masters=3) as cluster:
         [worker] = cluster.workers
         namespace = (await cluster.kubectl.get("namespace", "kube-system"))["metadata"]["uid"]

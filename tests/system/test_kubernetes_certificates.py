@@ -58,7 +58,7 @@ async def restart_agents(agents: list[Agent]) -> None:
 
 
 @pytest.mark.parametrize(("nodes", "masters"), [(2, 1), (3, 3)], ids=["one-master", "three-masters"])
-async def test_masters_renew_their_certificates_in_turns_and_survive_a_misspelt_flag(forks, nodes, masters):
+async def test_masters_renew_certificates_one_at_a_time_and_survive_a_misspelt_flag(forks, nodes, masters):
     """One cluster serves both steps, since forming it takes most of the time."""
     async with cluster_of(forks, nodes, masters=masters, p2p=NO_VPN) as cluster:
         await check_renewal(cluster)

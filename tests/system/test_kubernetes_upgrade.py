@@ -70,7 +70,7 @@ def longest_gap(prober, began, ended):
     return max(b - a for a, b in pairwise([began, *(each for each in times if began < each < ended), ended]))
 
 
-async def test_one_command_upgrades_three_masters_without_a_gap_and_an_offline_worker_catches_up(forks):
+async def test_one_command_upgrades_kubernetes_on_three_masters_without_api_downtime(forks):
     distribution = await asyncio.to_thread(fetch_older_kubernetes)
     async with cluster_of(forks, 4, masters=3, distribution=distribution) as cluster:
         [worker] = cluster.workers

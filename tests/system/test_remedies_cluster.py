@@ -25,7 +25,7 @@ from tests.system.test_secret_rotation import (
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(600)]
 
 
-async def test_the_advice_for_two_disputed_clusters_leaves_one(lab: Lab) -> None:
+async def test_doctor_advice_merges_two_competing_clusters_into_one(lab: Lab) -> None:
     install_engine(lab)
     machines = one, two = await add_machines(lab, 2)
     await lab.partition([one], [two])
@@ -40,7 +40,7 @@ async def test_the_advice_for_two_disputed_clusters_leaves_one(lab: Lab) -> None
     await until_roles({agents[0]: "master", agents[1]: "worker"})
 
 
-async def test_the_advice_for_a_cluster_without_a_spare_clears_the_finding(lab: Lab) -> None:
+async def test_doctor_advice_marks_a_worker_as_the_replacement_for_a_lost_master(lab: Lab) -> None:
     install_engine(lab)
     network, (*masters, worker) = Network.new(2, 1, operator=True), await add_machines(lab, 3)
     await ready(await launch(masters, network, vpn=NO_VPN))
@@ -49,7 +49,7 @@ async def test_the_advice_for_a_cluster_without_a_spare_clears_the_finding(lab: 
     await follow_advice(masters[0], "spares", "kairos role spare", NODE=worker.name)
 
 
-async def test_the_advice_for_two_rotations_and_for_a_revoked_machine_works(lab: Lab) -> None:
+async def test_doctor_advice_fixes_conflicting_secret_rotations_and_a_revoked_machine(lab: Lab) -> None:
     machines = one, two = await add_machines(lab, 2)
     agents = await launch(machines, new_network(2), peers=[f"{one.ipv4}:7373"], **GOSSIP_ONLY)
     await together(agents, "they meet")
@@ -72,7 +72,7 @@ async def test_the_advice_for_two_rotations_and_for_a_revoked_machine_works(lab:
     await together(agents, "the machine is back with a new identity")
 
 
-async def test_the_advice_for_a_distant_master_replaces_it(lab: Lab) -> None:
+async def test_doctor_advice_replaces_a_master_with_high_network_latency(lab: Lab) -> None:
     install_engine(lab)
     network, (*near, spare) = Network.new(3, 2), await add_machines(lab, 3)
     far, peers = await add_site(lab, "far", delay=0.15), [f"{each.ipv4}:7373" for each in near]
@@ -91,7 +91,7 @@ async def test_the_advice_for_a_distant_master_replaces_it(lab: Lab) -> None:
     await cleared(near[0], "distance", "far (")
 
 
-async def test_the_advice_for_an_interrupted_move_and_a_lost_master_clears_the_findings(lab: Lab) -> None:
+async def test_doctor_advice_fixes_an_interrupted_master_move_and_a_lost_master(lab: Lab) -> None:
     cluster = await form(lab, 2)
     laptop, master, [worker] = cluster.admin, cluster.master, cluster.workers
     command = await laptop.start("kairos", "cluster", "move-master", worker.name, "--yes", env=KEY, log="move")

@@ -22,7 +22,7 @@ async def share_a_service(machine: Machine) -> None:
     await machine.run("k3s", "kubectl", "label", "service", "db", "kairos.io/share=yes")
 
 
-async def test_the_advice_for_names_and_shares_clears_the_findings(lab: Lab) -> None:
+async def test_doctor_advice_fixes_problems_with_dns_names_and_shared_services(lab: Lab) -> None:
     install_fake_k3s(lab.programs)
     home, shop, network = await lab.add("home-1"), await lab.add("shop-1"), Network.new(1)
     await ready(await launch([home], network, network_id="default", dns=True))  # a reserved name for a namespace
@@ -43,7 +43,7 @@ async def test_the_advice_for_names_and_shares_clears_the_findings(lab: Lab) -> 
     await cleared(home, "shares")
 
 
-async def test_the_advice_for_missing_k0s_users_creates_them(lab: Lab) -> None:
+async def test_doctor_advice_creates_the_missing_k0s_system_users(lab: Lab) -> None:
     install_fake_k0s(lab.programs)
     machine = await lab.add("node-1")
     agents = await launch([machine], Network.new(1), vpn=NO_VPN, plugins={"engine": "k0s"})
@@ -53,7 +53,7 @@ async def test_the_advice_for_missing_k0s_users_creates_them(lab: Lab) -> None:
     await ready(agents)
 
 
-async def test_the_advice_for_failed_backups_and_for_a_missing_copy_works(lab: Lab) -> None:
+async def test_doctor_advice_fixes_failed_backups_and_a_missing_backup_copy(lab: Lab) -> None:
     """This test is idle for three minutes, because the master warns only after its third failure."""
     install_engine(lab)
     machine = await lab.add("node-1")

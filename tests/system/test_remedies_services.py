@@ -48,7 +48,7 @@ def write_unit(machine: Machine, name: str, command: str = "sleep 600") -> None:
     machine.path(f"{UNITS}/{name}.service").write_text(unit)
 
 
-async def test_the_advice_for_services_and_for_a_machine_that_left_clears_the_findings(lab: Lab) -> None:
+async def test_doctor_advice_fixes_systemd_services_and_rejoins_a_machine_that_left(lab: Lab) -> None:
     machine = await configured(lab, Network.new(1).cloud_config(vpn=NO_VPN))
     agent = Agent(machine)
     await machine.run("kairos", "install", timeout=90)
@@ -78,7 +78,7 @@ async def test_the_advice_for_services_and_for_a_machine_that_left_clears_the_fi
     await ready([agent])
 
 
-async def test_the_advice_for_an_upstream_image_clears_the_findings(lab: Lab) -> None:
+async def test_doctor_advice_fixes_the_problems_on_an_upstream_kairos_os_image(lab: Lab) -> None:
     machine = await configured(lab, Network.new(1).cloud_config())
     for name in ("kairos-agent", "edgevpn@", "kairos"):
         write_unit(machine, name)
@@ -97,7 +97,7 @@ async def test_the_advice_for_an_upstream_image_clears_the_findings(lab: Lab) ->
     assert not list(examine_image([root / "etc/kairos/kairos.yaml", root / "oem/kairos.yaml"], root))
 
 
-async def test_the_advice_for_a_copied_disk_gives_the_copy_its_own_identity(lab: Lab) -> None:
+async def test_doctor_advice_gives_a_cloned_machine_its_own_identity(lab: Lab) -> None:
     install_engine(lab)
     agents = original, copy = [Agent(await lab.add(name)) for name in ("original", "copy")]
     cloud_config = Network.new(2).cloud_config(role="none", vpn=NO_VPN)
@@ -118,7 +118,7 @@ async def test_the_advice_for_a_copied_disk_gives_the_copy_its_own_identity(lab:
         await cleared(agent.machine, "identity")
 
 
-async def test_the_advice_for_a_stopped_containerd_starts_it(lab: Lab) -> None:
+async def test_doctor_advice_starts_a_stopped_containerd(lab: Lab) -> None:
     machine = await configured(lab, Network.new(1).cloud_config(plugins={"engine": "kubeadm"}))
     write_unit(machine, "containerd", str(fetch_containerd() / "containerd"))
     machine.path("/etc/containerd").mkdir()

@@ -64,7 +64,7 @@ async def check_machines(laptop: Machine, network: Network) -> None:
     findings = json.loads(await kairos(laptop, "doctor", "master", "--json", code=None))
     assert {"configuration", "network"} <= {each["check"] for each in findings}
     output = await kairos(laptop, "doctor", "--all", "--bundle", "/run/b", code=1)
-    assert "worker:\n  WRONG  remote: not checked: it refuses this" in output
+    assert "worker:\n  WRONG  remote: not checked: the machine refuses this request" in output
     with tarfile.open(laptop.path("/run/b")) as outer:
         assert outer.getnames() == ["kairos-bundles/master.tar.gz"]
         with tarfile.open(fileobj=outer.extractfile("kairos-bundles/master.tar.gz")) as inner:

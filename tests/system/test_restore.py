@@ -211,7 +211,7 @@ async def test_a_master_move_interrupted_by_a_power_cut_can_be_resumed(lab: Lab)
 
 
 @pytest.mark.thorough
-async def test_a_worker_on_the_last_release_joins_a_restored_master_but_cannot_become_one(
+async def test_a_worker_on_the_previous_release_joins_a_restored_cluster_only_as_a_worker(
     lab: Lab, released_kairos
 ) -> None:
     cluster = await form(lab, 3, old=released_kairos)

@@ -76,14 +76,14 @@ async def test_a_rolling_restart_continues_after_a_crash_and_without_the_admin_m
         assert "Restart Kubernetes: apply" in agent.process.last_lines(1000)
 
 
-async def test_a_machine_that_fails_halts_the_rollout_until_the_operator_skips_it(lab: Lab) -> None:
+async def test_a_failed_machine_halts_the_rollout_until_the_operator_skips_that_machine(lab: Lab) -> None:
     [master], workers, laptop = await start_fleet(lab, 3, 0)
     first, second = (agent.name for agent in workers)
     await kairos(laptop, "role", "set", first, "none")
     await until(workers[:1], lambda seen: "takes no role" in seen[0]["me"]["message"], 120, "no Kubernetes")
 
     output = await kairos(laptop, "restart", "--engine", "--yes", master.name, first, second, code=1)
-    assert f"the rollout has halted: {first}: Kubernetes is not installed on it" in output
+    assert f"the rollout has halted: {first}: Kubernetes is not installed on the machine" in output
     assert not any(": apply" in agent.process.last_lines(1000) for agent in (master, *workers))
     await advice(master.machine, "rollout", "kairos rollout resume restart")
     assert "The rollout is complete" in await kairos(laptop, "rollout", "resume", "restart", "--skip", first)

@@ -154,7 +154,7 @@ class K0sDatastore(Datastore):
 
     def _retire(self, name: str) -> None:
         if kept := self._disk.retire(name):
-            _log.warning("the previous %s is kept in %s", name, kept)
+            _log.warning("the previous k0s data %s is kept in %s", name, kept)
 
     def _controller(self) -> tuple[Path, str]:
         """Return this controller's data directory and node name. Raises EngineError."""

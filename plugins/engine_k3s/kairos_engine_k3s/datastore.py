@@ -86,7 +86,9 @@ class K3sDatastore(Datastore):
                 # k3s may exit before etcd has written its last changes from its log to its database file.
                 with datastore_errors("take a snapshot"):
                     if not await self._isolated(launch).run_until_ready(timeout=REPLAY_TIMEOUT):
-                        _log.warning("etcd has no quorum; the snapshot contains the changes that this member knows")
+                        _log.warning(
+                            "etcd has no quorum; the snapshot contains only the changes that this etcd member has"
+                        )
             return await self._stopped_snapshot(directory, launch, server)
 
     async def stop_api(self) -> None:

@@ -82,7 +82,7 @@ class TrialAction(Action):
 
     async def revert(self, order: Order) -> None:
         if await self._step(order) is TrialStep.CONFIRMED:
-            raise FleetError("the change works, so it stays")
+            raise FleetError("the change is not undone, because the machine has confirmed that it works")
         if await self._step(order) is None:
             await self._close()
             return

@@ -49,7 +49,7 @@ def test_applied_settings_can_be_read_only_by_their_recipients() -> None:
     assert b"swordfish" not in content
     assert secret.open(secret.key_for(worker) or b"") == layers[1]
     assert secret.key_for(master) is None
-    with pytest.raises(FleetError, match="does not open"):
+    with pytest.raises(FleetError, match="does not decrypt"):
         secret.open(common.key_for(master) or b"")
 
 

@@ -86,7 +86,10 @@ async def test_an_engine_without_a_datastore_causes_no_announcement_and_no_warni
 
 @pytest.mark.parametrize(
     ("error", "warnings"),
-    [(EngineError("etcd is down"), ["wrong: backups fail on boss: etcd is down"]), (ExternalDatastoreError(), [])],
+    [
+        (EngineError("etcd is down"), ["wrong: backups fail on the master boss: etcd is down"]),
+        (ExternalDatastoreError(), []),
+    ],
 )
 async def test_workers_warn_about_failing_backups_unless_the_database_is_external(
     network, monkeypatch, error, warnings

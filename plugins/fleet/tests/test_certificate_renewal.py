@@ -106,7 +106,7 @@ async def test_expired_certificates_are_renewed_although_no_master_is_ready(netw
     await network.until(lambda: log == ["begin", "end"])
 
 
-async def test_an_offline_master_delays_a_renewal_only_until_it_is_urgent(network, monkeypatch):
+async def test_an_offline_master_delays_certificate_renewal_until_expiry_is_near(network, monkeypatch):
     monkeypatch.setattr("kairos_fleet.certificates.renewal.PATIENCE", 0.2)
     (first, second), log = await masters(network, 2), []
     await second.stop()

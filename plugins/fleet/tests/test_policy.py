@@ -79,8 +79,8 @@ def test_backup_metadata_is_valid_only_with_its_masters_signature() -> None:
             {"copies": (), "has_other_machines": False},
             "note: the newest backup has no copy off the master, and no other machine can store a copy",
         ),
-        (600, {"error": "boss: full"}, "note: backups fail on boss: full"),
-        (600, {"error": "boss: full", "newest": None}, "wrong: backups fail on boss: full"),
+        (600, {"error": "boss: full"}, "note: backups fail on the master boss: full"),
+        (600, {"error": "boss: full", "newest": None}, "wrong: backups fail on the master boss: full"),
         (600, {"newest": None, "is_expected": True}, "ok: none yet"),
     ],
 )

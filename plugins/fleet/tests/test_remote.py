@@ -59,7 +59,7 @@ async def read(caller, target, query: Query = LOG) -> list[str]:
     return items
 
 
-async def test_the_operator_reads_a_log_and_the_machine_records_it(network, caplog) -> None:
+async def test_a_machine_sends_its_log_to_the_operator_and_records_the_access(network, caplog) -> None:
     laptop, node = await network.add("laptop"), await network.add("node")
     Service(node, lines := [f"{number}: {'ü' * 3000}" for number in range(100)])
     assert await read(laptop, node) == await read(node, node) == lines
@@ -107,7 +107,7 @@ async def test_a_log_has_no_secrets_and_no_long_lines(network) -> None:
     assert (len(long), "abc" in long) == (MAX_LINE, False)
 
 
-async def test_followed_logs_are_limited_and_end_when_their_commands_are_gone(network, monkeypatch) -> None:
+async def test_log_streams_are_limited_in_number_and_end_when_the_client_is_gone(network, monkeypatch) -> None:
     laptop, node = await network.add("laptop"), await network.add("node")
     service = Service(node, itertools.repeat("endless"))
     sessions = [(await begin(laptop, node, FOLLOW))[0] for _ in range(answer.MAX_RUNNING["logs"])]
@@ -120,7 +120,7 @@ async def test_followed_logs_are_limited_and_end_when_their_commands_are_gone(ne
     await network.until(lambda: service.readers == node.fleet.remote.answers.running.total() == 0)
 
 
-async def test_one_signature_follows_a_log_only_for_a_limited_time(network, monkeypatch) -> None:
+async def test_a_signed_request_to_follow_a_log_has_a_time_limit(network, monkeypatch) -> None:
     node = await network.add("node")
     Service(node, ["a line"])
     monkeypatch.setattr(answer, "LONGEST_ANSWER", 0.01)

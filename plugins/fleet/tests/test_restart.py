@@ -75,7 +75,7 @@ def order_for(what: str, unix_time: float = 0, offline: str = "") -> Order:
 
 
 @pytest.mark.parametrize(("what", "need"), [("agent", Need.TURN), ("engine", Need.TURN), ("machine", Need.DRAIN)])
-async def test_each_order_and_each_retry_causes_one_restart(node: FakeMachine, what: str, need: Need) -> None:
+async def test_each_restart_request_and_each_retry_causes_one_restart(node: FakeMachine, what: str, need: Need) -> None:
     first = order_for(what)
     for count, order in enumerate((first, replace(first, attempt=2), replace(first, id="second")), 1):
         assert await node.action.prepare(order) is need
@@ -87,7 +87,7 @@ async def test_each_order_and_each_retry_causes_one_restart(node: FakeMachine, w
 
 
 @pytest.mark.parametrize("what", ["agent", "engine", "machine"])
-async def test_a_machine_that_boots_before_its_turn_is_not_restarted(node: FakeMachine, what: str) -> None:
+async def test_a_rolling_restart_skips_a_machine_that_has_just_rebooted(node: FakeMachine, what: str) -> None:
     await node.action.prepare(order_for(what))
     with pytest.raises(AgentEnded):
         await node.reboot()
@@ -96,7 +96,7 @@ async def test_a_machine_that_boots_before_its_turn_is_not_restarted(node: FakeM
 
 
 @pytest.mark.parametrize("what", ["agent", "engine", "machine"])
-async def test_an_offline_machine_restarts_only_if_it_has_not_booted_since_the_order(node, what: str) -> None:
+async def test_an_offline_machine_restarts_only_if_it_has_not_booted_since_the_request(node, what: str) -> None:
     me, before_boot = key_of(node.host.me.peer), machine.start_time("1") - 5
     assert await node.action.prepare(order_for(what, before_boot, offline=me)) is Need.NOTHING
     assert await node.action.prepare(order_for(what, time.time() + 1, offline=me)) is not Need.NOTHING
@@ -111,7 +111,7 @@ async def test_a_restart_of_only_the_agent_does_not_count_as_a_reboot(node: Fake
     assert node.boot == 1
 
 
-async def test_a_machine_that_has_lost_its_record_fails_instead_of_rebooting_again(node: FakeMachine) -> None:
+async def test_a_machine_that_lost_its_restart_state_file_fails_instead_of_rebooting_again(node: FakeMachine) -> None:
     with pytest.raises(FleetError, match="missing or damaged"):
         await node.action.apply(order_for("machine"))
     assert node.restarts == 0

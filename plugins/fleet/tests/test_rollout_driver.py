@@ -136,7 +136,7 @@ def state_of(node):
     return decode(node.published(TOPIC).get(node.peer))
 
 
-async def test_machines_change_in_turns_and_a_machine_that_joins_after_an_undo_gets_the_old_target(cluster):
+async def test_a_machine_that_joins_after_a_rollout_is_undone_gets_the_previous_state(cluster):
     assert await cluster.start() == ""
     assert (cluster.log, cluster.versions(), cluster.cordoned) == (["m1", "m2", "w1", "w2"], [2] * 4, set())
     assert "no rollout is in progress" in await cluster.rollout("abort")
@@ -148,7 +148,7 @@ async def test_machines_change_in_turns_and_a_machine_that_joins_after_an_undo_g
 
 
 @pytest.mark.parametrize(("command", "versions"), [("resume", [2, 2, 2, 2]), ("abort", [2, 2, 1, 1])])
-async def test_the_advice_for_a_blocked_drain_clears_the_finding(cluster, command, versions):
+async def test_the_suggested_command_unblocks_a_rollout_that_cannot_drain_a_node(cluster, command, versions):
     cluster.blocked = "w1"
     assert "halted: cannot evict the pod default/web" in await cluster.start()
     assert (cluster.versions(), cluster.cordoned) == ([2, 2, 1, 1], set())
@@ -158,7 +158,7 @@ async def test_the_advice_for_a_blocked_drain_clears_the_finding(cluster, comman
     assert (cluster.findings(), cluster.versions()) == ((), versions)
 
 
-async def test_a_paused_rollout_ends_its_turn_and_only_an_explicit_resume_revives_an_aborted_one(cluster):
+async def test_a_paused_rollout_finishes_its_step_and_an_aborted_one_needs_an_explicit_resume(cluster):
     (gate := cluster.nodes[0].action.gate).clear()
     await cluster.start(wait=False)
     await cluster.until(lambda: cluster.log)
@@ -174,7 +174,7 @@ async def test_a_paused_rollout_ends_its_turn_and_only_an_explicit_resume_revive
     assert "The rollout is complete" in await cluster.rollout("resume", "settings")
 
 
-async def test_an_undo_that_halts_does_not_make_the_failed_target_current(cluster):
+async def test_a_halted_rollback_does_not_make_the_failed_change_the_desired_state(cluster):
     cluster.nodes[1].action.error = FleetError("broken")
     assert "m2: broken. The machine has gone back" in await cluster.start()
     cluster.nodes[0].action.error = FleetError("broken too")
@@ -212,7 +212,7 @@ async def test_a_machine_that_cannot_save_its_state_halts_the_rollout_before_any
 
 
 @pytest.mark.parametrize("damage", [{}, {"ticket": -1}], ids=["intact", "damaged"])
-async def test_a_machine_that_restarts_during_its_turn_finishes_the_turn(cluster, damage):
+async def test_a_machine_that_restarts_during_its_rollout_step_finishes_the_step(cluster, damage):
     worker = cluster.nodes[2]
     worker.action.gate.clear()
     await cluster.start(wait=False)
@@ -241,7 +241,7 @@ async def test_a_machine_publishes_its_ledger_entry_again_when_the_entry_is_lost
     assert state_of(worker).progress["settings"].step == "done"
 
 
-async def test_a_master_uncordons_a_node_that_an_earlier_turn_left_cordoned(cluster):
+async def test_a_master_uncordons_a_node_that_an_earlier_rollout_step_left_cordoned(cluster):
     await cluster.start()
     cluster.cordoned.add("w1")
     cluster.network.elect(cluster.nodes[0])
@@ -257,7 +257,7 @@ async def test_a_node_name_that_is_invalid_or_belongs_to_another_machine_is_not_
     assert cluster.cordoned == set()
 
 
-async def test_a_second_local_turn_does_not_inherit_the_lock_from_the_first(cluster):
+async def test_a_machine_must_acquire_the_restart_lock_again_for_a_second_restart(cluster):
     first = cluster.nodes[0]
     async with asyncio.timeout(60), first.fleet.rollouts.local_turn():
         ticket = state_of(first).ticket
@@ -276,7 +276,7 @@ async def test_a_master_that_was_ready_until_now_does_not_count_as_down(cluster,
     assert not master.fleet.rollouts.view().is_down
 
 
-async def test_the_host_can_measure_the_cpu_time_that_a_change_of_the_ledger_costs(cluster):
+async def test_the_rollout_driver_handles_a_ledger_change_before_it_requests_the_next(cluster):
     """The host pauses in proportion to the time between a change and the request for the next one."""
     await cluster.start()
     node, events, changed = cluster.nodes[3], [], asyncio.Event()

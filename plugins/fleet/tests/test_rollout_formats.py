@@ -53,12 +53,12 @@ def view_of(order=ORDER, state=STATE):
     )
 
 
-def test_a_state_and_an_order_survive_a_round_trip_through_json():
+def test_rollout_states_and_requests_survive_a_json_round_trip():
     assert decode(json.loads(json.dumps(encode(STATE)))) == STATE
     assert read_orders(json.loads(json.dumps({"restart": ORDER.to_json()}))) == {"restart": ORDER}
 
 
-def test_a_damaged_state_is_ignored_or_gives_short_printable_text():
+def test_a_damaged_rollout_state_is_ignored_or_gives_short_printable_text():
     states = [decode(damaged(encode(STATE), random.Random(seed))) for seed in range(1500)]
     assert None in states
     assert any(states)
@@ -70,7 +70,7 @@ def test_a_damaged_state_is_ignored_or_gives_short_printable_text():
             assert len(text) < 2 * MAX_REASON
 
 
-def test_a_damaged_order_is_usable_or_skipped_and_never_hides_another_order():
+def test_a_damaged_rollout_request_never_hides_another_request():
     other, kept = replace(ORDER, kind="agent"), 0
     for seed in range(1500):
         orders = read_orders({"restart": damaged(ORDER.to_json(), random.Random(seed)), "agent": other.to_json()})
@@ -83,13 +83,13 @@ def test_a_damaged_order_is_usable_or_skipped_and_never_hides_another_order():
 
 
 @pytest.mark.parametrize("letter", ["x", "\N{PENGUIN}", "\udc80"], ids=["ascii", "four bytes", "surrogate"])
-def test_the_largest_state_fits_into_a_ledger_entry(letter):
+def test_the_largest_rollout_state_fits_into_a_ledger_entry(letter):
     table = {f"kubernetes{at}": replace(FAILURE, reason=letter * MAX_REASON) for at in range(MAX_KINDS)}
     state = replace(STATE, progress=table, halts=table, turn=replace(TURN, machines=PEERS, drained=PEERS))
     assert len(pack(encode(state))) <= MAX_VALUE
 
 
-def test_the_summary_names_a_master_that_went_offline_while_it_led_a_turn():
+def test_the_summary_names_a_master_that_went_offline_while_leading_a_rollout_step():
     assert summarize(view_of(), ORDER).message == "draining worker"
     summary = summarize(replace(view_of(), alive=frozenset({WORKER})), ORDER)
     assert (summary.status, summary.message) == (Status.RUNNING, "waiting for a master that is offline: boss")

@@ -75,7 +75,7 @@ async def test_the_published_key_address_and_port_match_the_interface(
     assert host.published("vpn")[host.identity.peer_id] == {"key": entry["key"], "last_port": 4711}
 
 
-async def test_a_node_running_the_vpn_plugin_is_a_wireguard_peer_while_it_is_registered(
+async def test_a_node_is_a_wireguard_peer_only_while_its_vpn_ledger_entry_exists(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path
 ) -> None:
     host = ledger.host(1, directory=tmp_path)

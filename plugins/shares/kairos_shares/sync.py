@@ -72,7 +72,14 @@ class ShareSync:
 
 def _obstacles(me: Member) -> list[Finding]:
     if not me.is_in_vpn:
-        return [Finding(TOPIC, Severity.NOTE, "nothing is shared: there is no VPN", "Set p2p.vpn.create: true")]
+        return [
+            Finding(
+                TOPIC,
+                Severity.NOTE,
+                "no Service is shared between clusters: there is no VPN",
+                "Set p2p.vpn.create: true",
+            )
+        ]
     if not is_namespace(me.cluster):
         message = f"nothing is shared: the network id {me.cluster!a} cannot name a namespace in other clusters"
         command = "kairos forward NODE:PORT --config FILE --manifest --image IMAGE"

@@ -44,11 +44,11 @@ class UpgradeAgent(TrialAction):
         versions = AgentVersions()
         if "leave" in order.target:
             if self._build in order.target["leave"] and versions.target("previous") is None:
-                raise FleetError(f"{versions.home} has no previous version")
+                raise FleetError(f"the directory {versions.home} has no previous version of Kairos")
             return Need.TURN if self._build in order.target["leave"] else Need.NOTHING
         archive = archive_for(order.target, platform.machine())
         if archive is None:
-            raise FleetError(f"the order has no archive for its architecture, {platform.machine()}")
+            raise FleetError(f"the upgrade has no archive for the machine's architecture, {platform.machine()}")
         if archive.build == self._build or release_of(archive.build) < release_of(self._build):
             return Need.NOTHING
         await self._unpack(order, archive)
@@ -72,7 +72,7 @@ class UpgradeAgent(TrialAction):
                 return
             tree = versions.home / archive.build if archive else versions.target("previous")
             if tree is None or not tree.is_dir():
-                raise FleetError(f"the prepared version is no longer in {versions.home}")
+                raise FleetError(f"the prepared Kairos version is no longer in the directory {versions.home}")
             versions.switch(tree)
 
     def clean_up(self) -> None:

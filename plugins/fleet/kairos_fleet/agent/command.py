@@ -65,7 +65,7 @@ def _changes(client: RolloutClient, archives: Mapping[str, Archive]) -> dict[Mac
         inventory = inventories.get(str(machine.peer), {})
         if inventory.get("install") != "archive":
             advice = ADVICE.get(inventory.get("install", ""), _TOO_OLD)
-            click.echo(f"Warning: {machine.name} is left out: its agent {advice}.", err=True)
+            click.echo(f"Warning: {machine.name} is left out of the upgrade: its agent {advice}.", err=True)
             continue
         archive = archives.get(inventory["arch"])
         if archive is None and KIND in machine.accepts:

@@ -45,7 +45,9 @@ class ApplySettings(TrialAction):
         if blob := blob_of(order.target):
             sealed = read_layers(await on_disk((await self._fetch(order, blob)).read_bytes))
             if self._host.cluster is None:
-                raise FleetError("it does not know its role, because its cluster is disputed. See: kairos status")
+                raise FleetError(
+                    "the machine does not know its role, because its cluster is disputed. See: kairos status"
+                )
             mine = [at for at, each in enumerate(sealed) if self._is_selected(each.selector, self._host.me.peer)]
             layers = [await self._open(blob, at, sealed[at]) for at in mine]
         await on_disk(write_file, self._prepared, format_file(merge(layers)).encode())
@@ -75,15 +77,18 @@ class ApplySettings(TrialAction):
         order, at = self._fleet.rollouts.orders().get(KIND), number(request, "layer")
         blob = blob_of(order.target) if order else None
         if blob is None or blob.digest != request.get("digest"):
-            raise FleetError("it has another order")
+            raise FleetError("the machine has a different version of the applied settings")
         sealed = read_layers(await on_disk(self._fleet.blobs.store.path(blob).read_bytes))
         if at >= len(sealed) or not self._is_selected(sealed[at].selector, stream.peer):
             self._host.dropped("fleet_settings_key")
-            raise FleetError("these settings are not for the machine that asks")
+            raise FleetError("the requested settings are not for the machine that asks for their key")
         key = await on_disk(self._known_key, blob, at, sealed[at])
         if key is None:
-            raise FleetError("it does not have the key")
-        logger.info("giving the key of applied settings to %s", self._fleet.rollouts.view().name(stream.peer))
+            raise FleetError("the machine does not have the key that decrypts the applied settings")
+        logger.info(
+            "sending the decryption key of the applied settings to the machine %s",
+            self._fleet.rollouts.view().name(stream.peer),
+        )
         return {"key": key.hex()}
 
     def _is_selected(self, selector: Selector, peer: PeerId) -> bool:
@@ -116,7 +121,9 @@ class ApplySettings(TrialAction):
                     await on_disk(self._keep_key, blob, at, key)
                     return opened
             await asyncio.sleep(PAUSE)
-        raise FleetError("its settings are sealed for machines that are offline. To seal them again, run: kairos apply")
+        raise FleetError(
+            "only offline machines can decrypt this machine's settings. To encrypt them again, run: kairos apply"
+        )
 
     def _known_key(self, blob: Blob, at: int, layer: SealedLayer) -> bytes | None:
         return layer.key_for(self._host.identity) or bytes.fromhex(self._keys(blob).get(str(at), "")) or None
@@ -146,7 +153,9 @@ class ApplySettings(TrialAction):
         output, errors = await child.communicate()
         if child.returncode:
             reason = errors.decode(errors="replace").strip().removeprefix("Error: ").partition("\n")[0]
-            raise FleetError(f"its settings would be invalid: {reason.replace(str(self._prepared), 'kairos apply')}")
+            raise FleetError(
+                f"the machine's settings would be invalid: {reason.replace(str(self._prepared), 'kairos apply')}"
+            )
         for each in json.loads(output):
             if each["file"] == str(self._prepared) and is_protected(each["setting"]):
-                raise FleetError(f"only its own files can set {each['setting']}")
+                raise FleetError(f"only the machine's own files can set {each['setting']}")

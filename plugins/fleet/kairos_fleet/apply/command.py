@@ -130,7 +130,7 @@ def _layers(signer: Signer, target: Mapping[str, Any], *, is_optional: bool) -> 
             raise FleetError(answer["result"] or "the file does not match its hash")
         keys = [(each, each.key_for(signer.key)) for each in read_layers(content)]
         if not all(key for _, key in keys):
-            raise FleetError("they are sealed for a former operator key")
+            raise FleetError("the settings are encrypted for a former operator key")
         return [each.open(key) for each, key in keys if key]
     except FleetError as error:
         if is_optional:

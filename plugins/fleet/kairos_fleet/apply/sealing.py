@@ -45,7 +45,7 @@ class SealedLayer:
         try:
             return decode_content(self.selector, AESGCM(key).decrypt(_NONCE, b64decode(self.data), _CONTEXT))
         except (InvalidTag, ValueError):
-            raise FleetError("the key does not open the settings") from None
+            raise FleetError("the key does not decrypt the applied settings") from None
 
 
 def seal_layers(layers: Sequence[Layer], recipients: Callable[[Selector], Iterable[PeerId]]) -> bytes:

@@ -47,7 +47,7 @@ class _RegularFile(tarfile.TarInfo):
 
     def _proc_member(self, tar: tarfile.TarFile) -> Any:  # the method that tarfile provides for subclasses
         if self.type != tarfile.REGTYPE or self.size < 0:
-            raise ValueError("not a regular file")
+            raise ValueError("an entry of the backup archive is not a regular file")
         return super()._proc_member(tar)  # type: ignore[misc]
 
 

@@ -121,7 +121,7 @@ class Backups:
         for peer in peers:
             try:
                 if not self.announcements.is_reachable(peer):
-                    raise FleetError("it does not answer")
+                    raise FleetError("the machine does not answer")
                 if peer != self.host.me.peer:
                     await self.blobs.check_copy(record.blob, peer)
                 elif not await self.blobs.store.is_intact(record.blob):
@@ -183,7 +183,7 @@ class Backups:
         if not seen.is_master(stream.peer):
             raise FleetError("the request was refused: only a master can store a backup on this machine")
         if not self.settings.hold:
-            raise FleetError("p2p.backup.hold is false there")
+            raise FleetError("the machine stores no backups, because its p2p.backup.hold is false")
         record = seen.valid(request.get("record"))
         if record is None or record.master != stream.peer:
             raise FleetError("the metadata of the backup is not valid")

@@ -70,7 +70,7 @@ class Health:
             yield Finding(
                 CHECK,
                 severity,
-                f"backups fail on {self.error}",
+                f"backups fail on the master {self.error}",
                 "fix the cause of the failed backups, then run: kairos backup create",
             )
         if newest is None:

@@ -125,7 +125,9 @@ class MasterDuties:
             if not cluster.has_data:  # a backup of replaced data would count as the newest one
                 raise FleetError("this master does not have the cluster's current data yet. See: kairos status")
             if final and not cluster.is_paused:  # nothing would start the API server again
-                raise FleetError("the pause of the API server has ended. See: kairos status")
+                raise FleetError(
+                    "cannot take the final backup: the pause of the API server has ended. See: kairos status"
+                )
             if not final and self._host.engine_state is not EngineState.READY:
                 raise FleetError("Kubernetes is not ready on the master. See: kairos status")
             if after is not None and after < self._last_serial():

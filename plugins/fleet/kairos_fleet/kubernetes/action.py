@@ -90,10 +90,10 @@ class KubernetesUpgrade(Action):
     async def revert(self, order: Order) -> None:
         target, before = Target.from_json(order.target), self._version_before(order)
         if before in ("", target.version):
-            raise FleetError("it has no earlier version")
+            raise FleetError("the machine has no earlier version of Kubernetes to return to")
         if self._is_master() and minor_of(before) != minor_of(target.version):
             raise FleetError(
-                f"a master returns to {before} only with the backup from before the upgrade: kairos restore"
+                f"cannot downgrade a master to {before}. Restore the backup from before the upgrade: kairos restore"
             )
         upgrader = self._upgrader(target)
         # The old binaries come first: without a working kubelet, kubeadm cannot change the control plane.
@@ -123,7 +123,7 @@ class KubernetesUpgrade(Action):
             problem = f"cannot install the cluster's version of Kubernetes, {target.version}: {error}"
             if not is_within_skew(installed, target.version, is_master=self._is_master()):
                 raise EngineError(problem) from None
-            logger.warning("%s. Starting with %s", problem.rstrip("."), installed)
+            logger.warning("%s. Starting with the installed Kubernetes version %s", problem.rstrip("."), installed)
 
     async def _change(self, upgrader: Upgrader, version: str, *, migrates: bool) -> None:
         try:
@@ -155,7 +155,7 @@ class KubernetesUpgrade(Action):
     def _upgrader(self, target: Target) -> Upgrader:
         upgrader = self._host.engine.upgrader() if self._host.engine else None
         if upgrader is None or upgrader.engine != target.engine:
-            raise FleetError(f"it does not run the engine {target.engine}. Check its p2p.plugins.engine")
+            raise FleetError(f"the machine does not run the engine {target.engine}. Check its p2p.plugins.engine")
         return upgrader
 
     def _is_master(self) -> bool:

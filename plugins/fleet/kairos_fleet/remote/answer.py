@@ -75,9 +75,9 @@ class Answers:
         query = Query.decode(text)
         for ability in query.abilities:
             if ability not in self._accepts:
-                raise FleetError(f"it refuses this: its p2p.fleet.refuse lists {ability}")
+                raise FleetError(f"the machine refuses this request: its p2p.fleet.refuse lists {ability}")
         if self.running[query.abilities[0]] >= MAX_RUNNING[query.abilities[0]]:
-            raise FleetError("it is answering too many such requests. Try again later")
+            raise FleetError("the machine is answering too many such requests. Try again later")
         return query
 
 
@@ -126,10 +126,12 @@ class Answer:
                 async for item in items:
                     await self._items.put(item)
         except TimeoutError:
-            end = FleetError(f"a request ends after {LONGEST_ANSWER / 60:.0f} min. Run the command again")
+            end = FleetError(
+                f"the request reached its time limit of {LONGEST_ANSWER / 60:.0f} min. Run the command again"
+            )
         except KairosError as error:
             end = FleetError(host.redact(str(error))[:500])
         except Exception:  # a bug must not leave the caller waiting
             logger.exception("cannot read %s", query)
-            end = FleetError("the request failed there. See its log")
+            end = FleetError("the request failed on the remote machine. See its agent's log")
         await self._items.put(end)

@@ -45,16 +45,16 @@ class RemoteClient:
                     else:
                         findings.append({name: str(item[name])[:MAX_LINE] for name in _FIELDS})
                 except (KeyError, TypeError, ValueError):
-                    raise FleetError("its answer is not valid") from None
+                    raise FleetError("the remote machine's answer is not valid") from None
                 if len(findings) > MAX_FINDINGS or len(bundle) > MAX_BUNDLE * with_bundle:
-                    raise FleetError("its answer is too large")
+                    raise FleetError("the remote machine's answer is too large")
         if not findings or (with_bundle and not bundle):
-            raise FleetError("its answer is incomplete")
+            raise FleetError("the remote machine's answer is incomplete")
         return findings, bytes(bundle)
 
     def _items(self, machine: Machine, query: Query) -> Generator[Any, None, None]:
         if not machine.is_alive:
-            raise FleetError("it is offline. See: kairos status")
+            raise FleetError("the machine is offline. See: kairos status")
         opened, text = self._api.post({"peer": str(machine.peer)}, "remote"), query.encode()
         signature = self._key.sign(to_sign(machine.peer, PeerId.parse(opened["caller"]), opened["challenge"], text))
         message = {"query": text, "signature": signature.hex()}
@@ -63,11 +63,11 @@ class RemoteClient:
             while time.monotonic() < deadline:
                 page, message = self._api.post(message, "remote", opened["session"]), {}
                 if not isinstance(page.get("items"), list):
-                    raise FleetError("its answer is not valid")
+                    raise FleetError("the remote machine's answer is not valid")
                 yield from page["items"]
                 if page.get("done"):
                     return
-            raise FleetError(f"its answer is not complete after {LONGEST_WAIT / 60:.0f} min")
+            raise FleetError(f"the remote machine's answer is not complete after {LONGEST_WAIT / 60:.0f} min")
         finally:
             with suppress(ControlError):
                 self._api.delete("remote", opened["session"])

@@ -71,7 +71,7 @@ def doctor_nodes(node: str | None, bundle: Path | None, api: str | None) -> dict
             return remote.doctor(machine, with_bundle=bundle is not None)
         except ControlError as error:
             if node is not None:
-                raise FleetError(f"cannot check {machine.name}: {error}") from None
+                raise FleetError(f"cannot check the machine {machine.name}: {error}") from None
             return [{"check": "remote", "verdict": "wrong", "message": f"not checked: {error}", "remedy": ""}], b""
 
     with (

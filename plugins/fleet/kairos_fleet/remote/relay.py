@@ -50,7 +50,7 @@ class Relay:
     async def ask(self, session: str, message: Message) -> Message:
         """Send a message, and return the machine's reply. The last page or an error closes the session."""
         if session not in self._expiries or session not in self._sessions:
-            raise FleetError("the request has ended. Run the command again")
+            raise FleetError("the request to the remote machine has ended. Run the command again")
         self._expiries.pop(session).cancel()  # this also refuses a second message before the reply
         page: Message = {"done": True}
         try:
@@ -90,6 +90,6 @@ async def _in_time() -> AsyncIterator[None]:
         async with asyncio.timeout(TIMEOUT):
             yield
     except TimeoutError:
-        raise FleetError(f"it has not answered for {TIMEOUT:.0f} s") from None
+        raise FleetError(f"the remote machine has not answered for {TIMEOUT:.0f} s") from None
     except KairosError as error:
         raise FleetError(str(error)) from None

@@ -50,7 +50,7 @@ class Query:
                 return query
         except (TypeError, ValueError):
             pass
-        raise FleetError("its version of Kairos does not know this request. Upgrade its agent")
+        raise FleetError("the machine's version of Kairos does not know this request. Upgrade its agent")
 
 
 _ABILITIES = {"agent": ("logs",), "engine": ("logs",), "doctor": ("doctor",), "bundle": ("doctor", "logs")}

@@ -54,7 +54,7 @@ async def _open_log(host: JobHost, query: Query) -> AsyncIterator[str]:
         return agent_log(query.lines, follow=query.follow)
     service = await host.engine.service() if host.engine else None
     if service is None:
-        raise FleetError("Kubernetes is not installed on it")
+        raise FleetError("Kubernetes is not installed on the machine")
     return service.log(query.lines, follow=query.follow)
 
 
@@ -69,7 +69,9 @@ async def _doctor(host: JobHost, with_bundle: bool) -> AsyncGenerator[dict[str, 
         try:
             findings = json.loads(output)
         except ValueError:
-            raise FleetError(f"kairos doctor failed there: {errors.strip().rpartition(os.linesep)[2]}") from None
+            raise FleetError(
+                f"kairos doctor failed on the machine: {errors.strip().rpartition(os.linesep)[2]}"
+            ) from None
         data = await asyncio.to_thread(_read_bundle, bundle) if with_bundle else b""
     for finding in findings[:MAX_FINDINGS]:
         yield {name: host.redact(text)[:MAX_LINE] for name, text in finding.items()}
@@ -79,5 +81,7 @@ async def _doctor(host: JobHost, with_bundle: bool) -> AsyncGenerator[dict[str, 
 
 def _read_bundle(path: Path) -> bytes:
     if path.stat().st_size > MAX_BUNDLE:
-        raise FleetError("its support bundle is too large. Run there: kairos doctor --bundle FILE")
+        raise FleetError(
+            "the machine's support bundle is too large to send. Run on that machine: kairos doctor --bundle FILE"
+        )
     return path.read_bytes()

@@ -100,13 +100,13 @@ class Restart(Action):
 
     async def _require_service(self) -> EngineService:
         if (service := await self._service()) is None:
-            raise FleetError("Kubernetes is not installed on it")
+            raise FleetError("Kubernetes is not installed on the machine")
         return service
 
 
 def _what(order: Order) -> str:
     if (what := order.target.get("what")) not in ("agent", "engine", "machine"):
-        raise FleetError("its version of Kairos does not know this kind of restart. Upgrade its agent")
+        raise FleetError("the machine's version of Kairos does not know this kind of restart. Upgrade its agent")
     return str(what)
 
 

@@ -35,7 +35,7 @@ def reboot_command() -> tuple[str, ...]:
     if Path("/run/openrc").is_dir():
         is_openrc_init = Path("/proc/1/comm").read_text().strip() == "openrc-init"
         return ("openrc-shutdown", "--reboot", "now") if is_openrc_init else ("reboot",)
-    raise FleetError("it runs neither systemd nor OpenRC, so Kairos cannot reboot it")
+    raise FleetError("the machine runs neither systemd nor OpenRC, so Kairos cannot reboot it")
 
 
 def _start_ticks(process: str) -> int:

@@ -57,7 +57,7 @@ class Cluster:
         found = [machine for machine in found if machine.alive] or found
         if len(found) != 1:
             why = f"{len(found)} nodes are called {name!r}; use a peer id" if found else f"no node is called {name!r}"
-            raise ControlError(f"{why}. See: kairos role list")
+            raise ControlError(f"cannot select the node: {why}. See: kairos role list")
         return found[0]
 
 
@@ -83,9 +83,11 @@ def choose_additional(cluster: Cluster, count: int, named: Sequence[str], spares
     if masters := [machine.name for machine in chosen.values() if machine.peer in cluster.master_peers]:
         raise ControlError(f"{masters[0]} is a master already. Name only the workers to promote")
     if len(chosen) > missing:
-        raise ControlError(f"{count} masters need only {missing} more, but {len(chosen)} nodes are named")
+        raise ControlError(f"a cluster of {count} masters needs only {missing} more, but {len(chosen)} nodes are named")
     others = [m for m in ranked_workers(cluster, spares) if m.role == "worker" and m.peer not in chosen]
     added = [*chosen.values(), *others][:missing]
     if len(added) < missing:
-        raise ControlError(f"{count} masters need {missing} online workers, and there are {len(added)}. Add machines")
+        raise ControlError(
+            f"growing to {count} masters needs {missing} online workers, but found {len(added)}. Add machines"
+        )
     return added

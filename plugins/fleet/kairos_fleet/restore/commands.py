@@ -50,7 +50,7 @@ def restore(backup: str | None, node: str | None, force: bool, yes: bool, api: s
         _restore_backup(session, backup, target, force=force, yes=yes)
     _finish(session, "The cluster is restored")
     if had_several:
-        click.echo("It has one master now. To add more: kairos cluster grow --masters 3")
+        click.echo("The restored cluster has one master now. To add more: kairos cluster grow --masters 3")
 
 
 def _restore_backup(session: Session, backup: str | None, target: Machine, *, force: bool, yes: bool) -> None:

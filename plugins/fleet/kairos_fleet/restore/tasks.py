@@ -30,7 +30,7 @@ async def carry_out(request: Request, host: JobHost, staging: Staging) -> str:
 async def _stage(request: Request, host: JobHost, staging: Staging) -> None:
     datastore = host.engine.datastore() if host.engine else None
     if datastore is None:
-        raise EngineError("its Kubernetes engine cannot restore backups")
+        raise EngineError("the machine's Kubernetes engine cannot restore backups")
     try:
         key = unseal(host.identity, b64decode(request.sealed_key), request.context).decode()
         blob, sources = Blob(request.digest, request.size), [PeerId.parse(each) for each in request.sources]
@@ -48,9 +48,9 @@ async def _final_backup(host: JobHost) -> str:
     async for _ in host.changes():
         cluster = host.cluster
         if cluster is None or not (cluster.is_paused and cluster.has_data):
-            raise ControlError("this machine is not a paused master")
+            raise ControlError("this machine is not a master whose API server is paused for a move or a restore")
         if host.engine_state is EngineState.FAILED:
-            raise EngineError("its API server could not be stopped. See: kairos doctor")
+            raise EngineError("the master's API server could not be stopped. See: kairos doctor")
         if host.engine_state is EngineState.STOPPED:
             break
     record, _key = await (await fleet_of(host)).backups.create(final=True)
@@ -60,7 +60,7 @@ async def _final_backup(host: JobHost) -> str:
 async def _prepare_growth(host: JobHost) -> str:
     datastore = host.engine.datastore() if host.engine else None
     if datastore is None:
-        raise EngineError("its Kubernetes engine cannot add masters to a running cluster")
+        raise EngineError("the machine's Kubernetes engine cannot add masters to a running cluster")
     await datastore.check_growth()
     record, _key = await (await fleet_of(host)).backups.create()
     await host.prepare_growth()

@@ -100,7 +100,7 @@ def _set_mode(client: RolloutClient, kind: str | None, mode: Mode) -> None:
     if order.mode is Mode.ABORTED and mode is Mode.PAUSED:
         raise _aborted(order)
     client.send(replace(order, mode=mode), wait=False)
-    click.echo(f"The rollout '{order.title}' is {mode}. A turn that has begun still ends.")
+    click.echo(f"The rollout '{order.title}' is {mode}. Machines that have begun their change still finish it.")
 
 
 def _aborted(order: Order) -> FleetError:

@@ -206,7 +206,7 @@ class Rollouts:
             return await self._perform(task, order, view) or Need.NOTHING
         except Exception as error:  # a bug must halt the rollout, and not leave it waiting
             is_known = isinstance(error, KairosError)
-            logger.warning("%s: %s failed: %s", title, task.work, error, exc_info=not is_known)
+            logger.warning("rollout '%s': the step '%s' failed: %s", title, task.work, error, exc_info=not is_known)
             reason = " ".join(self._host.redact(str(error)).split()) if is_known else ""  # every member can read it
             return reason or f"the step {task.work} failed with {type(error).__name__}; see its log"
 
@@ -260,7 +260,7 @@ class Rollouts:
         try:
             saved = json.loads(self._file.read_bytes())
             if (state := decode(saved)) is None:
-                raise ValueError("not a rollout state")
+                raise ValueError("the file does not contain a valid rollout state")
             return replace(state, active=Order.from_json(saved["active"]) if saved["active"] else None)
         except FileNotFoundError:
             return State()

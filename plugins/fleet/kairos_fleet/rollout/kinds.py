@@ -28,9 +28,11 @@ class Actions:
     def of(self, kind: str) -> Action:
         """Return the handler for a kind of rollout. Raises FleetError if this machine does not accept that kind."""
         if kind not in ACTIONS:
-            raise FleetError(f"its version of Kairos does not know orders of the kind {kind}. Upgrade its agent")
+            raise FleetError(
+                f"the machine's Kairos version does not know rollouts of the kind {kind}. Upgrade its agent"
+            )
         if kind not in self._accepts:
-            raise FleetError(f"it refuses this: its p2p.fleet.refuse lists {kind}")
+            raise FleetError(f"the machine refuses this rollout: its p2p.fleet.refuse lists {kind}")
         if kind not in self._created:
             module, _, name = ACTIONS[kind].partition(":")
             self._created[kind] = getattr(import_module(module), name)(self._fleet)

@@ -90,7 +90,7 @@ class Order:
             and isinstance(order.target, Mapping)
             and isinstance(order.previous, Mapping | None)
         ):
-            raise TypeError("a field of the order has an unknown format")
+            raise TypeError("a field of the rollout request has an unknown format")
         return order
 
 
