@@ -11,8 +11,10 @@ import contextlib
 import logging
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 
+from kairos_core.errors import EngineError
 from kairos_core.interfaces import Engine
 from kairos_core.interfaces.job import Job
 from kairos_core.kernel.sysctls import boot_id
@@ -83,6 +85,8 @@ class SafeRestarts:
         """Record the status of Kubernetes after a configuration change. Switch arguments if the start has failed."""
         if not self._setup or self._is_waiting or self._startup.has_succeeded:
             return
+        if status.state is EngineState.FAILED and await self._is_running():
+            status = replace(status, state=EngineState.STARTING)  # its log may still show the crashes of earlier runs
         self._startup.observe(status, self._clock())
         is_unchanged = self._previous in (None, self._in_use)
         if self._startup.has_succeeded or (is_unchanged and status.state is EngineState.READY):
@@ -145,6 +149,13 @@ class SafeRestarts:
             self._startup = Startup()
             self._apply_again()
             await asyncio.Event().wait()
+
+    async def _is_running(self) -> bool:
+        try:
+            service = await self._engine.service()
+            return service is not None and await service.is_running()
+        except EngineError:
+            return False
 
     async def _save_working(self) -> None:
         working = Working(self._in_use, self._is_master, self._setup)

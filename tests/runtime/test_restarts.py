@@ -39,6 +39,7 @@ class Node(FakeEngine, Job):
         super().__init__()
         self.root, self.disk, self.supervisor = root, Disk(Home("/state", "/etc"), root), FakeSupervisor()
         self.now, self.is_broken, self.has_turn, self.granted = 0.0, False, False, asyncio.Event()
+        self.stale_until = 0.0
         self.started: list[str] = []
         self.restarts: SafeRestarts | None = None
 
@@ -57,9 +58,13 @@ class Node(FakeEngine, Job):
             self.started.append(unit.content)
 
     async def status(self) -> EngineStatus:
-        if self.is_broken or "--bad" in self.started[-1]:
+        self._service.runs = not (self.is_broken or "--bad" in self.started[-1])
+        if not self._service.runs or self.now < self.stale_until:
             return EngineStatus(EngineState.FAILED, "unknown flag")
         return EngineStatus(EngineState.STARTING if "--slow" in self.started[-1] else EngineState.READY)
+
+    async def service(self):
+        return self._service
 
     async def run(self, host) -> None:
         """Do nothing in the background."""
