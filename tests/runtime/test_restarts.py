@@ -184,3 +184,11 @@ def test_one_crash_or_a_long_stop_is_not_a_failed_start():
     for now, state in ((0, "failed"), (20, "starting"), (30, "stopped"), (1000, "starting"), (1010, "ready")):
         startup.observe(EngineStatus(EngineState(state)), now)
     assert (startup.error, startup.has_succeeded) == ("", False)
+
+
+async def test_crashes_in_the_log_do_not_count_against_a_service_that_is_running(node):
+    node.granted.set()
+    await node.start_agent("--bad", seconds=20)
+    node.stale_until = node.now + 40
+    await node.pass_time(80)
+    assert (node.started, node.restarts.error) == (["--old", "--bad", "--old"], "unknown flag")
