@@ -94,12 +94,12 @@ class EtcdRestore:
         name, peer = self._plan.node_name, f"https://{self._plan.attachment.node_ip}:2380"
         flags = [f"--name={name}", f"--initial-cluster={name}={peer}", f"--initial-advertise-peer-urls={peer}"]
         # A new token gives a new etcd cluster ID, so the members of the old cluster cannot talk to this one.
-        flags += [f"--initial-cluster-token={self._name}", "--data-dir=/work/data"]
+        flags += [f"--initial-cluster-token={self._name}", "--data-dir=/restore/data"]
         common = {"image": image, "imagePullPolicy": self._settings.pull_policy}
         restore = {
             "name": "restore",
-            "command": [self._tool, "snapshot", "restore", "/work/snapshot.db", *flags],
-            "volumeMounts": [{"name": "work", "mountPath": "/work"}],
+            "command": [self._tool, "snapshot", "restore", "/restore/snapshot.db", *flags],
+            "volumeMounts": [{"name": "work", "mountPath": "/restore"}],
         }
         spec = {
             "hostNetwork": True,
