@@ -69,7 +69,8 @@ async def test_agents_from_the_archive_run_on_a_system_with_only_busybox(
             # Only the seed's host name connects the agents.
             (root / "etc/hosts").write_text(f"127.0.0.1 localhost\n{two.ipv4} seed.test\n")
             settings = {"dns": True, "peers": ["seed.test:7373"], "plugins": {"disabled": ["discovery_mdns"]}}
-            agent.configure(network.cloud_config(role="none", **settings))
+            # Without nft, port 53 cannot be redirected to the DNS server, so the server must listen there.
+            agent.configure(network.cloud_config(role="none", names={"port": 53}, **settings))
             agent.process = await agent.machine.start(*prefix, "kairos", "start", "--config", CONFIG)
         seen = await until(agents, lambda seen: all("attached" in each["milestones"] for each in seen), 120, "the VPN")
         await eventually(one, *inside, "ping", "-c1", "-W1", f"{two.name}.kairos")

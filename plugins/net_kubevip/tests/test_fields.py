@@ -52,9 +52,9 @@ def test_the_error_for_an_unknown_field_suggests_the_closest_name(config: dict[s
 
 
 def test_users_cannot_override_a_kube_vip_field_that_kairos_sets() -> None:
-    with pytest.raises(ConfigError, match=r"write kubevip\.eip instead"):
+    with pytest.raises(ConfigError, match=r"use kubevip\.eip instead"):
         environment_of({"address": "192.168.1.9"})
-    with pytest.raises(ConfigError, match=r"write kubevip\.interface instead"):
+    with pytest.raises(ConfigError, match=r"use kubevip\.interface instead"):
         environment_of({"Interface": "eth1"})
     with pytest.raises(ConfigError, match="enableARP is false"):
         environment_of({"enableARP": False})
