@@ -166,7 +166,7 @@ async def test_moving_the_master_to_another_machine_loses_no_write(lab: Lab) -> 
     assert acknowledged <= await names(target, "namespaces")
     await until_roles({old: "worker", other: "worker", target: "master"})
 
-    assert "need 4 online workers" in await refusal(laptop, "cluster", "grow", "--masters", "5", "--yes")
+    assert "needs 4 online workers" in await refusal(laptop, "cluster", "grow", "--masters", "5", "--yes")
     assert "node-1, node-2, node-3" in await kairos(laptop, "cluster", "grow", "--masters", "3", "--yes")
     await cluster.lose(target)
     await eventually(lambda: create(other, "after-the-loss"), TIMEOUT)
