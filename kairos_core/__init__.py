@@ -20,7 +20,7 @@ _EXPORTS = {
     "api.sse": "EventStream encode_event",
     "cli.bridge": "joining_options",
     "cli.operator_key": "read_operator_keys",
-    "cli.options": "api_option json_option",
+    "cli.options": "api_option complete_nodes json_option watch_option",
     "cli.output": "format_columns print_json printable",
     "cli.rootless_member": "RootlessMember",
     "cli.signing": "Signer",

@@ -17,7 +17,9 @@ from kairos_core.api.sse import encode_event as encode_event
 from kairos_core.cli.bridge import joining_options as joining_options
 from kairos_core.cli.operator_key import read_operator_keys as read_operator_keys
 from kairos_core.cli.options import api_option as api_option
+from kairos_core.cli.options import complete_nodes as complete_nodes
 from kairos_core.cli.options import json_option as json_option
+from kairos_core.cli.options import watch_option as watch_option
 from kairos_core.cli.output import format_columns as format_columns
 from kairos_core.cli.output import print_json as print_json
 from kairos_core.cli.output import printable as printable

@@ -72,6 +72,8 @@ def test_each_subcommand_and_option_is_in_the_paragraph_of_its_command() -> None
         if not paragraphs:
             missing.append(name)
         for parameter in command.params:
+            if parameter.name in ("as_json", "output_format", "watch"):
+                continue  # the top of the page describes these options
             for option in parameter.opts if isinstance(parameter, click.Option) else ():
                 if not any(re.search(rf"`{option}\b", each) for each in paragraphs):
                     missing.append(f"{name} {option}")

@@ -23,7 +23,7 @@ CAUTION = "Anyone with the token can ask to join under any name. Compare the pee
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @api_option
 def admit(nodes: tuple[str, ...], yes: bool, api: str | None) -> None:
-    """Approve pending machines, or list them if no NODE is given.
+    """List or approve the machines that wait to join.
 
     NODE is a machine name, a peer id, or the last eight characters of a peer id. With a full peer id, you can approve a
     machine that is offline.

@@ -81,7 +81,7 @@ def joining_options(command: Callable[..., None]) -> Callable[..., None]:
 @click.option("--log-level", default="info", show_default=True)
 @click.argument("others", nargs=-1, type=click.UNPROCESSED, metavar="")
 def bridge(run_dir: Path | None, api: str, lease_dir: Path | None, **given: Any) -> None:
-    """Join the network as an administrator, to reach the nodes and the kubeconfig."""
+    """Join the network from an administrator's computer."""
     from kairos_core.registry.registry import load_plugins
 
     ignored = pass_over(given["others"])

@@ -8,55 +8,83 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+SECTIONS = {
+    "everyday": "Everyday commands",
+    "setup": "Set up a cluster",
+    "machines": "Manage machines",
+    "maintenance": "Upgrade, change and back up",
+    "network": "Network",
+    "security": "Security",
+    "inspect": "Inspect this machine",
+    "other": "Other commands",
+}
+"""The headings of `kairos --help`, by the key with which a command selects its section."""
+
 
 class Builtin(NamedTuple):
-    """A built-in command: its import path (`module:attribute`) and its one-line help."""
+    """A built-in command: its import path (`module:attribute`), its one-line help, and its key in `SECTIONS`."""
 
     target: str
     help: str
+    section: str = "other"
 
 
 COMMANDS: dict[str, Builtin] = {
-    "generate-token": Builtin("kairos_core.cli.token:generate_token", "Generate a network token and print it."),
-    "create-config": Builtin("kairos_core.cli.token:create_config", "Print a cloud-config with a new token."),
+    "status": Builtin("kairos_core.cli.status:status", "Show the status of this node and its network.", "everyday"),
+    "get-kubeconfig": Builtin(
+        "kairos_core.cli.kubeconfig:get_kubeconfig", "Print the kubeconfig of the cluster.", "everyday"
+    ),
+    "doctor": Builtin(
+        "kairos_core.cli.doctor:doctor", "Check this node and its network, and suggest fixes.", "everyday"
+    ),
+    "bridge": Builtin(
+        "kairos_core.cli.bridge:bridge", "Join the network from an administrator's computer.", "everyday"
+    ),
+    "demo": Builtin("kairos_core.cli.demo:demo", "Run a demo cluster in namespaces on this machine.", "setup"),
+    "create-config": Builtin("kairos_core.cli.token:create_config", "Print a cloud-config with a new token.", "setup"),
+    "generate-token": Builtin(
+        "kairos_core.cli.token:generate_token", "Generate a network token and print it.", "setup"
+    ),
     "validate": Builtin(
-        "kairos_core.cli.validate:validate", "Check cloud-config files (default: the files of this machine)."
+        "kairos_core.cli.validate:validate", "Check cloud-config files (default: this machine's files).", "setup"
     ),
-    "config": Builtin("kairos_core.cli.config:config", "Show the effective settings, with the file and line of each."),
-    "schema": Builtin(
-        "kairos_core.cli.validate:schema",
-        "Print the JSON schema of the configuration, with the sections of the installed plugins.",
-    ),
-    "plan": Builtin(
-        "kairos_core.cli.plan:plan", "Show how Kubernetes would be started on this machine, without starting it."
+    "install": Builtin(
+        "kairos_core.cli.install:install", "Install the agent as a service that starts at boot.", "setup"
     ),
     "start": Builtin(
-        "kairos_core.cli.start:start", "Run this machine's node: find peers, take a role, start Kubernetes."
+        "kairos_core.cli.start:start", "Run the agent: find peers, take a role, start Kubernetes.", "setup"
     ),
-    "install": Builtin("kairos_core.cli.install:install", "Install the agent as a service that starts at boot."),
-    "uninstall": Builtin("kairos_core.cli.uninstall:uninstall", "Remove the agent's service from this machine."),
-    "bridge": Builtin(
-        "kairos_core.cli.bridge:bridge", "Join the network as an administrator, to reach the nodes and the kubeconfig."
+    "admit": Builtin("kairos_core.cli.admit:admit", "List or approve the machines that wait to join.", "machines"),
+    "role": Builtin("kairos_core.cli.role:role", "List and set the roles of nodes.", "machines"),
+    "cluster": Builtin("kairos_core.cli.cluster:cluster", "Change the masters, or replace a lost cluster.", "machines"),
+    "leave": Builtin(
+        "kairos_core.cli.leave:leave", "Remove this machine from the cluster and the network.", "machines"
     ),
-    "status": Builtin("kairos_core.cli.status:status", "Show the status of this node and its network."),
-    "doctor": Builtin("kairos_core.cli.doctor:doctor", "Check this node and its network, and suggest fixes."),
-    "get-kubeconfig": Builtin("kairos_core.cli.kubeconfig:get_kubeconfig", "Print the kubeconfig of the cluster."),
-    "role": Builtin("kairos_core.cli.role:role", "List and set the roles of nodes."),
-    "cluster": Builtin("kairos_core.cli.cluster:cluster", "Change the masters, or replace a lost cluster."),
-    "operator": Builtin("kairos_core.cli.operator:operator", "Create, show or recover the operator key."),
-    "revoke": Builtin("kairos_core.cli.revoke:revoke", "Permanently ban a stolen or lost machine."),
-    "leave": Builtin("kairos_core.cli.leave:leave", "Remove this machine from the cluster and the network."),
-    "rotate": Builtin("kairos_core.cli.rotate:rotate_command", "Rotate the network secret without downtime."),
-    "admit": Builtin("kairos_core.cli.admit:admit", "Approve pending machines, or list them if no NODE is given."),
-    "join": Builtin("kairos_core.cli.leave:join", "Allow this machine to rejoin the network after `kairos leave`."),
-    "uuid": Builtin("kairos_core.cli.status:uuid", "Print the peer id of this machine."),
-    "engine": Builtin("kairos_core.cli.engine:engine", "Manage the Kubernetes service on this machine."),
-    "ledger": Builtin("kairos_core.cli.ledger:ledger", "Read, write and watch the ledger."),
-    "plugins": Builtin("kairos_core.cli.plugins:plugins", "List, install, remove or create plugins."),
-    "self": Builtin("kairos_core.cli.self_commands:self_group", "Test this installation, or switch versions."),
-    "demo": Builtin("kairos_core.cli.demo:demo", "Run a demo cluster in namespaces on this machine."),
+    "join": Builtin(
+        "kairos_core.cli.leave:join", "Let this machine rejoin the network after `kairos leave`.", "machines"
+    ),
+    "uninstall": Builtin(
+        "kairos_core.cli.uninstall:uninstall", "Remove the agent's service from this machine.", "machines"
+    ),
+    "operator": Builtin("kairos_core.cli.operator:operator", "Create, show or recover the operator key.", "security"),
+    "revoke": Builtin("kairos_core.cli.revoke:revoke", "Permanently ban a stolen or lost machine.", "security"),
+    "rotate": Builtin(
+        "kairos_core.cli.rotate:rotate_command", "Rotate the network secret without downtime.", "security"
+    ),
+    "config": Builtin(
+        "kairos_core.cli.config:config", "Show the effective settings, and the source of each.", "inspect"
+    ),
+    "plan": Builtin("kairos_core.cli.plan:plan", "Show how Kubernetes would be started on this machine.", "inspect"),
+    "engine": Builtin("kairos_core.cli.engine:engine", "Manage the Kubernetes service on this machine.", "inspect"),
+    "ledger": Builtin("kairos_core.cli.ledger:ledger", "Read, write and watch the ledger.", "inspect"),
+    "uuid": Builtin("kairos_core.cli.status:uuid", "Print the peer id of this machine.", "inspect"),
+    "self": Builtin(
+        "kairos_core.cli.self_commands:self_group", "Test this installation, or switch versions.", "inspect"
+    ),
+    "plugins": Builtin("kairos_core.cli.plugins:plugins", "List, install, remove or create plugins.", "other"),
+    "schema": Builtin("kairos_core.cli.validate:schema", "Print the JSON schema of the configuration.", "other"),
     "version": Builtin(
-        "kairos_core.cli.version:version", "Print the versions of Kairos, its plugins and the platform."
+        "kairos_core.cli.version:version", "Print the versions of Kairos, its plugins and the platform.", "other"
     ),
 }
 

@@ -18,7 +18,7 @@ from kairos_core.errors import ConfigError
 @state_option
 @json_option
 def config(files: tuple[Path, ...], with_defaults: bool, state: Path, as_json: bool) -> None:
-    """Show the effective settings, with the file and line of each.
+    """Show the effective settings, and the source of each.
 
     Reads cloud-config files as the agent does: it merges them and translates old setting names. Without arguments,
     reads the files of this machine, and what `kairos apply` has set. Secrets are shown as ***.

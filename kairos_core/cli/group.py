@@ -12,7 +12,7 @@ from typing import Any
 import click
 from click.shell_completion import CompletionItem
 
-from kairos_core.cli.command_table import ALIASES, COMMANDS
+from kairos_core.cli.command_table import ALIASES, COMMANDS, SECTIONS
 from kairos_core.cli.output import printable_lines
 from kairos_core.errors import KairosError
 
@@ -57,21 +57,25 @@ class LazyGroup(click.Group):
             raise click.ClickException(printable_lines(str(error))) from error  # it may quote a peer
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, builtin.help) for name, builtin in COMMANDS.items()])
-        rows = list(self._outside_rows())
-        if rows:
-            with formatter.section("Commands of plugins"):
-                formatter.write_dl(rows)
+        from kairos_core.cli.plugin_commands import plugin_command_sections
+
+        sections = plugin_command_sections() | {name: builtin.section for name, builtin in COMMANDS.items()}
+        rows = list(self._rows())
+        width = max(len(name) for name, _ in rows)
+        for section, heading in SECTIONS.items():
+            if listed := [(name.ljust(width), text) for name, text in rows if sections.get(name, "other") == section]:
+                with formatter.section(heading):
+                    formatter.write_dl(listed)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-        rows = [*((name, builtin.help) for name, builtin in COMMANDS.items()), *self._outside_rows()]
-        items = [CompletionItem(name, help=text) for name, text in rows if name.startswith(incomplete)]
+        items = [CompletionItem(name, help=text) for name, text in self._rows() if name.startswith(incomplete)]
         return items + click.Command.shell_complete(self, ctx, incomplete)
 
-    def _outside_rows(self) -> Iterator[tuple[str, str]]:
+    def _rows(self) -> Iterator[tuple[str, str]]:
+        """Yield the name and the one-line help of each command: first the built-in commands, then those of plugins."""
         from kairos_core.cli.plugin_commands import find_plugin_command, plugin_command_names
 
+        yield from ((name, builtin.help) for name, builtin in COMMANDS.items())
         for name, help_text in plugin_command_names().items():
             offer = None if help_text is not None else find_plugin_command(name)
             try:

@@ -63,7 +63,7 @@ def _wait(client: ApiClient, deadline: float, *, is_quiet: bool) -> None:
 @click.command()
 @state_option
 def join(state: Path) -> None:
-    """Allow this machine to rejoin the network after `kairos leave`.
+    """Let this machine rejoin the network after `kairos leave`.
 
     It joins as a new node, with its current configuration.
     """

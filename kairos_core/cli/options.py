@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
 import click
 
 from kairos_core.api.client import ApiClient
-from kairos_core.errors import ControlError
+from kairos_core.errors import ControlError, KairosError
 
 PLACES = "/etc/kairos, /usr/local/cloud-config and /oem"
 """The default directories of configuration files (`host.files.DEFAULT_DIRECTORIES`), for help texts."""
@@ -23,7 +24,7 @@ api_option = click.option(
     "Default: $KAIROS_API or $EDGEVPN_API, else /run/kairos/api.sock, else 127.0.0.1:8080.",
 )
 
-json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+watch_option = click.option("--watch", "-w", is_flag=True, help="Keep showing changes until Ctrl-C.")
 
 state_option = click.option(
     "--state",
@@ -32,6 +33,64 @@ state_option = click.option(
     show_default=True,
     help="Directory of this node's identity and ledger.",
 )
+
+
+class _FormatOption(click.Option):
+    """The option `-o json`. If the command has its own `-o` or `--output`, that flag keeps its meaning."""
+
+    siblings: Sequence[click.Parameter] = ()
+
+    @property
+    def opts(self) -> list[str]:
+        taken = {flag for other in self.siblings if not isinstance(other, _FormatOption) for flag in other.opts}
+        return [flag for flag in self._flags if flag not in taken]
+
+    @opts.setter
+    def opts(self, flags: list[str]) -> None:
+        self._flags = flags
+
+    def get_help_record(self, ctx: click.Context) -> tuple[str, str] | None:
+        return super().get_help_record(ctx) if self.opts else None
+
+
+def _read_format(context: click.Context, _: click.Parameter, value: str | None) -> None:
+    if value not in (None, "json", "=json"):  # click reads `-o=json` as the value "=json"
+        raise click.BadParameter(f"{value!r} is not a supported format. Use: -o json")
+    context.meta[__name__] = value is not None
+
+
+def _wants_json(context: click.Context, _: click.Parameter, value: bool) -> bool:
+    return value or context.meta.get(__name__, False)
+
+
+def json_option(command: _F) -> _F:
+    """Add `--json` and `-o json` to a click command. Either flag sets the parameter `as_json` to True."""
+    click.option("--json", "as_json", is_flag=True, callback=_wants_json, help="Print JSON.")(command)
+    # Decorators that are applied later append their options to this same list.
+    siblings = command.params if isinstance(command, click.Command) else vars(command)["__click_params__"]
+    option = _FormatOption(
+        ["-o", "--output", "output_format"],
+        metavar="json",
+        is_eager=True,
+        expose_value=False,
+        callback=_read_format,
+        shell_complete=lambda *_: ["json"],
+        help="Same as --json.",
+    )
+    option.siblings = siblings
+    siblings.append(option)
+    return command
+
+
+def complete_nodes(context: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
+    """Complete a node name in the shell; pass this function as `shell_complete`. Without an agent, offer no names."""
+    try:
+        machines = ApiClient(context.params.get("api")).get("status")["machines"]
+    except KairosError:
+        return []
+    # A peer chooses its own name, and bash inserts a completion into the command line without quotes.
+    names = {machine["name"] for machine in machines if re.fullmatch(r"\w[\w.-]*", machine["name"], re.ASCII)}
+    return sorted(name for name in names if name.startswith(incomplete))
 
 
 def config_option(help: str, envvar: str | None = None) -> Callable[[_F], _F]:

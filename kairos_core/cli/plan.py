@@ -25,7 +25,7 @@ _HEADS = {StepKind.ARGUMENT: "arguments", StepKind.VARIABLE: "environment", Step
 @click.option("--role", type=click.Choice([role.value for role in Role]), help="Show only the plan for this role.")
 @json_option
 def plan(files: tuple[Path, ...], role: str | None, as_json: bool) -> None:
-    """Show how Kubernetes would be started on this machine, without starting it.
+    """Show how Kubernetes would be started on this machine.
 
     Reads the given cloud-config files, or else those of this machine. For each role that this machine may get, shows
     the command, environment and files, each with its reason. Secrets are shown as ***. Values that are known only at

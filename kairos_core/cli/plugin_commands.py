@@ -1,27 +1,42 @@
 """Finds the commands of plugins, and imports as few plugins as possible.
 
-A plugin declares a command in the entry point group `kairos.commands`, as `"NAME - One line of help." = "module"`.
-The module implements `register_commands`, and is imported only when the command runs. The name `cluster.NAME` adds a
-subcommand to `kairos cluster`, and `doctor.nodes` lets `kairos doctor` check other machines.
+A plugin declares a command in the entry point group `kairos.commands`, as `"NAME - Help. [SECTION]" = "module"`.
+The optional SECTION is a key of `command_table.SECTIONS`. The module implements `register_commands`, and is imported
+only when the command runs. The name `cluster.NAME` adds a subcommand to `kairos cluster`, and `doctor.nodes` lets
+`kairos doctor` check other machines.
 """
 
 from __future__ import annotations
 
+import re
 from functools import cache
 from importlib.machinery import ModuleSpec, PathFinder
 from importlib.metadata import EntryPoint, EntryPoints, entry_points
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kairos_core.cli.command_table import ALIASES, COMMANDS
+from kairos_core.cli.command_table import ALIASES, COMMANDS, SECTIONS
 
 if TYPE_CHECKING:
     from kairos_core.registry.providers import Provider
 
 
+def parse_declaration(point: EntryPoint) -> tuple[str, str, str]:
+    """Return the name, the help and the help section of a declared command. An unknown section becomes "other"."""
+    name, _, text = point.name.partition(" - ")
+    if found := re.fullmatch(r"(.*) \[(\w+)\]", text):
+        return name, found[1], found[2] if found[2] in SECTIONS else "other"
+    return name, text, "other"
+
+
+def plugin_command_sections() -> dict[str, str]:
+    """Return the help section of each declared plugin command, by the command's name."""
+    return {name: section for name, _, section in map(parse_declaration, _declared())}
+
+
 def plugin_command_names(group: str = "") -> dict[str, str | None]:
     """Return the sorted names of the plugin commands in a group, with their help if the plugin declares it."""
-    declared = dict(point.name.partition(" - ")[::2] for point in _declared())
+    declared = {name: text for name, text, _ in map(parse_declaration, _declared())}
     found = sorted({**dict.fromkeys(undeclared_commands()), **declared}.items())
     found = [(name.rpartition(".")[2], text) for name, text in found if name.rpartition(".")[0] == group]
     return {name: text or None for name, text in found if group or name not in (*COMMANDS, *ALIASES)}

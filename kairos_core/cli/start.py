@@ -48,7 +48,7 @@ run_dir_option = click.option(
 @run_dir_option
 @click.option("--api", help="Serve the API over TCP too, for example 127.0.0.1:8080.")
 def start(paths: tuple[Path, ...], state: Path, run_dir: Path, api: str | None) -> None:
-    """Run this machine's node: find peers, take a role, start Kubernetes."""
+    """Run the agent: find peers, take a role, start Kubernetes."""
     from kairos_core.host.memory import permanent_objects
     from kairos_core.install.trial import watched
 

@@ -16,7 +16,7 @@ from kairos_core.errors import ConfigError
 @click.argument("files", nargs=-1, metavar="[FILE|DIRECTORY]...", type=click.Path(path_type=Path))
 @click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def validate(files: tuple[Path, ...], as_json: bool) -> None:
-    """Check cloud-config files (default: the files of this machine).
+    """Check cloud-config files (default: this machine's files).
 
     Files are merged in the order given; the files of a directory are merged in name order. Prints each error on one
     line, with its file and line number, and exits with status 1 if there is any.
@@ -55,7 +55,7 @@ def _print(errors: list[str], warnings: tuple[str, ...]) -> None:
 
 @click.command()
 def schema() -> None:
-    """Print the JSON schema of the configuration, with the sections of the installed plugins.
+    """Print the JSON schema of the configuration.
 
     Point an editor to it: write it to a file, and begin the cloud-config with
     `# yaml-language-server: $schema=FILE`.

@@ -17,8 +17,8 @@ from click.shell_completion import ShellComplete
 from click.testing import CliRunner, Result
 
 from kairos_core.cli import kairos
-from kairos_core.cli.command_table import ALIASES, COMMANDS
-from kairos_core.cli.plugin_commands import find_plugin_command, forget_commands, may_offer_commands
+from kairos_core.cli.command_table import ALIASES, COMMANDS, SECTIONS
+from kairos_core.cli.plugin_commands import find_plugin_command, forget_commands, may_offer_commands, parse_declaration
 from kairos_core.errors import ConfigError
 
 COMMAND = """
@@ -59,8 +59,27 @@ def test_the_command_list_shows_the_same_help_text_as_each_command(name: str) ->
 def test_help_lists_every_command() -> None:
     result = run("--help")
     assert result.exit_code == 0
-    listed = result.output.partition("Commands:")[2].split()
-    assert set(COMMANDS) <= set(listed)
+    assert set(COMMANDS) <= set(re.findall(r"^  (\S+)  ", result.output, re.MULTILINE))
+
+
+def help_sections() -> dict[str, list[str]]:
+    """Return the first word of each line of `kairos --help`, by heading."""
+    blocks = [block.splitlines() for block in run("--help").output.split("\n\n")]
+    return {lines[0].rstrip(":"): [line.split()[0] for line in lines[1:]] for lines in blocks}
+
+
+def test_help_starts_with_the_everyday_commands_and_gives_each_command_one_line() -> None:
+    sections = {heading: names for heading, names in help_sections().items() if heading in SECTIONS.values()}
+    assert next(iter(sections.values()))[0] == "status"
+    listed = [name for names in sections.values() for name in names]
+    assert sorted(listed) == sorted(kairos.list_commands(click.Context(kairos)))
+
+
+@pytest.mark.parametrize(("suffix", "heading"), [(" [network]", "Network"), (" [sky]", "Other commands")])
+def test_a_plugin_command_selects_its_help_section(install: Any, suffix: str, heading: str) -> None:
+    install("acme-scan", COMMAND.format(name="scan"), command=f"scan - Scan the sky.{suffix}")
+    assert "scan" in help_sections()[heading]
+    assert "Scan the sky.\n" in run("--help").output
 
 
 def test_help_imports_neither_the_commands_nor_their_dependencies() -> None:
@@ -111,7 +130,7 @@ def test_the_short_command_aliases_of_upstream_kairos_work_but_are_hidden() -> N
 
 def test_completion_offers_commands_with_their_help() -> None:
     completions = ShellComplete(kairos, {}, "kairos", "_KAIROS_COMPLETE").get_completions([], "ge")
-    assert [(item.value, item.help) for item in completions] == [
+    assert sorted((item.value, item.help) for item in completions) == [
         ("generate-token", COMMANDS["generate-token"].help),
         ("get-kubeconfig", COMMANDS["get-kubeconfig"].help),
     ]
@@ -120,7 +139,7 @@ def test_completion_offers_commands_with_their_help() -> None:
 def test_a_plugin_command_appears_in_help_and_completion_and_can_be_run(install: Any) -> None:
     install("acme-scan", COMMAND.format(name="scan"))
     assert run("scan").output == "scanned\n"
-    assert re.search(r"Commands of plugins:(\n.*)*\n  scan +Scan the sky\.", run("--help").output)
+    assert re.search(r"Other commands:(\n.*)*\n  scan +Scan the sky\.", run("--help").output)
     completions = ShellComplete(kairos, {}, "kairos", "_KAIROS_COMPLETE").get_completions([], "sc")
     assert [item.value for item in completions] == ["schema", "scan"]
 
@@ -128,7 +147,7 @@ def test_a_plugin_command_appears_in_help_and_completion_and_can_be_run(install:
 def test_a_plugin_cannot_replace_a_built_in_command(install: Any) -> None:
     install("acme-scan", COMMAND.format(name="version"))
     assert "scanned" not in run("version").output
-    assert "version" not in run("--help").output.partition("Commands of plugins")[2]
+    assert help_sections()["Other commands"].count("version") == 1
     (row,) = [line for line in run("plugins", "list").output.splitlines() if "acme-scan" in line]
     assert "a built-in command has this name" in row
 
@@ -162,7 +181,7 @@ def test_an_older_plugin_that_lists_its_commands_in_a_constant_still_works(insta
 
 @pytest.mark.parametrize("point", entry_points(group="kairos.commands"), ids=lambda point: point.name.split()[0])
 def test_each_declared_command_exists_and_has_the_declared_help(point: EntryPoint) -> None:
-    name, _, text = point.name.partition(" - ")
+    name, text, _ = parse_declaration(point)
     assert find_plugin_command(name).create().get_short_help_str(200) == text
 
 

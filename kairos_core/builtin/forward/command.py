@@ -48,7 +48,7 @@ def _local(_context: click.Context, _parameter: click.Parameter, text: str | Non
 @click.option("--name", help="With --manifest: the name of the Service.  [default: NODE]")
 @click.option("--log-level", default="warning", show_default=True)
 def forward(remote: Address, listen: Address | None, **given: Any) -> None:
-    """Forward a local TCP port to a node, without root or a tunnel."""
+    """Forward a local TCP port to a node, without root."""
     if not given["manifest"] and (given["image"] or given["name"]):
         raise click.UsageError("--image and --name apply only to a manifest. Add --manifest, or leave them out")
     listen = listen or Address("127.0.0.1", remote.port)

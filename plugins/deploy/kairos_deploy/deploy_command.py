@@ -53,7 +53,7 @@ def _checked_hosts(_context: click.Context, _parameter: click.Parameter, hosts: 
     help="How long to wait for Kubernetes.",
 )
 def deploy(hosts: list[str], path: Path | None, **given: Any) -> None:
-    """Set up a cluster on machines over SSH, or add machines to it.
+    """Set up or extend a cluster on machines over SSH.
 
     Checks all machines first, and changes nothing if one is unfit. Then creates the configuration file if there is
     none, installs Kairos, waits for Kubernetes, and sets up kubectl on this machine. Running the command again

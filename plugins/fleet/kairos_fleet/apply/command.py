@@ -33,7 +33,7 @@ SHOWN = 8
 @rollout_options
 @api_option
 def apply(file: Path | None, unset: tuple[str, ...], reset: bool, api: str | None, **options: Any) -> None:
-    """Change settings on all machines, or on selected ones, in turns.
+    """Change settings on all or selected machines, in turns.
 
     FILE is a cloud-config with the settings to change. They are added to those of earlier runs, and override each
     machine's own files. A machine that then loses its peers or Kubernetes goes back, and the rollout halts.
