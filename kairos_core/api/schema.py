@@ -47,6 +47,7 @@ class MachineShape:
     silent_since: float | None
     has_voted: bool
     reach: dict[str, list[str]]
+    details: dict[str, str | int] = field(default_factory=dict, kw_only=True)
 
 
 @shape(title="Finding")

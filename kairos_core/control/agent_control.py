@@ -67,7 +67,8 @@ class AgentControl(Control):
         view, actions = self._reconciler.look(), self._reconciler.actions
         decision, facts = actions.decision, self._cluster_facts()
         states, of_machines = {name: self._state(name) for name in self._networks}, self._of_machines()
-        table = MachineTable(self._node, facts.situation, find_paths(self._node, states.values()))
+        details = list(self._ask_jobs(lambda job: job.machine_details()))
+        table = MachineTable(self._node, facts.situation, find_paths(self._node, states.values()), details)
         return NodeStatus(
             me=table.row(view.me),
             network_id=self._reconciler.spec.rules.network_id,

@@ -56,6 +56,7 @@ class MachineStatus:
     silent_since: float | None = None  # Unix time; None also if it became unreachable before this agent started
     has_voted: bool = False
     reach: Connectivity = field(default_factory=Connectivity)
+    details: Mapping[str, str | int] = field(default_factory=dict, kw_only=True, hash=False)  # `Job.machine_details`
 
 
 @dataclass(frozen=True, slots=True)

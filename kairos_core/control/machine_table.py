@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from kairos_core.agent.agent import Node
 from kairos_core.cluster import leases, roles
@@ -18,8 +18,14 @@ from kairos_core.runtime.connectivity import read_reaches
 class MachineTable:
     """A snapshot of all machines in the network, from which their status is built."""
 
-    def __init__(self, node: Node, situation: Situation, paths: Mapping[PeerId, PeerPath]) -> None:
-        driver, self._paths = node.driver, paths
+    def __init__(
+        self,
+        node: Node,
+        situation: Situation,
+        paths: Mapping[PeerId, PeerPath],
+        details: Sequence[Mapping[PeerId, Mapping[str, str | int]]] = (),
+    ) -> None:
+        driver, self._paths, self._details = node.driver, paths, details
         self._reconciler, self._view, self._decision = node.reconciler, situation.view, situation.decision
         self._members = driver.gossip.membership.members
         self._leases = node.leases.node_addresses()
@@ -55,6 +61,7 @@ class MachineTable:
             silent_since=None if peer in view.alive else self._reconciler.history.silent_since.get(peer),
             has_voted=vote is not None and vote.value is not None,
             reach=self._reaches.get(peer, Connectivity()),
+            details={name: value for each in self._details for name, value in each.get(peer, {}).items()},
         )
 
     def _role(self, node: NodeEntry, report: Report) -> Role | None:

@@ -240,6 +240,10 @@ class Job(ABC):
         """Return lines for `kairos status` and the dashboard, by label (one lower-case word). Must be cheap."""
         return {}
 
+    def machine_details(self) -> Mapping[PeerId, Mapping[str, str | int]]:
+        """Return values that rarely change, such as versions, for each machine's `details` field. Must be cheap."""
+        return {}
+
     def metrics(self) -> Sequence[Metric]:
         """Return gauges for /metrics. Must be cheap."""
         return ()

@@ -12,7 +12,7 @@ from kairos_fleet.errors import FleetError
 from kairos_fleet.settings import NAME, BackupSettings, FleetSettings
 
 if TYPE_CHECKING:
-    from kairos_core import Control
+    from kairos_core import Control, PeerId
     from kairos_fleet.fleet import Fleet
 
 LONGEST_WAIT = 10
@@ -86,6 +86,9 @@ class FleetJob(Job):
             return notes
         local = {**fleet.renewal.facts(), **fleet.turns.facts(), **notes}
         return {**fleet.inventory.facts(), **fleet.backups.health().facts(), **fleet.rollouts.facts(), **local}
+
+    def machine_details(self) -> Mapping[PeerId, Mapping[str, str | int]]:
+        return {peer: each.details for peer, each in self._fleet.inventory.machines().items()} if self._fleet else {}
 
     def metrics(self) -> Sequence[Metric]:
         return (*self._fleet.backups.health().metrics(), *self._fleet.renewal.metrics()) if self._fleet else ()

@@ -10,6 +10,7 @@ import os
 import platform
 import random
 import shutil
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
@@ -47,6 +48,7 @@ class Inventory:
         self._host, self._holds_backups = host, holds_backups
         self._entries: Mapping[PeerId, Mapping[str, Any]] = {}
         self._machines: dict[PeerId, Machine] = {}
+        self._boot_time = round(time.time() - time.clock_gettime(time.CLOCK_BOOTTIME))
 
     async def run(self) -> None:
         """Publish the inventory, and again whenever Kubernetes becomes ready, since it may have been upgraded."""
@@ -122,6 +124,7 @@ class Inventory:
             "cpus": os.cpu_count(),
             "memory": os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
             "disk": shutil.disk_usage(host.state_directory).total,
+            "boot_time": self._boot_time,
         }
         host.publish(TOPIC, entry | self._added)
 
@@ -132,7 +135,15 @@ def _read(peer: PeerId, entry: Mapping[str, Any]) -> Machine:
     texts = {key: clean(entry.get(key), 200) for key in ("arch", "install", "build", "engine", "minor_upgrade_problem")}
     name = safe_name(entry.get("name"), peer)
     holds, expiry = entry.get("holds_backups") is True, read_expiry(entry.get("certificates"))
-    return Machine(name, agent, kubernetes, holds, accepts, certificates=expiry, **texts)
+    return Machine(name, agent, kubernetes, holds, accepts, certificates=expiry, details=_details(entry), **texts)
+
+
+def _details(entry: Mapping[str, Any]) -> dict[str, str | int]:
+    """Return the valid values of a peer's inventory that the status and the dashboard show."""
+    texts = {key: clean(entry.get(key)) for key in ("kubernetes", "engine", "os", "kernel", "arch")}
+    numbers: dict[str, Any] = {key: entry.get(key) for key in ("cpus", "memory", "disk", "boot_time")}
+    valid = {key: value for key, value in numbers.items() if type(value) is int and 0 < value < 1 << 53}
+    return {**{key: text for key, text in texts.items() if text}, **valid}
 
 
 def _system_name() -> str:

@@ -37,6 +37,7 @@ class Machine:
     build: str = field(default="", kw_only=True)
     engine: str = field(default="", kw_only=True)
     minor_upgrade_problem: str = field(default="", kw_only=True)
+    details: Mapping[str, str | int] = field(default_factory=dict, kw_only=True, hash=False)
 
 
 def summarize(machines: Collection[Machine]) -> str:
