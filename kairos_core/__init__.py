@@ -22,6 +22,7 @@ _EXPORTS = {
     "cli.operator_key": "read_operator_keys",
     "cli.options": "api_option complete_nodes json_option watch_option",
     "cli.output": "format_columns print_json printable",
+    "cli.progress": "Progress duration_option wait_option",
     "cli.rootless_member": "RootlessMember",
     "cli.signing": "Signer",
     "cli.token": "new_cloud_config",
@@ -79,6 +80,7 @@ _EXPORTS = {
     "kubernetes.node_status": "NodeHealth OwnNode",
     "kubernetes.objects": "ClusterObjects has_fields",
     "linux": "TCP_NOTSENT_LOWAT memfd_create pidfd_open pidfd_send_signal spawn_in_session",
+    "machine_names": "unknown_name_message",
     "model": (
         "API_PORT Address AddressRange Attachment EngineState EngineStatus Finding Inbound Join Manifest NodePlan "
         "PeerId PodNetworks Preview Reachability Role Severity Step StepKind"

@@ -23,6 +23,9 @@ from kairos_core.cli.options import watch_option as watch_option
 from kairos_core.cli.output import format_columns as format_columns
 from kairos_core.cli.output import print_json as print_json
 from kairos_core.cli.output import printable as printable
+from kairos_core.cli.progress import Progress as Progress
+from kairos_core.cli.progress import duration_option as duration_option
+from kairos_core.cli.progress import wait_option as wait_option
 from kairos_core.cli.rootless_member import RootlessMember as RootlessMember
 from kairos_core.cli.signing import Signer as Signer
 from kairos_core.cli.token import new_cloud_config as new_cloud_config
@@ -133,6 +136,7 @@ from kairos_core.linux import memfd_create as memfd_create
 from kairos_core.linux import pidfd_open as pidfd_open
 from kairos_core.linux import pidfd_send_signal as pidfd_send_signal
 from kairos_core.linux import spawn_in_session as spawn_in_session
+from kairos_core.machine_names import unknown_name_message as unknown_name_message
 from kairos_core.model import API_PORT as API_PORT
 from kairos_core.model import Address as Address
 from kairos_core.model import AddressRange as AddressRange

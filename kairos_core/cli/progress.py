@@ -1,0 +1,71 @@
+"""Shows the progress of a command that waits, and provides the `--wait` option that limits the wait."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable
+from math import inf
+from typing import Any, TypeVar
+
+import click
+
+from kairos_core.cli.output import printable
+
+QUIET_TIME = 1.0
+"""Seconds before the first progress message, so that a fast command prints only its result."""
+
+POLL_INTERVAL = 0.2
+"""Seconds between two checks of the condition that a command waits for."""
+
+_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+_PART = r"([0-9]{1,9}(?:\.[0-9]{1,9})?)([smhd])"
+
+_F = TypeVar("_F", bound=Callable[..., Any])
+
+
+def parse_duration(text: str) -> float:
+    """Return the seconds in a duration such as `90s`, `5m`, `1h30m`, `30d` or `30`. Raises ValueError."""
+    with_unit = text if text.endswith(tuple(_SECONDS)) else f"{text}s"
+    if not re.fullmatch(f"(?:{_PART}){{1,4}}", with_unit):
+        raise ValueError(f"{text!r} is not a valid duration (examples: 30s, 5m, 1h30m, 7d)")
+    return sum(float(number) * _SECONDS[unit] for number, unit in re.findall(_PART, with_unit))
+
+
+def duration_option(*names: str, **attributes: Any) -> Callable[[_F], _F]:
+    """Return a click option that accepts a duration, such as `90s` or `5m`. The command receives seconds."""
+    return click.option(*names, type=_seconds, metavar="DURATION", show_default=True, **attributes)
+
+
+def _seconds(value: object) -> float:
+    return parse_duration(str(value))
+
+
+def wait_option(default: str | float, help: str = "How long to wait.") -> Callable[[_F], _F]:
+    """Return the option `--wait DURATION`. The command receives seconds in its parameter `wait`."""
+    return duration_option("--wait", default=default if isinstance(default, str) else f"{default:g}s", help=help)
+
+
+class Progress:
+    """Tracks the time limit of a wait, and prints progress messages on standard error."""
+
+    def __init__(self, seconds: float | None = None) -> None:
+        """Start a wait of at most `seconds`. With None, the wait has no limit."""
+        self._started = time.monotonic()
+        self._limit = inf if seconds is None else seconds
+        self._printed = ""
+
+    @property
+    def is_over(self) -> bool:
+        """True if the time limit has passed."""
+        return time.monotonic() - self._started >= self._limit
+
+    def report(self, message: str) -> None:
+        """Print a progress message, unless it repeats the last message or the wait is shorter than QUIET_TIME."""
+        if message != self._printed and time.monotonic() - self._started >= QUIET_TIME:
+            self._printed = message
+            click.echo(printable(message), err=True)
+
+    def pause(self) -> None:
+        """Sleep until the next check is due."""
+        time.sleep(POLL_INTERVAL)

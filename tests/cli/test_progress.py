@@ -1,0 +1,44 @@
+"""Durations on the command line, and the progress messages of commands that wait."""
+
+import click
+import pytest
+from click.testing import CliRunner
+
+from kairos_core.cli import progress
+from kairos_core.cli.progress import Progress, parse_duration, wait_option
+
+
+@click.command()
+@wait_option("5m")
+def print_wait(wait: float) -> None:
+    click.echo(wait)
+
+
+@pytest.mark.parametrize(("text", "seconds"), [("0", 0), ("1.5", 1.5), ("90s", 90), ("1h30m", 5400), ("2d", 172800)])
+def test_a_duration_is_converted_to_seconds(text: str, seconds: float) -> None:
+    assert parse_duration(text) == seconds
+
+
+@pytest.mark.parametrize("text", ["", "-1", "nan", "5x", "m", "5 m"])
+def test_the_wait_option_rejects_an_invalid_duration_with_examples(text: str) -> None:
+    result = CliRunner().invoke(print_wait, ["--wait", text])
+    assert result.exit_code == 2
+    assert "is not a valid duration (examples: 30s" in result.stderr
+
+
+def test_the_wait_option_passes_its_default_in_seconds() -> None:
+    assert CliRunner().invoke(print_wait).stdout == "300.0\n"
+
+
+def test_progress_prints_each_new_message_once_after_the_first_second(monkeypatch, capsys) -> None:
+    now = 0.0
+    monkeypatch.setattr(progress, "time", type("Clock", (), {"monotonic": staticmethod(lambda: now)}))
+    waiting = Progress(5)
+    waiting.report("too early")
+    now = 2.0
+    for message in ("draining", "draining", "deleting \x1b"):
+        waiting.report(message)
+    assert capsys.readouterr() == ("", "draining\ndeleting \\x1b\n")
+    assert not waiting.is_over
+    now = 5.0
+    assert waiting.is_over
