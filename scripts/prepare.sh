@@ -152,10 +152,15 @@ need_installer() {
         fail "could not install pip into $VENV. Put uv on the PATH, or remove $VENV and try again."
 }
 
-need_browser() {
+# Install a dependency group of pyproject.toml that only some commands need.
+need_group() {
     local tools
-    need_programs chromium:chromium zbarimg:zbar-tools
-    mapfile -t tools < <(dependency_group browser)
+    mapfile -t tools < <(dependency_group "$1")
     need_installer
     install "${tools[@]}"
+}
+
+need_browser() {
+    need_programs chromium:chromium zbarimg:zbar-tools
+    need_group browser
 }

@@ -15,7 +15,7 @@ python3 -m venv "$scratch"
     echo "# The versions that Kairos is tested with. Written by scripts/renew-constraints.sh."
     env -u UV_CONSTRAINT -u UV_OVERRIDE -u UV_EXCLUDE_NEWER -u UV_RESOLUTION \
         "$scratch/bin/uv" pip compile --quiet --universal --python-version 3.11 --no-header --no-annotate \
-        --extra default --extra kubernetes --group dev --group browser pyproject.toml testing/pyproject.toml plugins/*/pyproject.toml | grep '=='
+        --extra default --extra kubernetes --group dev --group browser --group docs pyproject.toml testing/pyproject.toml plugins/*/pyproject.toml | grep '=='
 } >"$scratch/constraints.txt"
 cp "$scratch/constraints.txt" constraints.txt
 git --no-pager diff --unified=0 -- constraints.txt

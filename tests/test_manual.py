@@ -1,0 +1,58 @@
+"""The manual is organized by task, and its site gets every page (scripts/manual.py)."""
+
+from __future__ import annotations
+
+import re
+import runpy
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[1]
+HOOKS = runpy.run_path(str(ROOT / "scripts/manual.py"))
+
+
+def menu_pages(*sections: str) -> list[str]:
+    """Return the paths of the pages in the given sections of the site's menu, or in all sections."""
+    menu = HOOKS["navigation"]((ROOT / "docs/README.md").read_text())
+    lists = [pages for section in menu for title, pages in section.items() if not sections or title in sections]
+    return [path for pages in lists if isinstance(pages, list) for page in pages for path in page.values()]
+
+
+def test_the_site_menu_lists_every_how_to_page() -> None:
+    pages = {str(page.relative_to(ROOT)) for page in ROOT.glob("docs/how-to/*.md")}
+    assert pages - set(menu_pages()) == set(), "add these pages to a list in docs/README.md"
+
+
+@pytest.mark.parametrize(
+    ("page", "command"),
+    [
+        ("add-a-machine", "kairos deploy"),
+        ("upgrade", "kairos upgrade"),
+        ("change-settings", "kairos apply"),
+        ("backup", "kairos restore"),
+        ("remote-machines", "kairos logs"),
+    ],
+)
+def test_the_page_of_an_everyday_task_starts_with_its_command(page: str, command: str) -> None:
+    path = f"docs/how-to/{page}.md"
+    assert path in menu_pages("Everyday tasks")
+    first_block = re.match(r"# .+\n\n```sh\n([^`]+)```", (ROOT / path).read_text())
+    assert first_block
+    assert command in first_block[1]
+
+
+def test_the_site_includes_linked_files_outside_docs_but_none_outside_the_repository(tmp_path: Path) -> None:
+    root = tmp_path / "repository"
+    files = {
+        "README.md": "[manual](docs/page.md#top) [web](https://example.org/a.md) [outside](../private.md)",
+        "docs/page.md": "[home](../README.md) [plugin](../plugin/README.md) [missing](missing.md)",
+        "docs/unlinked.md": "",
+        "plugin/README.md": "![picture](picture.png)",
+        "plugin/picture.png": "",
+        "../private.md": "",
+    }
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+    assert HOOKS["linked_files"](root) == {"README.md", "docs/page.md", "plugin/README.md", "plugin/picture.png"}
