@@ -17,6 +17,7 @@ import platform
 import random
 import time
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import closing
 from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
@@ -34,8 +35,9 @@ from kairos_core.crypto.token import Terms, parse_token
 from kairos_core.errors import KairosError
 from kairos_core.gossip.membership import MAX_CANDIDATES
 from kairos_core.gossip.state_machine import Gossip
+from kairos_core.host import netlink
 from kairos_core.host.fingerprint import FingerprintFile
-from kairos_core.host.lan_addresses import lan_addresses
+from kairos_core.host.lan_addresses import LanAddress, lan_addresses
 from kairos_core.host.memory import keep_small
 from kairos_core.interfaces import Discovery, Stream
 from kairos_core.ledger.ledger import Ledger
@@ -112,6 +114,7 @@ class Node:
         trust_state = (
             None if orders is None else self._load_trust_state(orders, token.kairos or Terms(), (identity, *keys))
         )
+        self._lan_addresses: Callable[[], list[LanAddress]] = lan_addresses
         sources = Sources(random.SystemRandom(), self._metadata)
         self.driver = self._make_driver(identity)
         self._pure = PureNode(self.driver.replica, spec, durable, sources, trust_state)
@@ -357,9 +360,14 @@ class Node:
 
     async def _follow_addresses(self) -> None:
         await asyncio.sleep(LOOK_AT_ADDRESSES / 10)  # by then the router has reported its port mapping
-        while True:
-            self._introduce()
-            await asyncio.sleep(LOOK_AT_ADDRESSES)
+        with closing(netlink.Cache(lan_addresses)) as addresses:
+            self._lan_addresses = addresses.get
+            try:
+                while True:
+                    self._introduce()
+                    await asyncio.sleep(LOOK_AT_ADDRESSES)
+            finally:
+                self._lan_addresses = lan_addresses
 
     def _set_external_address(self, outside: Address | None) -> None:
         """Record the external address of this node's socket, and announce it to the members."""
@@ -378,7 +386,7 @@ class Node:
         """
         known = dict.fromkeys((self.detours.mapped(self.port), self._outside))
         outside = [address for address in known if address is not None]
-        within = [Address(address.host, self.port) for address in lan_addresses()][: MAX_CANDIDATES - len(outside)]
+        within = [Address(each.host, self.port) for each in self._lan_addresses()][: MAX_CANDIDATES - len(outside)]
         addresses = [str(address) for address in dict.fromkeys((*within, *outside))]
         value = {
             "addresses": addresses,

@@ -28,7 +28,7 @@ from ipaddress import (
     ip_interface,
     ip_network,
 )
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, Generic, TypeAlias, TypeVar
 
 from kairos_core.prefixes import Prefix
 
@@ -51,8 +51,7 @@ _ERROR, _DONE, _INTERRUPTED, _HEADER_SIZE = 2, 3, 0x10, 16
 _IFF_UP, _IFF_LOOPBACK, _IFF_POINTOPOINT, _IFF_MULTICAST = 0x1, 0x8, 0x10, 0x1000
 _TEMPORARY, _UNUSABLE = 0x01, 0x08 | 0x20 | 0x40  # IFA_F_*; unusable is duplicate, deprecated or tentative
 _SCOPE_GLOBAL, _SCOPE_LINK, _SCOPE_HOST, _SCOPE_ANY, _CLONED, _LOOKUP, _UNSET = 0, 253, 254, 255, 0x200, 1, 2**32 - 1
-_LINK_GROUP, _ADDRESS_GROUPS = 0x1, 0x10 | 0x100
-LOCAL_TABLE = 255
+_LINK_GROUP, _ADDRESS_GROUPS, _ROUTE_GROUPS = 0x1, 0x10 | 0x100, 0x40 | 0x400
 _GET, _LOOKUP_TABLE = (2, 0x005), 0x1000
 _LINK_ATTRIBUTES, _TYPE_MASK, _IFLA_MASTER, _IFLA_LINKINFO, _IFLA_INFO_KIND = 32, 0x3FFF, 10, 18, 1  # linux/if_link.h
 _FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
@@ -283,8 +282,7 @@ class Monitor:
     """Waits for this machine's addresses to change. If `links` is set, it watches interfaces too. Close after use."""
 
     def __init__(self, *, links: bool = False) -> None:
-        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
-        self._socket.bind((0, _ADDRESS_GROUPS | _LINK_GROUP * links))
+        self._socket = _subscribe(_ADDRESS_GROUPS | _LINK_GROUP * links)
 
     async def wait(self, seconds: float) -> None:
         """Wait until an address or a watched interface has changed since the last call, for at most `seconds`."""
@@ -295,12 +293,47 @@ class Monitor:
         except TimeoutError:
             return
         await asyncio.sleep(DEBOUNCE)
-        with suppress(OSError):
-            while self._socket.recv(1):  # discards the rest of the notification
-                pass
+        _drain(self._socket)
 
     def close(self) -> None:
         self._socket.close()
+
+
+class Cache(Generic[_T]):
+    """Keeps the result of `read` until the kernel reports a changed interface, address or route. Close after use."""
+
+    def __init__(self, read: Callable[[], _T]) -> None:
+        self._read, self._socket = read, _subscribe(_LINK_GROUP | _ADDRESS_GROUPS | _ROUTE_GROUPS)
+        self._result: list[_T] = []
+
+    def get(self) -> _T:
+        """Return the cached result, or call `read` again if the network has changed since the last call."""
+        if _drain(self._socket) or not self._result:
+            self._result.clear()  # if `read` raises, the next call tries again
+            self._result.append(self._read())
+        return self._result[0]
+
+    def close(self) -> None:
+        self._socket.close()
+
+
+def _subscribe(groups: int) -> socket.socket:
+    notifications = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
+    notifications.bind((0, groups))
+    return notifications
+
+
+def _drain(notifications: socket.socket) -> bool:
+    """Discard the pending netlink notifications, and return True if there were any."""
+    found = False
+    try:
+        while notifications.recv(1):  # discards the rest of the notification
+            found = True
+    except BlockingIOError:
+        return found
+    except OSError:  # ENOBUFS: the notifications overflowed the socket buffer
+        return True
+    return found
 
 
 # A decoder returns the interface index, and a function that builds the value from the interface name. Names are

@@ -147,3 +147,14 @@ class TestInNamespace:
             began = asyncio.get_running_loop().time()
             await monitor.wait(0.3)
             assert asyncio.get_running_loop().time() - began >= 0.29
+
+    @pytest.mark.parametrize(
+        "change", ["address add 10.9.0.1/24 dev eth0", "link set lo mtu 1400", "route add blackhole 10.9.0.0/24"]
+    )
+    def test_the_netlink_cache_reads_again_only_after_a_network_change(self, change):
+        ip("link set eth0 down", "link set eth1 down", "link set lo up")
+        readings = iter(range(10))
+        with closing(netlink.Cache(lambda: next(readings))) as cache:
+            assert [cache.get(), cache.get()] == [0, 0]
+            ip(change)
+            assert [cache.get(), cache.get()] == [1, 1]

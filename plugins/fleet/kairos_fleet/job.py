@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING
 
 from kairos_core import EngineState, Finding, Job, JobHost, Metric, NodePlan, PeerService, Role, Severity, Stream
@@ -33,16 +33,32 @@ class FleetJob(Job):
         self._settings, self._backup = settings, backup
         self._host: JobHost | None = None
         self._fleet: Fleet | None = None
+        self._opened = asyncio.Event()
 
     async def run(self, host: JobHost) -> None:
-        self._host, waited = host, 0
-        while self._fleet is None and waited < LONGEST_WAIT:
-            if host.cluster is not None:
-                if host.engine is None or host.engine_state is EngineState.READY:
-                    break
-                waited += 1
-            await asyncio.sleep(1)
+        self._host = host
+        await self._wait_until(host, lambda: host.cluster is not None)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LONGEST_WAIT):
+                await self._wait_until(host, lambda: host.engine is None or host.engine_state is EngineState.READY)
         await self.open().run()
+
+    async def _wait_until(self, host: JobHost, condition: Callable[[], bool]) -> None:
+        """Wait until the condition holds, or until a request has needed the `Fleet` object."""
+
+        async def watch() -> None:
+            async for _ in host.changes():
+                if condition():
+                    return
+
+        if self._fleet is not None or condition():
+            return
+        waits = [asyncio.create_task(watch()), asyncio.create_task(self._opened.wait())]
+        try:
+            (await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED))[0].pop().result()
+        finally:
+            for each in waits:
+                each.cancel()
 
     def open(self) -> Fleet:
         """Return this node's `Fleet` object, which is created on first use. Raises FleetError before the job starts."""
@@ -52,6 +68,7 @@ class FleetJob(Job):
             from kairos_fleet.fleet import Fleet  # noqa: PLC0415 - keeps the agent's start fast
 
             self._fleet = Fleet(self._host, self._settings, self._backup)
+            self._opened.set()
         return self._fleet
 
     async def before_kubernetes(self, plan: NodePlan) -> None:

@@ -219,6 +219,7 @@ class _AttachedNode:
     async def running(self) -> AsyncIterator[None]:
         """Publish this node's VPN entry and watch the ledger. Withdraw the node's endpoints when the block ends."""
         self._address_monitor = netlink.Monitor()
+        self._lan_cache = netlink.Cache(lambda: read_lan(self._device.name))
         filtering = partial(self._guests.maintain, self._refresh, self._supervisor.stats)
         tasks = [
             asyncio.create_task(_retry_forever("following the ledger", self._follow)),
@@ -234,6 +235,7 @@ class _AttachedNode:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
             self._address_monitor.close()
+            self._lan_cache.close()
             if not self._host.is_needed:
                 # The key never changes, so it stays. Without `port`, peers stop sending handshakes. The next start
                 # reuses `last_port`, because guests have that port in their wg-quick files.
@@ -274,7 +276,7 @@ class _AttachedNode:
                     self._device.name,
                 )
                 self._host.renew()
-            before, self._lan = self._lan, read_lan(self._device.name)
+            before, self._lan = self._lan, self._lan_cache.get()
             if self._lan.hosts != before.hosts:
                 self._supervisor.report_address_change()
                 self._publish()
