@@ -18,7 +18,7 @@ theme:
   font: false # the theme's fonts would come from another site
   icon:
     logo: material/lan
-  features: [content.code.copy, navigation.sections, search.highlight]
+  features: [navigation.sections, search.highlight, toc.integrate]
   palette:
     - {media: "(prefers-color-scheme: light)", scheme: default}
     - {media: "(prefers-color-scheme: dark)", scheme: slate}

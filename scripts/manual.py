@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from mkdocs.config.defaults import MkDocsConfig
     from mkdocs.structure.files import Files
+    from mkdocs.structure.pages import Page
 
 ROOT = Path(__file__).parents[1]
 HOME = "README.md"
@@ -61,3 +62,10 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
     theme = [file for file in files if file.src_dir != config.docs_dir]
     linked = [File(path, str(ROOT), config.site_dir, config.use_directory_urls) for path in sorted(linked_files(ROOT))]
     return Files([*theme, *linked])
+
+
+def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
+    """Rank the how-to pages above the other pages in search results."""
+    if page.file.src_uri.startswith("docs/how-to/"):
+        page.meta["search"] = {"boost": 3}
+    return markdown
