@@ -17,6 +17,7 @@ _EXPORTS = {
     "api.json_stream": "JsonStream json_table json_tables",
     "api.route": "Call Refusal Route json_response read_body",
     "api.schema": "machine_document",
+    "api.server": "serve_http",
     "api.sse": "EventStream encode_event",
     "cli.bridge": "joining_options",
     "cli.operator_key": "read_operator_keys",

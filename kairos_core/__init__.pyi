@@ -12,6 +12,7 @@ from kairos_core.api.route import Route as Route
 from kairos_core.api.route import json_response as json_response
 from kairos_core.api.route import read_body as read_body
 from kairos_core.api.schema import machine_document as machine_document
+from kairos_core.api.server import serve_http as serve_http
 from kairos_core.api.sse import EventStream as EventStream
 from kairos_core.api.sse import encode_event as encode_event
 from kairos_core.cli.bridge import joining_options as joining_options

@@ -33,13 +33,13 @@ def unix_listener(path: Path) -> socket.socket:
     return sock
 
 
-def tcp_listener(host: str, port: int) -> socket.socket:
-    """Listen on a TCP address. Raises ControlError."""
+def tcp_listener(host: str, port: int, *, advice: str = "") -> socket.socket:
+    """Listen on a TCP address. Raises ControlError, whose message ends with `advice` if that is given."""
     try:
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         return socket.create_server((host, port), family=family, backlog=_BACKLOG)
     except (OSError, OverflowError) as error:
-        advice = "Stop the process that uses the port, or give the API another address."
+        advice = advice or "Stop the process that uses the port, or give the API another address."
         raise ControlError(f"cannot listen on {host}:{port}: {_reason(error)}. {advice}") from None
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator
 
@@ -14,6 +15,12 @@ from starlette.responses import Response
 from kairos_core.agent.traffic import Traffic
 from kairos_core.control.interface import Control, NodeStatus
 from kairos_core.health.summary import MachineState, current_engine
+from kairos_core.model import EngineState
+
+_HOST_NAME = re.compile(r"\w[\w.-]{0,252}", re.ASCII)
+"""The machine names that may be label values. Alerts quote labels, and a peer can give itself any name."""
+
+_ENGINE_STATES = frozenset((*EngineState, "none"))
 
 
 class NodeCollector(Collector):
@@ -26,6 +33,7 @@ class NodeCollector(Collector):
         """Yield the current metric families."""
         status = self._control.status()
         yield from _network(status)
+        yield _machine_states(status)
         yield from _node(status)
         for metric in self._control.metrics():
             yield GaugeMetricFamily(f"kairos_{metric.name}", metric.description, value=metric.value)
@@ -67,7 +75,8 @@ def _network(status: NodeStatus) -> Iterator[Metric]:
     yield GaugeMetricFamily("kairos_peers", "Other nodes of the network", value=len(others))
     yield GaugeMetricFamily("kairos_peers_alive", "Other nodes that answer", value=alive)
     engines = GaugeMetricFamily("kairos_engines", "Nodes by the state of their engine", labels=["state"])
-    counts = Counter(current_engine(machine.engine, machine.state) or "none" for machine in status.machines)
+    reported = (current_engine(machine.engine, machine.state) or "none" for machine in status.machines)
+    counts = Counter(state if state in _ENGINE_STATES else "unknown" for state in reported)
     for engine, count in {"ready": 0, **counts}.items():
         engines.add_metric([engine], count)
     yield engines
@@ -83,6 +92,17 @@ def _network(status: NodeStatus) -> Iterator[Metric]:
     for reason, count in status.drops.items():
         drops.add_metric([reason], count)
     yield drops
+
+
+def _machine_states(status: NodeStatus) -> Metric:
+    """Return one series per machine. Series for the inactive states are left out, since every agent lists all nodes."""
+    labels = ["machine", "peer", "role", "state"]
+    family = GaugeMetricFamily("kairos_machine_state", "1 for the current state of each machine", labels=labels)
+    for machine in status.machines:
+        if machine.kind == "node":
+            name = machine.name if _HOST_NAME.fullmatch(machine.name) else machine.peer.short
+            family.add_metric([name, str(machine.peer), machine.role or "undecided", machine.state], 1)
+    return family
 
 
 def _traffic(traffic: Traffic) -> Metric:

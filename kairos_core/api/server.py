@@ -65,16 +65,33 @@ async def serving(control: Control, listen: Listen, table: Sequence[Route] | Non
             _write_token(listen.token_file, guard.token)
             stack.callback(listen.token_file.unlink, missing_ok=True)
         stopping = asyncio.Event()
-        server = _Server(build_app(control, guard, stopping, table), stopping)
-        # A separate task, so that cancelling the body of the context does not cancel the server.
-        running = asyncio.create_task(server.serve(sockets=sockets), name="api")
-        try:
-            await server.wait_started(running)
+        async with _running(build_app(control, guard, stopping, table), sockets, stopping):
             yield Served(tuple(map(_endpoint, sockets)), tcp.getsockname()[1] if tcp else None)
-        finally:
-            stopping.set()
-            await running
-            await server.finish()
+
+
+@asynccontextmanager
+async def serve_http(app: ASGIApp, host: str, port: int, *, advice: str) -> AsyncIterator[None]:
+    """Serve a plugin's ASGI app on its own TCP port until the context exits. The app must authenticate its clients.
+
+    The API's limits on connections and slow clients apply. Raises ControlError with `advice` if listening fails.
+    """
+    with tcp_listener(host, port, advice=advice) as listener:
+        async with _running(app, [listener], asyncio.Event()):
+            yield
+
+
+@asynccontextmanager
+async def _running(app: ASGIApp, sockets: list[socket.socket], stopping: asyncio.Event) -> AsyncIterator[None]:
+    server = _Server(app, stopping)
+    # A separate task, so that cancelling the body of the context does not cancel the server.
+    running = asyncio.create_task(server.serve(sockets=sockets), name="api")
+    try:
+        await server.wait_started(running)
+        yield
+    finally:
+        stopping.set()
+        await running
+        await server.finish()
 
 
 class _Server(uvicorn.Server):

@@ -108,7 +108,11 @@ class FleetJob(Job):
         return {peer: each.details for peer, each in self._fleet.inventory.machines().items()} if self._fleet else {}
 
     def metrics(self) -> Sequence[Metric]:
-        return (*self._fleet.backups.health().metrics(), *self._fleet.renewal.metrics()) if self._fleet else ()
+        if (fleet := self._fleet) is None:
+            return ()
+        statuses = [str(each.status) for each in fleet.rollouts.summaries()]
+        halted = Metric("rollouts_halted", "Rollouts that have halted because of a failure", statuses.count("halted"))
+        return (*([halted] if statuses else []), *fleet.backups.health().metrics(), *fleet.renewal.metrics())
 
     def _lacks_backups(self) -> bool:
         """Return True if this node runs Kubernetes outside an elected cluster, where no master takes backups."""

@@ -52,10 +52,12 @@ class Health:
         copies = Metric("backup_copies", "Copies of the newest backup off its master", len(self.copies))
         if self.newest is None:
             return (copies,) if self.is_expected else ()
+        interval = Metric("backup_interval_seconds", "Time between two scheduled backups", self.newest.interval)
         return (
             copies,
             Metric("backup_age_seconds", "Age of the newest good backup", max(0.0, self.now - self.newest.time)),
             Metric("backup_size_bytes", "Size of the newest good backup", self.newest.blob.size),
+            *([interval] if self.is_enabled else []),
         )
 
     def findings(self) -> Sequence[Finding]:
