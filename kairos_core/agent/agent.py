@@ -28,7 +28,7 @@ from kairos_core.agent.firewall_job import PortFilterJob
 from kairos_core.agent.standalone import with_network
 from kairos_core.agent.state_directory import StateDirectory
 from kairos_core.agent.traffic import Meter, MeteredTransport
-from kairos_core.cluster import roles
+from kairos_core.cluster import leave_requests, roles
 from kairos_core.config import Config
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import Terms, parse_token
@@ -202,8 +202,14 @@ class Node:
             None if is_bridge else self._state.path / f"holders-{self._keyring.network.hex()[:8]}",
             is_bridge=is_bridge,
             masters=self._masters,
-            revoked=lambda: self.trust.book.revoked if self.trust else (),
+            revoked=self._former_members,
         )
+
+    def _former_members(self) -> set[PeerId]:
+        """Return the revoked machines, and the offline machines that an administrator has removed."""
+        view = self.reconciler.view
+        removed = leave_requests.requested(view, self.reconciler.actions.decision).keys() - view.alive
+        return removed.union(self.trust.book.revoked if self.trust else ())
 
     def _masters(self) -> set[PeerId]:
         """Return the cluster's masters. If two rival clusters exist, return the masters of the one that is kept."""
@@ -281,7 +287,7 @@ class Node:
         if self.trust is not None:
             works.append(self.trust.sweep(self.reconciler))
             works.append(self.trust.run())
-        elif self.kind == "node":  # leave requests are unsigned, so they apply only without an operator key
+        if self.kind == "node":
             works.append(self._run_if_not_clone(lambda: obey_leave_requests(self.driver, self.reconciler)))
         if self.doorkeeper is not None:
             works.append(self.doorkeeper.run())

@@ -16,7 +16,7 @@ from starlette.responses import Response
 from starlette.routing import Route as StarletteRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from kairos_core.api import members, signed_orders, v1
+from kairos_core.api import members, node_removal, signed_orders, v1
 from kairos_core.api.auth import MAX_REQUEST_BODY, Authenticator, AuthMiddleware, is_local, is_remote
 from kairos_core.api.concurrency import ConcurrencyLimit
 from kairos_core.api.openapi import openapi_operation
@@ -36,7 +36,13 @@ async def _metrics(call: Call) -> Response:
 
 
 _METRICS = Route("GET", "/metrics", _metrics, "Metrics for Prometheus", media="text/plain")
-OPERATIONS: tuple[Route, ...] = (*v1.OPERATIONS, *signed_orders.OPERATIONS, *members.OPERATIONS, _METRICS)
+OPERATIONS: tuple[Route, ...] = (
+    *v1.OPERATIONS,
+    *signed_orders.OPERATIONS,
+    *members.OPERATIONS,
+    *node_removal.OPERATIONS,
+    _METRICS,
+)
 """The routes of the core, except openapi.json."""
 
 SLOW_WRITER = 10.0

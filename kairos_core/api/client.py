@@ -186,10 +186,12 @@ class ApiClient:
             return
         try:
             error = json.loads(response.read(1 << 20))["error"]
-            sentence = ". ".join(part.rstrip(".") for part in (error["message"], error.get("advice")) if part)
+            parts = [part.rstrip(".") for part in (error["message"], error.get("advice")) if part]
         except (ValueError, LookupError, TypeError, AttributeError):
             _raise_not_an_agent(endpoint, f"status {response.status}")
-        raise (NotFoundError if response.status == 404 else ControlError)(f"{sentence}.")
+        raise (NotFoundError if response.status == 404 else ControlError)(
+            " ".join(part if part.endswith("?") else f"{part}." for part in parts)
+        )
 
 
 def _json(body: bytes, endpoint: Endpoint) -> Any:

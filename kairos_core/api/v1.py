@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from itertools import chain
 from typing import Any
@@ -29,6 +29,7 @@ from kairos_core.api.schema import (
 from kairos_core.api.sse import EventStream, ledger_events
 from kairos_core.control.interface import MachineStatus
 from kairos_core.errors import ControlError
+from kairos_core.machine_names import unknown_name_message
 from kairos_core.model import PeerId, Role
 
 
@@ -87,12 +88,6 @@ async def _events(call: Call) -> ASGIApp:
 
 async def _history(call: Call) -> Response:
     return json_response([asdict(event) for event in call.control.history()])
-
-
-async def _ask_to_leave(call: Call) -> Response:
-    peer = find_peer(call.control.status().machines, call.parameters["node"])
-    await call.control.ask_to_leave(peer)
-    return json_response({"peer": str(peer)})
 
 
 async def _kubeconfig(call: Call) -> Response:
@@ -171,14 +166,18 @@ def find_peer(machines: Sequence[MachineStatus], text: str) -> PeerId:
     A peer id is accepted also for a node that was never seen, so that its role can be set before it joins.
     Raises Refusal when no node, or more than one, matches.
     """
+    return find_named({machine.peer: machine.name for machine in machines}, text)
+
+
+def find_named(names: Mapping[PeerId, str], text: str) -> PeerId:
+    """Find a node like `find_peer`, given the name of each peer. Raises Refusal."""
     try:
         return PeerId.parse(text)
     except ValueError:
         pass
-    found = sorted({machine.peer for machine in machines if text in (machine.name, machine.peer.short)})
+    found = sorted(peer for peer, name in names.items() if text in (name, peer.short))
     if not found:
-        known = ", ".join(f"{machine.name} ({machine.peer.short})" for machine in machines[:20])
-        raise Refusal(404, "no_node", f"no node is called {text!r}; known: {known or 'none'}", "give its peer id")
+        raise Refusal(404, "no_node", unknown_name_message(text, names.values()))
     if len(found) > 1:
         which = ", ".join(map(str, found))
         raise Refusal(409, "ambiguous", f"{text!r} names {len(found)} nodes: {which}", "give the peer id of one")
@@ -191,7 +190,6 @@ _ENTRY = "/api/v1/ledger/{bucket}/{key}"
 OPERATIONS = (
     Route("GET", "/api/v1/status", _status, "The state of this node and its network", StatusShape),
     Route("GET", "/api/v1/machines", _machines, "The nodes of the network", list[MachineShape]),
-    Route("POST", "/api/v1/machines/{node}/leave", _ask_to_leave, "Ask a machine to leave", dict[str, str]),
     Route("GET", "/api/v1/history", _history, "Recent events of the cluster", list[EventShape]),
     Route("GET", "/api/v1/plugins", _plugins, "The plugins of this node", list[dict[str, str]]),
     Route("GET", "/api/v1/ledger", _ledger, "All buckets", dict[str, dict[str, Any]]),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 
 import click
@@ -10,15 +9,13 @@ import click
 from kairos_core.api.client import ApiClient, HungAgentError
 from kairos_core.cli.options import api_option, json_option, state_option
 from kairos_core.cli.output import print_json, printable
+from kairos_core.cli.progress import Progress, duration_option
 from kairos_core.errors import ControlError
-
-LOOK_AGAIN = 0.2
-"""Seconds between polls for the progress of `kairos leave`."""
 
 
 @click.command()
 @click.option("--force", is_flag=True, help="Leave immediately, without waiting for a master to remove the node.")
-@click.option("--timeout", default=300.0, show_default=True, help="Seconds to wait; the removal continues afterwards.")
+@duration_option("--wait", "--timeout", "timeout", default="5m", help="How long to wait. The removal then continues.")
 @api_option
 @json_option
 def leave(force: bool, timeout: float, api: str | None, as_json: bool) -> None:
@@ -30,34 +27,31 @@ def leave(force: bool, timeout: float, api: str | None, as_json: bool) -> None:
     """
     client = ApiClient(api)
     answer = client.post({"force": force}, "leave")
-    _wait(client, time.monotonic() + timeout, is_quiet=as_json)
+    wait_until_left(client, Progress(timeout))
     if as_json:
         print_json(answer)
     else:
         click.echo("This machine has left the network. To remove the agent: kairos uninstall. To rejoin: kairos join")
 
 
-def _wait(client: ApiClient, deadline: float, *, is_quiet: bool) -> None:
+def wait_until_left(client: ApiClient, progress: Progress) -> None:
     """Print the agent's progress in leaving the network, until the agent has exited. Raises ControlError."""
-    printed = ""
     while True:
         try:
             status = client.get("status")
         except HungAgentError:
-            if time.monotonic() > deadline:
+            if progress.is_over:
                 raise
             continue
         except ControlError:
             return
         message = printable(status["me"]["message"])
-        if time.monotonic() > deadline:
+        if progress.is_over:
             raise ControlError(
                 f"this machine is not removed yet: {message}. The removal continues; watch it: kairos status --watch"
             )
-        if message != printed and not is_quiet:
-            click.echo(message, err=True)
-        printed = message
-        time.sleep(LOOK_AGAIN)
+        progress.report(message)
+        progress.pause()
 
 
 @click.command()

@@ -21,7 +21,7 @@ from dataclasses import dataclass, replace
 from itertools import accumulate
 from typing import Any
 
-from kairos_core.cluster import roles
+from kairos_core.cluster import leave_requests, roles
 from kairos_core.cluster.durable_state import DurableState, Leaving
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import Departure, RemovalStatus, View
@@ -83,14 +83,14 @@ def is_out(view: View, decision: Decision | None, durable: DurableState) -> bool
         return True
     if decision is None or decision.cluster_id != durable.runs:
         return bool(durable.leaving)  # the cluster was abandoned: no master is left to remove this node
-    return any(status.is_done for status in _removal_statuses(view, decision))
+    return any(status.is_done for status in statuses_of(view, decision, view.me))
 
 
 def is_over(view: View, decision: Decision | None, durable: DurableState) -> bool:
     """Return True if this node's removal from the cluster is complete. Call this after Kubernetes has stopped."""
     if durable.leaving is Leaving.AT_ONCE or decision is None or decision.cluster_id != durable.runs:
         return True
-    return any(status.is_done and status.stopped for status in _removal_statuses(view, decision))
+    return any(status.is_done and status.stopped for status in statuses_of(view, decision, view.me))
 
 
 def leave_status_message(view: View, decision: Decision | None, durable: DurableState) -> str:
@@ -105,17 +105,17 @@ def leave_status_message(view: View, decision: Decision | None, durable: Durable
             "cannot leave yet: no other master is ready to remove this node from the cluster. Start one, or "
             "leave immediately: kairos leave --force"
         )
-    failures = [status.message for status in _removal_statuses(view, decision) if status.message]
+    failures = [status.message for status in statuses_of(view, decision, view.me) if status.message]
     return f"leaving: {failures[0]}" if failures else "leaving: a master is removing this node from the cluster"
 
 
-def _removal_statuses(view: View, decision: Decision) -> list[RemovalStatus]:
-    """Return the removal statuses that the cluster's masters have published for this node."""
-    masters = roles.masters(view, decision) - {view.me}
+def statuses_of(view: View, decision: Decision, node: PeerId) -> list[RemovalStatus]:
+    """Return the removal statuses that the cluster's masters have published for a node."""
+    masters = roles.masters(view, decision) - {node}
     return [
         status
         for (cluster_id, peer, author), status in view.farewells.items()
-        if (cluster_id, peer) == (decision.cluster_id, view.me) and author in masters
+        if (cluster_id, peer) == (decision.cluster_id, node) and author in masters
     ]
 
 
@@ -129,17 +129,45 @@ def _removers(view: View, decision: Decision) -> list[PeerId]:
     )
 
 
+def offline_removers(view: View, decision: Decision) -> list[PeerId]:
+    """Return the masters that can remove an offline machine. The first in the list must do the removal."""
+    known = (view.nodes[peer] for peer in _removers(view, decision) if peer in view.nodes)
+    return [master.peer for master in known if leave_requests.FEATURE in master.reads]
+
+
+def _offline(view: View, decision: Decision) -> list[NodeRemoval]:
+    """Return the offline machines that an administrator has removed, and that still have a Kubernetes node."""
+    machines = (
+        each for peer, each in sorted(leave_requests.requested(view, decision).items()) if peer not in view.alive
+    )
+    return [
+        NodeRemoval(decision.cluster_id, each.peer, each.node)
+        for each in machines
+        if each.node and not any(status.is_done for status in statuses_of(view, decision, each.peer))
+        if leave_requests.deletable_name(view, each)
+    ]
+
+
 def nodes_to_remove(view: View, decision: Decision) -> tuple[NodeRemoval, ...]:
     """Return the nodes that this master must remove now; none if another master is responsible."""
+    is_responsible = view.leave_requests and offline_removers(view, decision)[:1] == [view.me]
+    offline = _offline(view, decision) if is_responsible else []
     if _removers(view, decision)[:1] != [view.me]:
-        return ()
+        return tuple(offline)
     leaving = tuple(
         NodeRemoval(cluster_id, peer, asked.node, asked.stopped)
         for (cluster_id, peer), asked in sorted(view.departures.items(), key=lambda item: item[0])
         if cluster_id == decision.cluster_id and _is_its_name(view, peer, asked.node)
         if not _is_done(view, cluster_id, peer, asked)
     )
-    return (*leaving, *(NodeRemoval(decision.cluster_id, peer, name, is_revoked=True) for peer, name in _revoked(view)))
+    revoked = (NodeRemoval(decision.cluster_id, peer, name, is_revoked=True) for peer, name in _revoked(view))
+    return (*leaving, *offline, *revoked)
+
+
+def failed_offline_removals(view: View, decision: Decision) -> Iterator[tuple[str, str]]:
+    """Yield the node name of each removed offline machine that a master has failed to delete, with the reason."""
+    for each in _offline(view, decision):
+        yield from [(each.node_name, s.message) for s in statuses_of(view, decision, each.peer) if s.message][:1]
 
 
 def failed_removals(view: View, decision: Decision) -> Iterator[tuple[str, str]]:
@@ -181,10 +209,12 @@ def forgotten(view: View, decision: Decision) -> tuple[Entry, ...]:
     """Return ledger deletions for this master's obsolete reports on node removals.
 
     The status of a removed master stays until its replacement is assigned; that of a revoked node stays permanently.
+    The status of a machine that an administrator has removed stays while its node name is known.
     """
+    removed = {peer for peer, machine in leave_requests.requested(view, decision).items() if machine.node}
     awaited = {(decision.cluster_id, peer) for peer in roles.masters(view, decision)} | view.departures.keys()
     return tuple(
         (buckets.FAREWELLS, f"{cluster_id}/{peer}/{author}", None)
         for cluster_id, peer, author in view.farewells
-        if author == view.me and (cluster_id, peer) not in awaited and peer not in view.revoked
+        if author == view.me and (cluster_id, peer) not in awaited and peer not in view.revoked and peer not in removed
     )

@@ -33,6 +33,7 @@ class OrderedStateReader:
                 operators=frozenset(self._by_peer(OPERATOR, lambda body: body["until"])),
                 revoked=self._by_peer(REVOKE, lambda body: str(body.get("node", ""))),
                 cluster=self._latest_cluster(),
+                leave_requests=self._by_peer(ROLE, _removed_node),
             )
         return self._state
 
@@ -50,6 +51,13 @@ class OrderedStateReader:
                 with suppress(ValueError, KeyError, TypeError):
                     found.append(Decision.decode(order.body))
         return max(found, key=lambda decision: decision.generation, default=None)
+
+
+def _removed_node(body: Mapping[str, Any]) -> str:
+    """Return the Kubernetes name in an order that removes a machine. Raises KeyError for any other role order."""
+    if (body["role"], body["leave"]) != (Role.NONE, True):
+        raise KeyError("leave")
+    return str(body.get("node", ""))
 
 
 def draft_generation(view: View, cluster_id: str, ha_masters: int | None) -> Decision | None:

@@ -17,6 +17,9 @@ from kairos_core.trust.signed_orders import REVOKE
 
 _Row = TypeVar("_Row")
 
+REMOVED = "removed"
+"""The reason for hiding an offline machine that an administrator has removed; see `leave_requests`."""
+
 
 class PeerFilter:
     """The peers whose ledger entries this node hides from its readers. A node never hides itself."""
@@ -65,6 +68,7 @@ class PeerFilter:
             overrides={**view.overrides, **dict.fromkeys(view.revoked, Role.NONE)},
             alive=view.alive - hidden,
             nodes=self._rows(view.nodes),
+            removed={peer: view.nodes[peer] for peer in self._by_reason.get(REMOVED, ()) if peer in view.nodes},
             reports=self._rows(view.reports),
             prepares=self._rows(view.prepares),
             registers=self._rows(view.registers),

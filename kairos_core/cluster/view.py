@@ -118,6 +118,7 @@ class OrderedState:
     operators: frozenset[PeerId] = frozenset()  # get the kubeconfig
     revoked: Mapping[PeerId, str] = field(default_factory=dict)  # each with its name in Kubernetes
     cluster: Decision | None = None  # of the latest generation that an order has started or confirmed
+    leave_requests: Mapping[PeerId, str] = field(default_factory=dict, kw_only=True)  # each with its name in Kubernetes
 
     def may_lead(self, peer: PeerId) -> bool:
         """Return True if a signed order names this node as a master or a spare master."""
@@ -156,6 +157,9 @@ class View:
     hidden_votes: Mapping[PeerId, VoterRegister] = field(default_factory=dict)  # they help to prove a decision
     mandate: OrderedState | None = None  # the state set by signed orders; None without an operator key
     continued: Decision | None = field(default=None, kw_only=True)  # without that key: the latest continuation
+    # The machines that an administrator removes; see `leave_requests`. A signed order also has the name in Kubernetes.
+    leave_requests: Mapping[PeerId, str] = field(default_factory=dict, kw_only=True)
+    removed: Mapping[PeerId, NodeEntry] = field(default_factory=dict, kw_only=True)  # those hidden from `nodes`
 
     @property
     def revoked(self) -> Mapping[PeerId, str]:

@@ -126,6 +126,7 @@ class ViewBuilder:
             view = self._assemble(me, alive | {me}, stale)
             if mandate is not None:
                 view = replace(view, mandate=mandate, overrides=mandate.roles, setters={}, asked=0, continued=None)
+                view = replace(view, leave_requests=mandate.leave_requests)
             self._view = view
         return view
 
@@ -206,8 +207,9 @@ class ViewBuilder:
             assignments={place: ha for place, (ha, _, _) in assigned.items()},
             epochs={place: epoch for place, (_, epoch, _) in assigned.items()},
             expelled={place: expelled for place, (_, _, expelled) in assigned.items() if expelled},
-            overrides={peer: role for peer, (role, _) in tables[buckets.ROLES].items()},
-            setters={peer: setter for peer, (_, setter) in tables[buckets.ROLES].items()},
+            overrides={peer: role for peer, (role, _, _) in tables[buckets.ROLES].items()},
+            setters={peer: setter for peer, (_, setter, _) in tables[buckets.ROLES].items()},
+            leave_requests={peer: "" for peer, (_, _, leaves) in tables[buckets.ROLES].items() if leaves},
             reports=tables[buckets.REPORTS],
             departures=tables[buckets.DEPARTURES],
             farewells=tables[buckets.FAREWELLS],
@@ -323,7 +325,8 @@ def _read_removal_status(entry: Entry, _: str) -> Row | None:
 
 
 def _read_override(entry: Entry, _: str) -> Row | None:
-    return PeerId.parse(entry.key), (Role(entry.content["role"]), entry.author)
+    role = Role(entry.content["role"])
+    return PeerId.parse(entry.key), (role, entry.author, role is Role.NONE and entry.content.get("leave") is True)
 
 
 _READERS: Mapping[str, Callable[[Entry, str], Row | None]] = {

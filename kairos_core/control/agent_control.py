@@ -10,13 +10,14 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from kairos_core.agent.agent import Node
 from kairos_core.agent.traffic import Traffic, TunnelMeter, total
-from kairos_core.cluster import roles
+from kairos_core.cluster import leave_requests, roles
 from kairos_core.cluster.api_servers import ranked_servers
 from kairos_core.cluster.continuation import Change
 from kairos_core.cluster.election import guarantee
 from kairos_core.cluster.fencing import DISPUTED, is_disputed
+from kairos_core.cluster.node_name import kubernetes_name
 from kairos_core.cluster.role_authorization import may_set
-from kairos_core.cluster.view import View
+from kairos_core.cluster.view import NodeEntry, View
 from kairos_core.control.interface import NO_KEY, Control, NodeStatus
 from kairos_core.control.machine_table import MachineTable
 from kairos_core.control.peer_paths import find_paths
@@ -35,14 +36,14 @@ from kairos_core.host.lan_addresses import is_linked
 from kairos_core.interfaces import Discovery, Network, Stream
 from kairos_core.interfaces.job import Job, Metric
 from kairos_core.kubernetes.kubeconfig import rewrite_kubeconfig, server_address
-from kairos_core.ledger.buckets import CARRIED, ROLES, Policy, policy_of
+from kairos_core.ledger.buckets import CARRIED, PEERS, ROLES, Policy, policy_of
 from kairos_core.ledger.entry import Entry
 from kairos_core.model import API_PORT, Finding, PeerId, Role, Severity
 from kairos_core.runtime.admin_requests import NEEDS_ORDER, request_adoption, request_generation, request_leave
 from kairos_core.runtime.connectivity import read_reaches
 from kairos_core.runtime.master_reports import read_master_reports
 from kairos_core.runtime.order_preview import OrderPreview
-from kairos_core.runtime.remote_leave import LEAVE_REQUEST, check_leave_request
+from kairos_core.runtime.remote_leave import describe_removal
 
 if TYPE_CHECKING:
     from kairos_core.trust.signed_orders import OrderBook
@@ -363,11 +364,33 @@ class AgentControl(Control):
             await self.leave()
             return
         if self._node.trust is not None:
-            raise ControlError(
-                f"this network accepts only signed orders. On that machine: kairos leave. Or: kairos revoke {peer}"
-            )
-        check_leave_request(self._reconciler.look(), self._reconciler.actions.decision, peer)
-        await self.put(ROLES, str(peer), LEAVE_REQUEST)
+            raise ControlError(f"removing a machine {NEEDS_ORDER} kairos node remove {peer.short}")
+        if refusal := self.removal(peer)["refusal"]:
+            raise ControlError(refusal)
+        await self.put(ROLES, str(peer), leave_requests.LEAVE_REQUEST)
+
+    def removal(self, peer: PeerId) -> Mapping[str, Any]:
+        view, decision = self._reconciler.look(), self._reconciler.actions.decision
+        machine = view.nodes.get(peer) or self._absent_machines().get(peer)
+        if machine is None:
+            raise ControlError(f"no machine of this cluster has the peer id {peer}. See: kairos status")
+        report = read_master_reports(self._driver, Situation(view, decision))
+        has_etcd = not (self._reconciler.spec.datastore or report.has_external_datastore)
+        return describe_removal(view, decision, machine, has_etcd=has_etcd)
+
+    def absent_machines(self) -> Mapping[PeerId, str]:
+        return {peer: machine.name for peer, machine in self._absent_machines().items()}
+
+    def _absent_machines(self) -> dict[PeerId, NodeEntry]:
+        """Describe the removed machines, and the masters and members whose ledger entries have expired."""
+        view, decision = self._reconciler.look(), self._reconciler.actions.decision
+        names = dict.fromkeys(roles.masters(view, decision) if decision else (), "")
+        for row in self._node.doorkeeper.describe()["members"] if self._node.doorkeeper else ():
+            if self._driver.get(PEERS, row["peer"]) is None:  # a present member may belong to another cluster
+                names[PeerId.parse(row["peer"])] = row["name"]
+        known = {peer: NodeEntry(peer, name, node=name and kubernetes_name(name)) for peer, name in names.items()}
+        known |= leave_requests.requested(view, decision)
+        return {peer: machine for peer, machine in known.items() if peer not in view.nodes}
 
     def kubeconfig(self) -> str:
         return self._kubeconfig(is_direct=False)

@@ -154,8 +154,16 @@ class Control(ABC):
         """
 
     async def ask_to_leave(self, peer: PeerId) -> None:
-        """Ask a machine to leave the cluster and network permanently, and save the request. Raises ControlError."""
+        """Remove a machine from the cluster and the network, and save the request. Raises ControlError."""
         raise ControlError(f"this node cannot ask {peer} to leave the network. Run on that machine: kairos leave")
+
+    def removal(self, peer: PeerId) -> Mapping[str, Any]:
+        """Return the plan and the progress of a machine's removal, as JSON. Raises ControlError."""
+        raise ControlError(f"this node cannot remove {peer} from the network. Run on that machine: kairos leave")
+
+    def absent_machines(self) -> Mapping[PeerId, str]:
+        """Return the names of known machines that the status omits: removed ones, and those offline for days."""
+        return {}
 
     async def open_stream(self, peer: PeerId, service: str) -> Stream:
         """Open a stream to a service of another member; see `JobHost.open_stream`. Raises KairosError."""

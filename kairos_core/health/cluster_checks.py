@@ -66,6 +66,15 @@ def _revocations(it: ClusterFacts) -> Finding | None:
     return Finding(REVOCATION, Severity.WRONG, message, remedy)
 
 
+def _removals(it: ClusterFacts) -> Finding | None:
+    """Report removed offline machines whose Kubernetes node a master has failed to delete."""
+    failed = list(node_removal.failed_offline_removals(it.view, it.actions.decision)) if it.actions.decision else []
+    if not failed:
+        return None
+    message = "; ".join(f"the removed machine {name} is still in Kubernetes: {reason}" for name, reason in failed[:3])
+    return Finding("removal", Severity.WRONG, message, "fix the cause; a master keeps trying")
+
+
 def _guarantee(it: ClusterFacts) -> Finding | None:
     if not it.spec.automatic:
         return None
@@ -279,6 +288,7 @@ def _advice(it: ClusterFacts) -> Finding | None:
 
 CHECKS: tuple[Callable[[ClusterFacts], Finding | None], ...] = (
     _revocations,
+    _removals,
     _guarantee,
     _quorum,
     _memory,

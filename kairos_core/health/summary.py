@@ -229,12 +229,13 @@ def _silence(it: Situation, findings: Sequence[Finding]) -> Finding:
 
 
 def _if_gone(it: Situation) -> str:
-    """Return advice on how to delete the one unresponsive worker, or "" if its node name is ambiguous or unsafe."""
+    """Return advice on how to remove the one unresponsive worker, or "" in any other case."""
     peer, *others = it.silent
-    name = it.view.nodes[peer].node.lower()
-    is_worker = it.view.reports.get(peer, Report()).role == "worker"
-    is_own = sum(node.node.lower() == name for node in it.view.nodes.values()) == 1 and _HOST_NAME.fullmatch(name)
-    return f"; if it is permanently lost: kubectl delete node {name}" if is_worker and is_own and not others else ""
+    if others or it.view.reports.get(peer, Report()).role != Role.WORKER:
+        return ""
+    name = it.name_of(peer)
+    is_unique = sum(node.name == name for node in it.view.nodes.values()) == 1
+    return f"; if it is permanently lost: kairos node remove {name if is_unique else peer.short}"
 
 
 def _progress(it: Situation) -> Finding:

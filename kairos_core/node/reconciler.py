@@ -15,7 +15,7 @@ from math import inf
 from random import Random
 from typing import Any
 
-from kairos_core.cluster import continuation, roles
+from kairos_core.cluster import continuation, leave_requests, roles
 from kairos_core.cluster.actions import Actions, Spec
 from kairos_core.cluster.controller import reconcile
 from kairos_core.cluster.durable_state import DurableState, Leaving, adopted, forgotten
@@ -23,6 +23,7 @@ from kairos_core.cluster.election import Moment
 from kairos_core.cluster.local_state import LocalState, Restore
 from kairos_core.cluster.node_removal import NodeRemoval, with_secrets_of
 from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.peer_filter import REMOVED
 from kairos_core.cluster.secret_distribution import SERVER_TOKEN
 from kairos_core.cluster.view import GENERATION_BYTES, MAX_OWN, OrderedState, RemovalStatus, Report, View, shortened
 from kairos_core.cluster.view_builder import Electorate, ViewBuilder
@@ -137,6 +138,7 @@ class Reconciler:
         if not self.may_step:
             return
         self.view = self.look()
+        self._hide_removed_machines()
         before, decision = self.actions.local, self.actions.decision
         tokens = JoinTokens.read(self.vault, self.view, decision)
         local = replace(
@@ -155,6 +157,13 @@ class Reconciler:
             self._act(actions, tokens, seen)
         else:
             self._after_save(actions.local.durable, lambda: self._act(actions, tokens, seen))
+
+    def _hide_removed_machines(self) -> None:
+        """Hide the offline machines that an administrator has removed, and show those that have returned."""
+        online = self._replica.gossip.membership.alive_peers
+        if self._replica.screen.hide(REMOVED, leave_requests.to_hide(self.view, self.actions.decision, online)):
+            self.view = self.look()
+            self._replica.output.is_changed = True
 
     def recall(self) -> None:
         """Check this node's old ledger entries for signs that it lost its disk, before new entries replace them."""
@@ -210,7 +219,7 @@ class Reconciler:
             "serves": durable.served,
             "node": durable.node_name or "",
             "seal_key": self.vault.public_key,
-            "reads": [SERVER_TOKEN, continuation.FEATURE],
+            "reads": [SERVER_TOKEN, continuation.FEATURE, leave_requests.FEATURE],
             **({"origin": durable.origin} if durable.origin else {}),
             **({"site": spec.site} if spec.site else {}),
             **self._sources.marks(),

@@ -1,18 +1,18 @@
-"""Lets a master or `kairos bridge` ask another machine to leave permanently, and handles the request on that machine.
+"""Checks and reports the removal of a machine from the network, and makes a removed machine leave.
 
-The request is the role `none` with a `leave` flag, so a machine with an older release still leaves Kubernetes.
+`cluster.leave_requests` describes the request.
 """
 
 from __future__ import annotations
 
 import logging
+from typing import Any
 
-from kairos_core.cluster import roles
+from kairos_core.cluster import leave_requests, node_removal, roles
 from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.view import View
+from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.errors import ControlError, KairosError
 from kairos_core.health.summary import Situation
-from kairos_core.ledger.buckets import ROLES
 from kairos_core.model import PeerId, Role
 from kairos_core.runtime.admin_requests import ready_masters, request_leave
 from kairos_core.runtime.gossip_driver import GossipDriver
@@ -20,46 +20,118 @@ from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 
 logger = logging.getLogger(__name__)
 
-LEAVE_REQUEST = {"role": Role.NONE.value, "leave": True}
+
+def check_removal(view: View, decision: Decision | None, machine: NodeEntry, *, has_etcd: bool) -> None:
+    """Raise ControlError if a machine cannot be removed now, or if the cluster would not survive its removal."""
+    name = machine.name or machine.peer.short
+    if machine.kind != "node":
+        raise ControlError(f"{name} is a `kairos bridge`, not a machine of the cluster. To disconnect it, stop it")
+    if view.mandate is None and machine.peer != view.me and not leave_requests.may_request(view, decision, view.me):
+        raise ControlError(
+            "only a master or `kairos bridge` can remove another machine. Run the command there, or on "
+            f"{name}: kairos leave"
+        )
+    if decision is None:
+        if machine.node:
+            raise ControlError(f"no elected master is known that can remove {name}. On {name}: kairos leave")
+        return
+    if machine.peer in roles.masters(view, decision):
+        _check_remaining_masters(view, decision, machine.peer, name, has_etcd=has_etcd)
+    if machine.node and not ready_masters(view, decision):
+        raise ControlError(f"no master is ready to remove {name} from Kubernetes. See: kairos status")
+    if machine.node and machine.peer not in view.alive and not node_removal.offline_removers(view, decision):
+        raise ControlError(
+            f"{name} is offline, and the masters run a Kairos that cannot remove offline machines. Upgrade a master, "
+            f"or run: kubectl delete node {machine.node.lower()}"
+        )
 
 
-def check_leave_request(view: View, decision: Decision | None, peer: PeerId) -> None:
-    """Raise ControlError if the target machine would ignore a leave request, or the cluster would not survive it."""
-    situation = Situation(view, decision)
-    name = situation.name_of(peer)
-    if peer not in situation.nodes:
-        raise ControlError(f"{name} is not a machine of this cluster. See: kairos status")
-    if peer not in view.alive:
-        raise ControlError(
-            f"the machine {name} does not answer, so it cannot leave the cluster by itself. See: "
-            "docs/how-to/remove-a-machine.md"
+def _check_remaining_masters(view: View, decision: Decision, peer: PeerId, name: str, *, has_etcd: bool) -> None:
+    """Raise ControlError unless the other masters can keep the cluster running without the master `peer`."""
+    others = roles.masters(view, decision) - {peer}
+    if not others:
+        advice = (
+            "First move the control plane: kairos cluster move-master NODE"
+            if peer in view.alive
+            else "First restore a backup on another machine: kairos restore"
         )
-    if not _may_ask(view, decision, view.me):
-        raise ControlError(
-            f"only a master or `kairos bridge` can ask another machine to leave. On {name}: kairos leave"
-        )
+        raise ControlError(f"{name} is the only master, so its removal would end the cluster. {advice}")
+    ready = {each for each in ready_masters(view, decision) if view.wish_of(each) is not Role.NONE}
+    # etcd needs a majority to delete the member, and a majority of the remaining members afterwards.
+    keeps_quorum = 2 * len(ready) > len(others) + 1 and 2 * len(ready - {peer}) > len(others)
+    if keeps_quorum if has_etcd else ready - {peer}:
+        return
+    problem = "etcd would have no quorum" if has_etcd else "no other master is ready"
+    unready = Situation(view, decision).names_of(others - ready or {peer})
+    advice = "remove the lost master first" if 2 * len(ready) > len(others) + 1 else "run: kairos restore"
+    raise ControlError(
+        f"the master {name} cannot be removed, because {problem}. Not ready: {unready}. Wait until all masters are "
+        f"ready. If a master is permanently lost, {advice}"
+    )
+
+
+def describe_removal(view: View, decision: Decision | None, machine: NodeEntry, *, has_etcd: bool) -> dict[str, Any]:
+    """Return the plan and the progress of a machine's removal, as `api.node_removal.RemovalShape` describes them."""
+    peer, refusal = machine.peer, ""
+    is_requested = peer in leave_requests.requested(view, decision)
     is_master = decision is not None and peer in roles.masters(view, decision)
-    if decision is None or (is_master and not set(ready_masters(view, decision)) - {peer}):
-        raise ControlError(f"no other master is ready to remove {name} from the cluster. On {name}: kairos leave")
+    if not is_requested:
+        try:
+            check_removal(view, decision, machine, has_etcd=has_etcd)
+        except ControlError as error:
+            refusal = str(error)
+    pending = _pending_step(view, decision, machine) if is_requested else ""
+    return {
+        "peer": str(peer),
+        "name": machine.name,
+        "node": leave_requests.deletable_name(view, machine),
+        "is_me": peer == view.me,
+        "alive": peer in view.alive,
+        "is_master": is_master,
+        "is_etcd_member": is_master and has_etcd,
+        "stays_in_network": peer in view.alive and leave_requests.FEATURE not in machine.reads,
+        "refusal": refusal,
+        "state": "present" if not is_requested else "removing" if pending else "removed",
+        "message": pending,
+    }
+
+
+def _pending_step(view: View, decision: Decision | None, machine: NodeEntry) -> str:
+    """Return the step that a requested removal is waiting for, or "" if the removal is complete."""
+    peer = machine.peer
+    if peer in view.nodes and peer in view.alive:
+        report = view.reports.get(peer, Report())
+        if leave_requests.FEATURE not in machine.reads and (report.role, report.phase) == (Role.NONE, "ready"):
+            return ""
+        return (report.phase == "leaving" and report.message) or "waiting for the machine to leave"
+    name = leave_requests.deletable_name(view, machine)
+    if decision is None or not name:
+        return ""
+    statuses = node_removal.statuses_of(view, decision, peer)
+    if any(status.is_done for status in statuses):
+        return ""
+    if not node_removal.offline_removers(view, decision):
+        return "waiting for a ready master"
+    return next((status.message for status in statuses if status.message), f"a master is deleting the Node {name}")
 
 
 async def obey_leave_requests(driver: GossipDriver, reconciler: ReconcilerDriver) -> None:
-    """Make this machine leave the network when a master or `kairos bridge` asks it to. Each request is tried once."""
-    key, tried = str(driver.me), None
+    """Make this machine leave the network when an administrator removes it. A refused request is tried again."""
+    logged = ""
     async for _ in driver.changes():
-        entry = driver.get(ROLES, key)
-        if entry is None or entry is tried or entry.content != LEAVE_REQUEST:
+        if reconciler.view.wish_of(driver.me) is not Role.NONE:
             continue
-        if _may_ask(reconciler.look(), reconciler.actions.decision, entry.author):
-            tried = entry
-            logger.warning("the node %s asks this machine to leave the network", entry.author)
-            try:
-                await request_leave(reconciler, at_once=False)
-                return
-            except KairosError as error:
-                logger.error("this machine cannot leave the network as requested: %s", error)
-
-
-def _may_ask(view: View, decision: Decision | None, asker: PeerId) -> bool:
-    is_bridge = asker in view.nodes and view.nodes[asker].kind == "operator"
-    return is_bridge or (decision is not None and asker in roles.masters(view, decision))
+        view = reconciler.look()
+        machine = leave_requests.requested(view, reconciler.actions.decision).get(driver.me)
+        if machine is None or reconciler.actions.local.durable.leaving:
+            continue
+        try:
+            # Masters never delete a node whose name another machine uses, so this machine must not wait for that.
+            await request_leave(reconciler, at_once=machine.node != leave_requests.deletable_name(view, machine))
+        except KairosError as error:
+            if logged != str(error):
+                logged = str(error)
+                logger.error("an administrator has removed this machine, but it cannot leave yet: %s", error)
+        else:
+            logger.warning("an administrator has removed this machine, so it leaves. To rejoin later: kairos join")
+            return

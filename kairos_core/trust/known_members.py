@@ -18,6 +18,7 @@ from kairos_core.ledger.ledger import Ledger
 from kairos_core.model import PeerId
 from kairos_core.trust.enrollment import plain_name
 from kairos_core.trust.secret_rotation import PROOF, SecretRotation
+from kairos_core.trust.signed_orders import ROLE
 
 MAX_LISTED = 150
 """Absent machines in one node's entry, which has room for 16 kB. Other nodes list the rest."""
@@ -92,7 +93,9 @@ class KnownMembers:
 
     def _is_gone(self, peer: PeerId) -> bool:
         entry = self._ledger.held(PEERS, str(peer))
-        return peer in self._rotation.book.revoked or (entry is not None and entry.is_deleted)
+        order = self._rotation.book.get(ROLE, str(peer))
+        is_removed = order is not None and order.body.get("leave") is True
+        return is_removed or peer in self._rotation.book.revoked or (entry is not None and entry.is_deleted)
 
     def _present(self) -> dict[PeerId, Entry]:
         return {entry.author: entry for entry in self._of_members(PEERS)}

@@ -173,7 +173,7 @@ def test_role_set_accepts_a_machine_name(agent: ServedNode) -> None:
 
 
 def test_role_set_fails_for_an_unknown_or_ambiguous_node(agent: ServedNode) -> None:
-    assert "no node is called 'x'" in _fail(agent, role_command.role, "set", "x", "worker")
+    assert "no machine is named 'x'" in _fail(agent, role_command.role, "set", "x", "worker")
     agent.control.change(machines=(fake_machine(1, name="twin"), fake_machine(2, name="twin")))
     assert "names 2 nodes" in _fail(agent, role_command.role, "set", "twin", "worker")
 
@@ -345,9 +345,9 @@ def test_leave_prints_its_progress_and_reports_a_timeout(agent: ServedNode, monk
         agent.control.change(phase="leaving", me=me)
 
     monkeypatch.setattr(agent.control, "leave", begin)
-    clock = SimpleNamespace(monotonic=count(step=0.2).__next__, sleep=lambda _: None)  # the third poll times out
-    monkeypatch.setattr("kairos_core.cli.leave.time", clock)
-    result = CliRunner().invoke(leave, ["--timeout", "0.5", "--api", agent.unix])
+    clock = SimpleNamespace(monotonic=count(step=0.2).__next__, sleep=lambda _: None)
+    monkeypatch.setattr("kairos_core.cli.progress.time", clock)
+    result = CliRunner().invoke(leave, ["--timeout", "3", "--api", agent.unix])
     assert isinstance(result.exception, ControlError)
     assert "not removed yet: leaving: the drain is blocked" in str(result.exception)
     assert result.stderr.count("the drain is blocked") == 1

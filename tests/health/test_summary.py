@@ -98,16 +98,16 @@ def test_a_disconnected_node_reports_the_state_of_other_machines_as_unknown() ->
     assert machine_states(Situation(replace(VIEW, alive=frozenset((B,)))))[E] == "unknown"
 
 
-def test_deleting_a_dead_worker_is_suggested_only_if_its_name_is_safe_and_unique() -> None:
+def test_the_advice_to_remove_a_dead_worker_uses_its_name_only_if_that_is_safe_and_unique() -> None:
     def named(name: str) -> Finding:
         nodes = {**NODES, A: NodeEntry(A, "a", node="a"), E: NodeEntry(E, name, node=name)}
         return seen(A, B, C, D, nodes=nodes, reports={**READY, E: Report(role="worker")})
 
-    assert named("e.example.org").remedy.endswith(": kubectl delete node e.example.org")
-    assert named("Pi").remedy.endswith(": kubectl delete node pi")
+    assert named("e.example.org").remedy.endswith(": kairos node remove e.example.org")
+    assert named("Pi").remedy.endswith(": kairos node remove Pi")
     assert named("a").message.startswith(f"a ({E.short}) does not answer")
     assert named("e; reboot").message.startswith(f"{E.short} does not answer")
-    assert not any("kubectl" in named(name).remedy for name in ("a", "A", "--all", "e; reboot", ""))
+    assert all(named(name).remedy.endswith(f"remove {E.short}") for name in ("a", "--all", "e; reboot", ""))
 
 
 def test_the_summary_changes_from_waiting_to_starting_after_the_election() -> None:

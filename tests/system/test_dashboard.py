@@ -197,13 +197,13 @@ async def remove_the_phone_with_the_new_token(operator: Operator) -> None:
 async def cut_the_power(operator: Operator, machine: Machine) -> None:
     await machine.power_off()
     await operator.sees(f"^{machine.name} does not answer$")
-    await operator.sees(f"kubectl delete node {machine.name}", "#todo")
+    await operator.sees(f"kairos node remove {machine.name}", "#todo")
     await operator.sees(f"^{machine.name}.*unreachable since", "#rows tr:first-child")
     assert await operator.page.title() == f"! {machine.name} does not answer · kairos"
     await operator.inspect("08-silent", "dark")
     await operator.page.locator("#todo button").first.click()
     copied = await operator.page.evaluate("navigator.clipboard.readText()")
-    assert copied.startswith(f"kubectl delete node {machine.name}")
+    assert copied.startswith(f"kairos node remove {machine.name}")
     for verdict in ((await operator.ask("status"))["verdict"], (await operator.ask("doctor"))[0]):
         assert verdict["message"].startswith(f"{machine.name} does not answer")
         assert verdict["remedy"].endswith(copied)

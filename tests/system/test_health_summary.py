@@ -120,9 +120,9 @@ async def test_the_health_summary_ignores_a_deleted_worker_but_not_a_lost_master
         return [table.count(" ready "), sum(each["state"] == "ready" for each in machines), *of_metrics]
 
     await lost.machine.power_off()
-    status, *_ = await until(workers, says(f"{lost.name} does not answer; the other 3 are ready"), TOLD, "an alarm")
+    await until(workers, says(f"{lost.name} does not answer; the other 3 are ready"), TOLD, "an alarm")
     assert await counted_ready() == [3, 3, 3, 3]
-    await master.machine.run("k3s", *status["verdict"]["remedy"].rpartition(": ")[2].split())
+    await master.machine.run("k3s", "kubectl", "delete", "node", lost.name)
     await until([master, *workers], says("all 3 machines are ready"), FORMED, "the end of the alarm")
     await master.machine.power_off()
     await until(workers, says(f"{master.name} does not answer, so the cluster has no master"), TOLD, "no master")

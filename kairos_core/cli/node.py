@@ -1,0 +1,119 @@
+"""`kairos node remove`: removes an online or offline machine from the cluster and the network."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import click
+
+from kairos_core.api.client import ApiClient
+from kairos_core.cli.leave import wait_until_left
+from kairos_core.cli.options import api_option, complete_nodes, json_option
+from kairos_core.cli.output import print_json, printable
+from kairos_core.cli.progress import Progress, wait_option
+from kairos_core.cli.signing import Signer
+from kairos_core.cluster.leave_requests import LEAVE_REQUEST
+from kairos_core.errors import ControlError
+from kairos_core.trust.signed_orders import ROLE
+
+Removal = Mapping[str, Any]
+"""The plan and the progress of a removal, as `api.node_removal.RemovalShape` describes them."""
+
+
+@click.group()
+def node() -> None:
+    """Remove a machine from the cluster and the network."""
+
+
+@node.command()
+@click.argument("name", shell_complete=complete_nodes)
+@click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
+@wait_option("5m", "How long to wait. The removal continues afterwards.")
+@api_option
+@json_option
+def remove(  # noqa: PLR0913 - one parameter for each option
+    name: str, *, yes: bool, dry_run: bool, wait: float, api: str | None, as_json: bool
+) -> None:
+    """Remove an online or offline machine.
+
+    NAME is a machine name, a peer id, or the last eight characters of a peer id. The machine is not banned: `kairos
+    join` on the machine adds it again. For a stolen machine, use `kairos revoke`. It is safe to run the command again.
+    """
+    client = ApiClient(api)
+    removal = client.get("machines", name, "removal")
+    if removal["refusal"]:
+        raise ControlError(removal["refusal"])
+    if removal["state"] == "present":
+        signer = None if removal["is_me"] else Signer.find(client, "remove a machine")
+        click.echo("\n".join(map(printable, _plan(removal))), err=as_json)
+        if not dry_run:
+            if not yes and not click.confirm(f"Remove {_label(removal)}?", default=False, err=True):
+                raise ControlError("nothing was changed")
+            _request(client, signer, removal)
+    elif dry_run:
+        click.echo(f"The removal of {_label(removal)} is already requested.", err=as_json)
+    if not dry_run:
+        removal = {**removal, **_wait(client, removal, Progress(wait))}
+    if as_json:
+        print_json(removal)
+    elif not dry_run:
+        click.echo(_outcome(removal))
+
+
+def _plan(removal: Removal) -> Iterator[str]:
+    role, state = "a master" if removal["is_master"] else "not a master", "online" if removal["alive"] else "offline"
+    yield f"{_label(removal)} is {role}, and is {state}. The removal will:"
+    if removal["node"]:
+        yield f"  - drain and delete its Kubernetes Node {removal['node']}"
+    if removal["is_etcd_member"] and removal["node"]:
+        yield "  - remove its etcd member"
+    if removal["stays_in_network"]:
+        yield "  - erase Kubernetes and its data on the machine, whose older Kairos then stays in the VPN"
+        return
+    yield "  - release its VPN address, and remove it from the status"
+    condition = "" if removal["alive"] else ", if it returns"
+    yield f"  - erase Kubernetes, its data and the identity on the machine{condition}"
+
+
+def _request(client: ApiClient, signer: Signer | None, removal: Removal) -> None:
+    peer = removal["peer"]
+    if signer is None:
+        client.post({}, "machines", peer, "leave")
+        return
+    # The masters may have changed during the confirmation, and a signed order takes effect without a check.
+    if refusal := client.get("machines", peer, "removal")["refusal"]:
+        raise ControlError(refusal)
+    signer.send(signer.sign(ROLE, peer, {**LEAVE_REQUEST, "node": removal["node"]}))
+    client.put({"role": LEAVE_REQUEST["role"]}, "roles", peer)  # versions without signed orders read only this
+
+
+def _wait(client: ApiClient, removal: Removal, progress: Progress) -> Removal:
+    """Report the progress until the machine is removed, and return the final state. Raises ControlError."""
+    if removal["is_me"]:
+        wait_until_left(client, progress)
+        return {"state": "removed"}
+    while (latest := client.get("machines", removal["peer"], "removal"))["state"] != "removed":
+        if latest["state"] == "present":
+            raise ControlError(f"the removal of {_label(removal)} was cancelled by a role change. See: kairos status")
+        if progress.is_over:
+            raise ControlError(
+                f"{_label(removal)} is not removed yet: {latest['message']}. The removal continues. To follow it, run "
+                "this command again"
+            )
+        progress.report(f"{_label(removal)}: {latest['message']}")
+        progress.pause()
+    return {"state": "removed", "message": ""}
+
+
+def _outcome(removal: Removal) -> str:
+    name = _label(removal)
+    if removal["stays_in_network"]:
+        return f"{name} has left Kubernetes, but stays in the VPN. To finish, run on {name}: kairos leave"
+    on_return = "" if removal["alive"] else " If it returns, it leaves the network by itself."
+    return f"{name} is removed.{on_return} To add it again, run on {name}: sudo kairos join"
+
+
+def _label(removal: Removal) -> str:
+    return printable(removal["name"] or removal["peer"][-8:])
