@@ -5,6 +5,7 @@
     power_cut    seconds until a node's status reports that one of five machines has lost power
     retransmits  TCP retransmissions per lost VPN datagram, at 1 % loss and 200 Mbit/s
     help         CPU seconds of `kairos --help`; each shell completion starts the command too
+    status       wall seconds of `kairos status` on a node of a three-machine cluster
 
 Each round uses a new lab. The exit code is 1 if a median exceeds its target.
 """
@@ -32,6 +33,7 @@ from kairos_testing.lab import Lab
 
 TIMEOUT = 90.0
 PING_INTERVAL = 0.1
+STATUS_RUNS = 10
 
 
 async def names(lab: Lab) -> float:
@@ -91,12 +93,22 @@ async def help_cpu(_: Lab) -> float:
     return after.children_user + after.children_system - before.children_user - before.children_system
 
 
+async def status(lab: Lab) -> float:
+    install_engine(lab)
+    agents = await launch([await lab.add(f"node-{n}") for n in range(3)], Network.new(3))
+    await until(agents, lambda seen: all(each["verdict"]["verdict"] == "ok" for each in seen), TIMEOUT, "a cluster")
+    began = time.monotonic()
+    await agents[0].machine.run("sh", "-ec", "kairos status;" * STATUS_RUNS)
+    return (time.monotonic() - began) / STATUS_RUNS
+
+
 TARGETS = {
     "names": (names, 2.0),
     "pods": (pods, 3.0),
     "power_cut": (power_cut, 5.0),
     "retransmits": (retransmits, 2.0),
     "help": (help_cpu, 0.3),
+    "status": (status, 0.3),
 }
 
 

@@ -1,4 +1,4 @@
-"""The reasons why a node drops input from the network. `kairos status` shows a counter for each reason."""
+"""The reasons why a node drops input from the network. `kairos status --verbose` shows their counters."""
 
 from enum import StrEnum
 

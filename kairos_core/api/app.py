@@ -117,7 +117,7 @@ class _Endpoint:
         except Refusal as refusal:
             response = error_response(refusal)
         except KairosError as error:
-            response = error_response(_refusal(error))
+            response = error_response(_refusal(error, self._control.insert_names(str(error))))
         except Exception:
             log.exception("%s %s failed because of a bug in Kairos or a plugin", request.method, scope["path"])
             response = error_response(Refusal(500, "defect", "internal error in the agent; see its log"))
@@ -142,11 +142,11 @@ class _Endpoint:
         return await operation.handler(call)
 
 
-def _refusal(error: KairosError) -> Refusal:
+def _refusal(error: KairosError, message: str) -> Refusal:
     """Map a node's error to an HTTP status: 409 for a refused request, 503 for a temporary failure."""
     if isinstance(error, ControlError):
-        return Refusal(409, "refused", str(error))
-    return Refusal(503, type(error).__name__.removesuffix("Error").lower(), str(error))
+        return Refusal(409, "refused", message)
+    return Refusal(503, type(error).__name__.removesuffix("Error").lower(), message)
 
 
 def _unquote(segment: str) -> str:

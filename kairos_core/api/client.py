@@ -144,7 +144,7 @@ class ApiClient:
                 raise ControlError(f"the agent at {endpoint} did not answer: {_reason(error)}. {advice}") from None
 
     def _open(self, timeout: float) -> tuple[HTTPConnection, Endpoint]:
-        failures = []
+        failures, denied = [], None
         for endpoint in self._endpoints:
             connection = endpoint.connection(CONNECT_TIMEOUT)
             try:
@@ -152,8 +152,13 @@ class ApiClient:
                 connection.sock.settimeout(timeout)
             except OSError as error:
                 failures.append(f"{endpoint} ({_reason(error)})")
+                if isinstance(error, PermissionError) and endpoint.socket:
+                    denied = PermissionError(error.errno, error.strerror, endpoint.socket)
             else:
                 return connection, endpoint
+        if denied:
+            message = f"this user has no permission to open the agent's socket {denied.filename}."
+            raise AgentError(message, "sudo kairos status") from denied
         if len(self._endpoints) > 1 and os.path.exists(
             LEFT_MARK
         ):  # the default endpoints are in use, so the agent would be on this machine

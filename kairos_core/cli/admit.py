@@ -7,8 +7,8 @@ from collections.abc import Sequence
 import click
 
 from kairos_core.api.client import ApiClient
-from kairos_core.cli.options import api_option
-from kairos_core.cli.output import format_columns
+from kairos_core.cli.options import api_option, json_option
+from kairos_core.cli.output import format_columns, print_json
 from kairos_core.cli.rotate import Row, await_secret, find_row, labels
 from kairos_core.cli.signing import Signer
 from kairos_core.errors import ControlError
@@ -22,7 +22,8 @@ CAUTION = "Anyone with the token can ask to join under any name. Compare the pee
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @api_option
-def admit(nodes: tuple[str, ...], yes: bool, api: str | None) -> None:
+@json_option
+def admit(nodes: tuple[str, ...], yes: bool, api: str | None, as_json: bool = False) -> None:
     """List or approve the machines that wait to join.
 
     NODE is a machine name, a peer id, or the last eight characters of a peer id. With a full peer id, you can approve a
@@ -32,7 +33,10 @@ def admit(nodes: tuple[str, ...], yes: bool, api: str | None) -> None:
     state = client.get("members")
     waiting = _waiting(state)
     if not nodes:
-        click.echo(_table(waiting) if waiting else "No machine is pending approval at this agent.")
+        if as_json:
+            print_json([{key: row[key] for key in ("name", "peer", "address")} for row in waiting])
+        else:
+            click.echo(_table(waiting) if waiting else "No machine is pending approval at this agent.")
         return
     signer = Signer.require(client, "admit a machine")
     eras = signer.current_eras()
@@ -47,9 +51,12 @@ def admit(nodes: tuple[str, ...], yes: bool, api: str | None) -> None:
         if not click.confirm("Admit?", default=False, err=True):
             raise ControlError("nothing was changed. To skip the confirmation, give the full peer id or use --yes.")
     signer.send(*eras.admit(PeerId.parse(row["peer"]) for row in rows))
-    click.echo(f"Admitted: {labels(rows)}. To undo this: kairos revoke NODE")
+    click.echo(f"Admitted: {labels(rows)}. To undo this: kairos revoke NODE", err=as_json)
     late = await_secret(client, [row for row in rows if row in waiting])
-    if late := [row for row in rows if row in late or row not in waiting]:
+    late = [row for row in rows if row in late or row not in waiting]
+    if as_json:
+        print_json([{"name": row["name"], "peer": row["peer"], "has_joined": row not in late} for row in rows])
+    elif late:
         click.echo(
             f"Not joined yet: {labels(late)}. Each of these machines receives the network secret when it connects to "
             "a member."

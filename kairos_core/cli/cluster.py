@@ -5,7 +5,8 @@ from __future__ import annotations
 import click
 
 from kairos_core.api.client import ApiClient
-from kairos_core.cli.options import api_option, json_option
+from kairos_core.cli.group import SuggestingGroup
+from kairos_core.cli.options import api_option, complete_nodes, json_option
 from kairos_core.cli.output import print_json, printable
 from kairos_core.errors import ControlError
 
@@ -17,7 +18,7 @@ This abandons the cluster {cluster} (generation {generation}) and creates a new,
 Do this only if the master is permanently lost and has no backup. To keep the data, run instead: kairos restore"""
 
 
-class _ClusterGroup(click.Group):
+class _ClusterGroup(SuggestingGroup):
     """The command group `kairos cluster`, including the subcommands that plugins register as `cluster.NAME`."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
@@ -82,7 +83,7 @@ def _confirm(client: ApiClient, masters: str) -> None:
 
 
 @cluster.command("confirm")
-@click.argument("node")
+@click.argument("node", shell_complete=complete_nodes)
 @api_option
 def confirm(node: str, api: str | None) -> None:
     """Confirm that NODE's cluster is the valid one. Name a machine that you trust: other clusters are fenced off."""

@@ -30,7 +30,7 @@ class Builtin(NamedTuple):
 
 
 COMMANDS: dict[str, Builtin] = {
-    "status": Builtin("kairos_core.cli.status:status", "Show the status of this node and its network.", "everyday"),
+    "status": Builtin("kairos_core.cli.status:status", "Show the machines and their health.", "everyday"),
     "get-kubeconfig": Builtin(
         "kairos_core.cli.kubeconfig:get_kubeconfig", "Print the kubeconfig of the cluster.", "everyday"
     ),
@@ -81,6 +81,10 @@ COMMANDS: dict[str, Builtin] = {
     "uuid": Builtin("kairos_core.cli.status:uuid", "Print the peer id of this machine.", "inspect"),
     "self": Builtin(
         "kairos_core.cli.self_commands:self_group", "Test this installation, or switch versions.", "inspect"
+    ),
+    "help": Builtin("kairos_core.cli.help:help_command", "Show the help of a command.", "other"),
+    "completion": Builtin(
+        "kairos_core.cli.help:completion", "Print the completion script for bash, zsh or fish.", "other"
     ),
     "plugins": Builtin("kairos_core.cli.plugins:plugins", "List, install, remove or create plugins.", "other"),
     "schema": Builtin("kairos_core.cli.validate:schema", "Print the JSON schema of the configuration.", "other"),

@@ -9,8 +9,9 @@ from typing import Any
 import click
 
 from kairos_core.api.client import AgentError, ApiClient, LeftError
-from kairos_core.cli.options import PLACES, api_option, config_option, json_option
-from kairos_core.cli.output import print_json, printable
+from kairos_core.cli.options import PLACES, api_option, complete_nodes, config_option, json_option
+from kairos_core.cli.output import VERDICT_COLORS, Colored, print_colored, print_json, printable
+from kairos_core.cli.sudo import sudo_command
 from kairos_core.errors import ConfigError, ControlError, KairosError
 from kairos_core.model import Finding, Severity
 
@@ -19,7 +20,7 @@ _STATE = Path("/var/lib/kairos")
 
 
 @click.command()
-@click.argument("node", required=False)
+@click.argument("node", required=False, shell_complete=complete_nodes)
 @click.option("--all", "all_nodes", is_flag=True, help="Check every machine of the cluster, and show the problems.")
 @config_option(f"Cloud-config of this machine; may be repeated.  [default: {PLACES}]")
 @click.option(
@@ -62,7 +63,7 @@ def _report(findings: list[dict[str, Any]], *, as_json: bool) -> None:
     if as_json:
         print_json(findings)
     else:
-        click.echo("\n".join(line for finding in _without_repeats(findings) for line in _lines(finding)))
+        print_colored("\n".join(line for finding in _without_repeats(findings) for line in _lines(finding)))
     if any(finding["verdict"] == "wrong" for finding in findings):
         raise SystemExit(1)
 
@@ -82,8 +83,8 @@ def _report_others(node: str | None, bundle: Path | None, api: str | None, *, as
     else:
         for name, findings in found.items():
             problems = [finding for finding in _without_repeats(findings) if finding["verdict"] != "ok"]
-            click.echo(f"{printable(name)}:{'' if problems else ' ok'}")
-            click.echo("".join(f"  {line}\n" for finding in problems for line in _lines(finding)), nl=False)
+            lines = (f"  {line}" for finding in problems for line in _lines(finding))
+            print_colored("\n".join([f"{printable(name)}:{'' if problems else ' ok'}", *lines]))
     if any(finding["verdict"] == "wrong" for findings in found.values() for finding in findings):
         raise SystemExit(1)
 
@@ -95,7 +96,7 @@ def _machine(paths: tuple[Path, ...], *, has_agent: bool) -> list[dict[str, Any]
     try:
         documents = with_applied(read_documents(paths))
     except ConfigError as error:
-        return [_document(Finding("configuration", Severity.WRONG, str(error)))]
+        return [_document(Finding("configuration", Severity.WRONG, str(error), sudo_command(error) or ""))]
     return [_document(finding) for finding in _check_machine(documents, has_agent=has_agent)] if documents else []
 
 
@@ -179,7 +180,8 @@ def _agent(api: str | None) -> list[dict[str, Any]] | Finding:
         if api:
             raise
         verdict = Severity.NOTE if isinstance(error, LeftError) else Severity.WRONG
-        return Finding("agent", verdict, str(error), error.remedy if isinstance(error, AgentError) else "kairos start")
+        remedy = sudo_command(error) or (error.remedy if isinstance(error, AgentError) else "kairos start")
+        return Finding("agent", verdict, str(error), remedy)
 
 
 def _document(finding: Finding) -> dict[str, Any]:
@@ -198,6 +200,6 @@ def _without_repeats(findings: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def _lines(finding: dict[str, Any]) -> list[str]:
-    mark = _MARKS.get(finding["verdict"], finding["verdict"])
-    lines = [f"{printable(mark):<6} {printable(finding['check'])}: {printable(finding['message'])}"]
+    mark = Colored(_MARKS.get(finding["verdict"], finding["verdict"]), VERDICT_COLORS.get(finding["verdict"]))
+    lines = [f"{mark.render(6)} {printable(finding['check'])}: {printable(finding['message'])}"]
     return [*lines, f"{'':<6} -> {printable(finding['remedy'])}"] if finding["remedy"] else lines

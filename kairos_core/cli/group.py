@@ -17,7 +17,22 @@ from kairos_core.cli.output import printable_lines
 from kairos_core.errors import KairosError
 
 
-class LazyGroup(click.Group):
+class SuggestingGroup(click.Group):
+    """A command group that suggests the nearest name for a misspelt command, including the commands of plugins."""
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        try:
+            return super().resolve_command(ctx, args)
+        except click.UsageError as error:
+            near = get_close_matches(args[0], self.list_commands(ctx), n=1)
+            if not near:
+                raise
+            raise click.UsageError(f"{error.message} Did you mean {near[0]!r}?", ctx) from None
+
+
+class LazyGroup(SuggestingGroup):
     """Finds built-in commands in a table and other commands in plugins, and imports only the command that runs."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
@@ -37,24 +52,16 @@ class LazyGroup(click.Group):
         assert isinstance(command, click.Command)
         return command
 
-    def resolve_command(
-        self, ctx: click.Context, args: list[str]
-    ) -> tuple[str | None, click.Command | None, list[str]]:
-        try:
-            return super().resolve_command(ctx, args)
-        except click.UsageError as error:
-            near = get_close_matches(args[0], self.list_commands(ctx), n=1)
-            if not near:
-                raise
-            raise click.UsageError(f"{error.message} Did you mean {near[0]!r}?", ctx) from None
-
     def invoke(self, ctx: click.Context) -> Any:
         try:
             return super().invoke(ctx)
-        except KairosError as error:
+        except (KairosError, PermissionError) as error:
+            from kairos_core.cli.sudo import sudo_command
+
             if ctx.params.get("verbose"):
                 traceback.print_exc()
-            raise click.ClickException(printable_lines(str(error))) from error  # it may quote a peer
+            advice = f"\nUse sudo: {command}" if (command := sudo_command(error)) else ""
+            raise click.ClickException(printable_lines(f"{error}{advice}")) from error  # it may quote a peer
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         from kairos_core.cli.plugin_commands import plugin_command_sections

@@ -10,10 +10,11 @@ import click
 
 from kairos_core.api.client import ApiClient
 from kairos_core.cli.operator_key import MAX_PHRASE, ensure_key, key_files, parse_phrase, read_keys, save_key
-from kairos_core.cli.options import api_option
-from kairos_core.cli.output import format_columns, printable
+from kairos_core.cli.options import api_option, json_option
+from kairos_core.cli.output import format_columns, print_json, printable
 from kairos_core.cli.rotate import find_row, plan_rotation, rotate
 from kairos_core.cli.signing import Signer, read_book
+from kairos_core.cli.status_text import machine_names
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ConfigError, ControlError
 from kairos_core.model import PeerId
@@ -27,13 +28,19 @@ def operator() -> None:
 
 
 @operator.command()
-def create() -> None:
+@json_option
+def create(as_json: bool = False) -> None:
     """Create the operator key if there is none. Prints the configuration that adds it to an existing network."""
-    click.echo(f"p2p:\n  operator: {ensure_key().peer_id}")
+    key = str(ensure_key().peer_id)
+    if as_json:
+        print_json({"p2p": {"operator": key}})
+    else:
+        click.echo(f"p2p:\n  operator: {key}")
 
 
 @operator.command()
-def show() -> None:
+@json_option
+def show(as_json: bool = False) -> None:
     """Print the public operator key and the path of the key file."""
     keys = read_keys()
     if not keys:
@@ -41,6 +48,9 @@ def show() -> None:
             f"there is no operator key at {key_files()[0]}. Create one with `kairos operator create`, or restore "
             "yours with `kairos operator recover`."
         )
+    if as_json:
+        print_json([{"key": str(key.peer_id), "file": str(file)} for file, key in keys.items()])
+        return
     for file, key in keys.items():
         click.echo(f"{key.peer_id}  {file}")
 
@@ -56,16 +66,23 @@ def recover() -> None:
 
 @operator.command()
 @api_option
-def orders(api: str | None) -> None:
+@json_option
+def orders(api: str | None, as_json: bool = False) -> None:
     """List the signed orders that are in effect in the network."""
-    book = read_book(ApiClient(api))
+    client = ApiClient(api)
+    book = read_book(client)
     if book is None:
         raise ControlError(
             "this network has no operator key, so there are no orders signed with such a key to list. See: kairos "
             "operator create"
         )
-    rows = sorted([order.kind, order.subject, str(order.serial)] for order in book)
-    click.echo(format_columns(("KIND", "SUBJECT", "SERIAL"), rows))
+    rows = sorted((order.kind, order.subject, order.serial) for order in book)
+    if as_json:
+        print_json([{"kind": kind, "subject": subject, "serial": serial} for kind, subject, serial in rows])
+        return
+    names = machine_names(client.get("machines"))
+    named = [(kind, names.get(subject, subject), serial) for kind, subject, serial in rows]
+    click.echo(format_columns(("KIND", "SUBJECT", "SERIAL"), named))
 
 
 @operator.command()

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from kairos_core.api.client import ApiClient, NotFoundError
-from kairos_core.cli.options import api_option
+from kairos_core.cli.options import api_option, complete_nodes
 from kairos_core.cli.output import printable
 from kairos_core.cli.rotate import RotationPlan, find_row, plan_rotation, rotate
 from kairos_core.cli.signing import Signer
@@ -37,7 +37,7 @@ admin. Only a new CA or a new cluster removes that access: kairos cluster new-ge
 
 
 @click.command()
-@click.argument("node")
+@click.argument("node", shell_complete=complete_nodes)
 @click.option("--without", multiple=True, metavar="NODE", help="Also withhold the new secret from this machine.")
 @click.option("--force", is_flag=True, help="Revoke the machine even if it is a master.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")

@@ -5,8 +5,9 @@ from __future__ import annotations
 import click
 
 from kairos_core.api.client import ApiClient
-from kairos_core.cli.options import api_option, checked_network, json_option, network_option
-from kairos_core.cli.output import format_columns, print_json
+from kairos_core.cli.options import api_option, checked_network, complete_nodes, json_option, network_option
+from kairos_core.cli.output import format_columns, print_json, printable
+from kairos_core.cli.status_text import machine_names
 from kairos_core.errors import ControlError
 from kairos_core.model import Role
 
@@ -32,12 +33,13 @@ def list_roles(network_id: str | None, api: str | None, as_json: bool) -> None:
     if as_json:
         print_json(rows)
         return
-    table = [[*list(row.values())[:-1], "yes" if row["alive"] else "no"] for row in rows]
-    click.echo(format_columns(("NODE", "PEER", "ROLE", "ADDRESS", "ALIVE"), table))
+    names = machine_names(rows)
+    table = [(names[row["peer"]], row["role"], row["address"], "yes" if row["alive"] else "no") for row in rows]
+    click.echo(format_columns(("NODE", "ROLE", "ADDRESS", "ALIVE"), table))
 
 
 @role.command("set")
-@click.argument("node")
+@click.argument("node", shell_complete=complete_nodes)
 @click.argument("wish", metavar="ROLE", type=click.Choice([*map(str, Role), "auto"]))
 @network_option
 @api_option
@@ -62,9 +64,9 @@ def set_role(node: str, wish: str, network_id: str | None, api: str | None, as_j
     if as_json:
         print_json(answer)
     elif wish == "auto":
-        click.echo(f"The role of {answer['peer']} is now chosen automatically.")
+        click.echo(f"The role of {printable(node)} is now chosen automatically.")
     else:
-        click.echo(f"{answer['peer']}: role set to {wish}")
+        click.echo(f"{printable(node)}: role set to {wish}")
 
 
 def _refuse_second_master(client: ApiClient, peer: str) -> None:
@@ -79,7 +81,7 @@ def _refuse_second_master(client: ApiClient, peer: str) -> None:
 
 
 @role.command("spare")
-@click.argument("node")
+@click.argument("node", shell_complete=complete_nodes)
 @click.option("--undo", is_flag=True, help="Withdraw the permission. A node that is already a master stays one.")
 @api_option
 def spare(node: str, undo: bool, api: str | None) -> None:
@@ -90,4 +92,4 @@ def spare(node: str, undo: bool, api: str | None) -> None:
     signer = Signer.require(ApiClient(api), "name a spare")
     peer = signer.subject(node)["peer"]
     signer.send(signer.sign(LEAD, peer, {"may": not undo}))
-    click.echo(f"The node {peer} is {'not ' if undo else ''}allowed to replace a lost master.")
+    click.echo(f"The node {printable(node)} is {'not ' if undo else ''}allowed to replace a lost master.")

@@ -14,6 +14,7 @@ from typing import Any
 import yaml
 
 from kairos_core.cli.bridge import joining_settings, read_operator_config
+from kairos_core.cli.log_format import show_names_in_logs
 from kairos_core.cli.rootless import unprivileged
 from kairos_core.cli.start import first_error, operator_keys, set_up_logging
 from kairos_core.errors import KairosError, TransportError
@@ -79,6 +80,7 @@ class RootlessMember:
                 await work(node.job_host)
             except KairosError as error:  # raised after leaving; otherwise the other nodes would still list this one
                 is_pending = node.doorkeeper and node.doorkeeper.waiting
+                error.args = (node.driver.replica.names.insert(str(error)),)
                 failures.append(TransportError(_NEEDS_APPROVAL) if is_pending else error)
 
         set_up_logging(self._p2p.loglevel)
@@ -86,6 +88,7 @@ class RootlessMember:
         with nullcontext(str(state)) if state else tempfile.TemporaryDirectory(prefix=prefix, dir=parent) as directory:
             plugins, keys = load_plugins(self._p2p.plugins.disabled), operator_keys(self._config)
             node = Node(self._config, plugins, Path(directory, self._command), "operator", keys)
+            show_names_in_logs(node.driver.replica.names.insert)
             try:
                 asyncio.run(node.run(serve))
             except ExceptionGroup as group:

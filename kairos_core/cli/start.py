@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 import click
 
-from kairos_core.cli.log_format import OneLineFormatter
+from kairos_core.cli.log_format import OneLineFormatter, show_names_in_logs
 from kairos_core.cli.options import PLACES, config_option, state_option
 
 if TYPE_CHECKING:
@@ -118,6 +118,7 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
         logging.getLogger("kairos").warning("%s", warning)
     routes = route_table(plugins, config.settings)
     node = Node(config, plugins, state, kind, operator_keys(config) if kind == "operator" else ())
+    show_names_in_logs(node.driver.replica.names.insert)
     tcp = (listening.tcp.host, listening.tcp.port) if listening.tcp else None
     listen = Listen(listening.run_dir / "api.sock", tcp, listening.run_dir / "api.token")
     node.job_host.api_socket = (listening.run_dir / "api.sock").absolute()
@@ -138,7 +139,7 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
             if any(route.path == "/" for route in routes):
                 _print_dashboard_link(served.endpoints[-1], listen.token_file)
             logging.getLogger("kairos").info("%s is running with the peer id %s", kind, running.driver.me)
-            notifier.ready(f"{kind} {running.driver.me}; see: kairos status")
+            notifier.ready(f"the {'agent' if kind == 'node' else 'bridge'} is running; see: kairos status")
             await stop.wait()
             if signals != {RESTART_SIGNAL}:
                 notifier.stopping()

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import json
 import time
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import click
 
 from kairos_core.api.client import ApiClient
-from kairos_core.cli.options import api_option, json_option
-from kairos_core.cli.output import format_columns, print_json, printable
+from kairos_core.cli.options import api_option, complete_nodes, json_option, watch_option
+from kairos_core.cli.output import print_colored, print_json
+from kairos_core.cli.status_text import Document, format_machine, format_status, format_verbose_status, machines_of
+from kairos_core.deprecation import keep_old_names
 from kairos_core.errors import ControlError
-
-CABLE = "cable"
-"""The `check` name of the summary when this machine is disconnected."""
+from kairos_core.machine_names import unknown_name_message
 
 STATE_DIRECTORY = Path("/var/lib/kairos")
 WATCH_INTERVAL = 2.0
@@ -22,142 +24,58 @@ WATCH_INTERVAL = 2.0
 
 
 @click.command()
-@api_option
+@click.argument("node", required=False, shell_complete=complete_nodes)
+@click.option("--verbose", "-v", is_flag=True, help="Also show backups, counters, peer ids and each machine's message.")
+@watch_option
 @json_option
-@click.option("--watch", is_flag=True, help="Keep updating the status until Ctrl-C.")
-def status(api: str | None, as_json: bool, watch: bool) -> None:
-    """Show the status of this node and its network."""
+@api_option
+def status(api: str | None, as_json: bool, watch: bool, *, node: str | None = None, verbose: bool = False) -> None:
+    """Show the machines and their health.
+
+    With NODE, show the details of one machine. NODE is a machine name, a peer id, or the last eight characters of a
+    peer id.
+    """
     client = ApiClient(api)
+
+    def read() -> str:
+        document = client.get("status")
+        machine = None if node is None else _find_machine(document, node)
+        if as_json:
+            return json.dumps(machine or document, indent=None if watch else 2)
+        if machine:
+            return format_machine(machine, document)
+        return format_verbose_status(document) if verbose else format_status(document)
+
     if not watch:
-        _show(client.get("status"), as_json)
+        print_colored(read())
         return
-    try:
-        _watch(client, as_json)
-    except KeyboardInterrupt:
-        return  # Ctrl-C ends --watch
+    with suppress(KeyboardInterrupt):  # Ctrl-C ends --watch
+        _watch(read, as_json=as_json)
 
 
-def _watch(client: ApiClient, as_json: bool) -> None:
+def _watch(read: Callable[[], str], *, as_json: bool) -> None:
+    """Print the text from `read` whenever the text changes. On a terminal, new text replaces the old text."""
     shown = None
     while True:
-        now = client.get("status")
-        if now != shown:
-            if as_json:
-                print_json(now, indent=None)
-            else:
+        if (text := read()) != shown:
+            if not as_json:
                 click.clear()
-                _show(now, as_json)
-            shown = now
+            print_colored(text if as_json else f"{text}\n")
+            shown = text
         time.sleep(WATCH_INTERVAL)
 
 
-def _show(status: dict[str, Any], as_json: bool) -> None:
-    if as_json:
-        print_json(status)
-    else:
-        click.echo(format_status(status))
-
-
-def format_status(status: dict[str, Any]) -> str:
-    """Format a status, as /api/v1/status returns it, as text."""
-    me = status["me"]
-    verdict = status.get("verdict", {"message": "", "remedy": ""})  # older agents do not report it
-    facts = [
-        ("node", f"{me['name']} ({me['peer']})"),
-        ("summary", verdict["message"]),
-        ("to do", verdict["remedy"]),
-        ("network", status["network_id"]),
-        ("phase", _phase(status)),
-        ("cluster", _cluster(status)),
-        *status.get("facts", {}).items(),  # older agents do not report them
-        ("guarantee", status["guarantee"]),
-        ("ledger", f"{status['entries']} entries, digest {status['digest']}"),
-        ("NAT", status.get("nat", "")),  # older agents do not report it
-        ("milestones", _milestones(status["milestones"])),
-        *((name, _metrics(metrics)) for name, metrics in status["networks"].items()),
-        ("dropped", ", ".join(f"{name} {count}" for name, count in sorted(status["drops"].items()) if count)),
-    ]
-    lines = [f"{name:<11} {printable(text)}" for name, text in facts if text]
-    lines += [f"{'warning':<11} {printable(warning)}" for warning in status["warnings"]]
-    return "\n".join([*lines, "", format_machines(status), *_paths(status)])
-
-
-def _paths(status: dict[str, Any]) -> list[str]:
-    """Return a table that shows how this node reaches each peer, and why. If all rows are alike, it has only one."""
-    rows = [
-        (machine["name"], " by ".join(filter(None, (machine["path"], machine["relayed_by"]))), machine["path_reason"])
-        for machine in status["machines"]
-        if machine.get("path")  # older agents do not report it
-    ]
-    if len(rows) > 1 and len({row[1:] for row in rows}) == 1:
-        rows = [(f"{len(rows)} peers", *rows[0][1:])]
-    return ["", format_columns(("TO", "PATH", "WHY"), rows)] if rows else []
-
-
-def _phase(status: dict[str, Any]) -> str:
-    phase, message = status["phase"], status["me"]["message"]
-    if phase == "ready" and _is_cut_off(status):
-        return "cut off: local workloads keep running"
-    return f"{phase}: {message}" if message else str(phase)
-
-
-def _is_cut_off(status: dict[str, Any]) -> bool:
-    return bool(status.get("verdict", {}).get("check") == CABLE)
-
-
-def _cluster(status: dict[str, Any]) -> str:
-    name, generation = status["cluster_id"] or "none yet", status["generation"]
-    return str(name) if generation == 1 else f"{name} (generation {generation})"
-
-
-def format_machines(status: dict[str, Any]) -> str:
-    """Format the machines of a status as a table."""
-    rows = [
-        (
-            machine["name"] + (" *" if machine["peer"] == status["me"]["peer"] else ""),
-            machine["peer"][-8:],
-            machine["role"] or ("operator" if machine["kind"] == "operator" else ""),
-            machine["address"],
-            *_condition(machine, status),
-        )
-        for machine in status["machines"]
-    ]
-    return format_columns(("NODE", "PEER", "ROLE", "ADDRESS", "ENGINE", "ALIVE", "MESSAGE"), rows)
-
-
-def _condition(machine: dict[str, Any], status: dict[str, Any]) -> tuple[str, str, str]:
-    """Return three table cells for a machine: its Kubernetes state, whether it is reachable, and its status message.
-
-    The last message of an unresponsive machine is out of date. A disconnected machine has no information about the
-    others, and a disconnected worker cannot determine the state of its own Kubernetes either.
-    """
-    engine, message, is_cut_off = machine["engine"], machine["message"], _is_cut_off(status)
-    unknown = "unknown" if engine else ""
-    state = machine.get("state", engine)  # older agents do not report it
-    if state == "removed":
-        return "", "no", "removed from the cluster"
-    if state == "no-master":
-        return unknown, "yes", "no master serves the cluster"
-    if machine["alive"]:
-        engine = unknown if engine == "ready" and state != "ready" else engine
-        return (unknown, "yes", "cut off") if is_cut_off and machine["role"] == "worker" else (engine, "yes", message)
-    last = f"last message: {message}" if message else ""
-    if is_cut_off:
-        return unknown, "unknown", last
-    return unknown, "no", "; ".join(filter(None, ("does not answer", last)))
-
-
-def _metrics(metrics: dict[str, float]) -> str:
-    return ", ".join(f"{name.replace('_', ' ')} {round(value, 6):.15g}" for name, value in metrics.items())
-
-
-def _milestones(milestones: dict[str, float]) -> str:
-    """Format the startup milestones, each with its time in seconds since the agent started."""
-    started = milestones.get("started")
-    if started is None:
-        return ""
-    later = sorted((when, name) for name, when in milestones.items() if name != "started")
-    return ", ".join(f"{name} after {when - started:.1f} s" for when, name in later)
+def _find_machine(document: Document, node: str) -> Document:
+    """Return the one machine with this name, peer id or short peer id. Raises ControlError."""
+    machines = machines_of(document)
+    found = [machine for machine in machines if node == machine["peer"]]
+    found = found or [machine for machine in machines if node in (machine["name"], machine["peer"][-8:])]
+    if not found:
+        raise ControlError(unknown_name_message(node, (machine["name"] for machine in machines)))
+    if len(found) > 1:
+        ids = ", ".join(machine["peer"][-8:] for machine in found)
+        raise ControlError(f"{len(found)} machines are named {node!r}. Select one by its id: {ids}")
+    return found[0]
 
 
 @click.command()
@@ -197,8 +115,11 @@ def _stored_peer(directory: Path) -> str:
     try:
         seed = path.read_bytes()
     except OSError as error:
-        advice = "The agent creates it when it first starts; reading it needs root."
+        advice = "The agent creates it when it first starts."
         raise ControlError(f"cannot read the identity {path}: {error.strerror}. {advice}") from None
     if len(seed) != 32:
         raise ControlError(f"the identity {path} has {len(seed)} bytes, expected 32: restore it from a backup.")
     return str(Identity(seed).peer_id)
+
+
+keep_old_names(__name__)

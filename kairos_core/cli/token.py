@@ -10,6 +10,7 @@ from pathlib import Path
 
 import click
 
+from kairos_core.cli.options import json_option
 from kairos_core.cli.output import print_json
 from kairos_core.crypto.token import VERSION_WITH_SECRETS, Terms, Token, format_token, new_token
 from kairos_core.model import PeerId
@@ -27,7 +28,7 @@ _nodes = click.option(
 @click.command("generate-token", short_help="Generate a network token and print it.")
 @_interval
 @_nodes
-@click.option("--json", "as_json", is_flag=True, help="Print the token and its parameters as JSON.")
+@json_option
 def generate_token(interval: int, nodes: int | None, as_json: bool) -> None:
     """Generate a network token and print it, with no other output.
 

@@ -7,14 +7,14 @@ from pathlib import Path
 
 import click
 
-from kairos_core.cli.options import PLACES
+from kairos_core.cli.options import PLACES, json_option
 from kairos_core.cli.output import print_json
 from kairos_core.errors import ConfigError
 
 
 @click.command()
 @click.argument("files", nargs=-1, metavar="[FILE|DIRECTORY]...", type=click.Path(path_type=Path))
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@json_option
 def validate(files: tuple[Path, ...], as_json: bool) -> None:
     """Check cloud-config files (default: this machine's files).
 
@@ -54,7 +54,8 @@ def _print(errors: list[str], warnings: tuple[str, ...]) -> None:
 
 
 @click.command()
-def schema() -> None:
+@json_option
+def schema(as_json: bool = True) -> None:
     """Print the JSON schema of the configuration.
 
     Point an editor to it: write it to a file, and begin the cloud-config with

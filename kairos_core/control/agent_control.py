@@ -6,6 +6,7 @@ import base64
 import logging
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from kairos_core.agent.agent import Node
@@ -80,12 +81,12 @@ class AgentControl(Control):
             entries=len(self._driver.ledger),
             drops=dict(sorted(self._driver.gossip.drops.items())),
             plugins=tuple(self._plugin_rows()),
-            warnings=tuple(self._warnings(of_machines)),
+            warnings=tuple(map(self.insert_names, self._warnings(of_machines))),
             milestones=dict(self._reconciler.milestones),
             generation=view.generation,
             digest=self._driver.ledger.digest.hex(),
             networks={name: figures(state) for name, state in states.items()},
-            verdict=self._pending_approval or judge(facts.situation, self._findings(facts, of_machines)),
+            verdict=self._pending_approval or self._named(judge(facts.situation, self._findings(facts, of_machines))),
             network_hash=self._driver.ledger.network.hex(),
             quorum=self._reconciler.spec.rules.quorum,
             expected=self._reconciler.spec.rules.expected or 0,
@@ -134,6 +135,12 @@ class AgentControl(Control):
 
     def job(self, name: str) -> Job | None:
         return self._node.parts.jobs.get(name)
+
+    def insert_names(self, text: str) -> str:
+        return self._driver.replica.names.insert(text)
+
+    def _named(self, finding: Finding) -> Finding:
+        return replace(finding, message=self.insert_names(finding.message), remedy=self.insert_names(finding.remedy))
 
     def metrics(self) -> Sequence[Metric]:
         return [metric for each in self._ask_jobs(lambda job: job.metrics()) for metric in each]
@@ -215,7 +222,7 @@ class AgentControl(Control):
         paths = find_paths(self._node, map(self._state, self._networks))
         named = ((facts.view.nodes[peer].name, path) for peer, path in paths.items())
         ways = (*self._of_discoveries(), *examine_paths(named))
-        return (verdict, *findings, *rest, *ways)
+        return tuple(map(self._named, (verdict, *findings, *rest, *ways)))
 
     def _findings(self, facts: ClusterFacts, of_machines: Sequence[Finding]) -> tuple[Finding, ...]:
         """Return the results of the network health checks. They are fast enough to run for every status request."""

@@ -175,6 +175,10 @@ class Control(ABC):
         """Return one of this node's jobs, or None. A plugin's routes use this to reach the plugin's job."""
         return None
 
+    def insert_names(self, text: str) -> str:
+        """Replace each short peer id in a message with the machine's name, if the name is known and unique."""
+        return text
+
     def metrics(self) -> Sequence[Metric]:
         """Return the gauges of this node's jobs."""
         return ()

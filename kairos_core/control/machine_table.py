@@ -27,6 +27,7 @@ class MachineTable:
     ) -> None:
         driver, self._paths, self._details = node.driver, paths, details
         self._reconciler, self._view, self._decision = node.reconciler, situation.view, situation.decision
+        self._names = driver.replica.names
         self._members = driver.gossip.membership.members
         self._leases = node.leases.node_addresses()
         self._states, self._reaches = machine_states(situation), read_reaches(driver, situation.view)
@@ -50,7 +51,7 @@ class MachineTable:
             underlay=str(member.address) if member and member.address else None,
             alive=peer in view.alive,
             engine=report.engine,
-            message=report.message,
+            message=self._names.insert(report.message),
             os=node.os,
             arch=node.arch,
             version=node.version,

@@ -237,7 +237,10 @@ class Job(ABC):
         return ()
 
     def facts(self) -> Mapping[str, str]:
-        """Return lines for `kairos status` and the dashboard, by label (one lower-case word). Must be cheap."""
+        """Return lines for `kairos status --verbose` and the dashboard, by label (one lower-case word). Must be cheap.
+
+        The labels "rollout" and "restart" describe work in progress, and also appear without `--verbose`.
+        """
         return {}
 
     def machine_details(self) -> Mapping[PeerId, Mapping[str, str | int]]:

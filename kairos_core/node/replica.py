@@ -21,6 +21,7 @@ from kairos_core.ledger.ledger import Change, draft
 from kairos_core.model import Address, PeerId
 from kairos_core.node.dialer import Dialer, SyncRequest
 from kairos_core.node.network_time import NetworkTime
+from kairos_core.node.peer_names import PeerNames
 from kairos_core.node.ready import Level, Place, Ready
 
 HOUSEKEEPING = 60.0
@@ -40,6 +41,9 @@ class Replica:
         self.clock, self.now, self.unix_now = clock, 0.0, 0.0
         self.screen, self.dialler = PeerFilter(self.me), Dialer(gossip)
         self._index = BucketIndex(self.ledger)
+        self.names = PeerNames()
+        self.ledger.follow(self.names.note)
+        self._unnamed: set[PeerId] = set()  # live peers that are logged as online once their names are known
         self.carrier = Republisher(self.ledger, self.me) if carries else None
         self.is_introduced = False  # True once the ledger was synced with a peer's
         self.is_admitted = True  # False while this machine is pending approval
@@ -76,10 +80,18 @@ class Replica:
         self.output.is_changed = True
         if isinstance(event, Change):
             self._note(event.entry)
+            if event.entry.author in self._unnamed:
+                self._log_peer(event.entry.author, is_alive=True)
         else:
-            text = "is here" if isinstance(event, PeerAlive) else "no longer answers"
-            self.log(Level.INFO, f"{event.peer.short} {text}")
+            self._log_peer(event.peer, is_alive=isinstance(event, PeerAlive))
             self._query_clocks()
+
+    def _log_peer(self, peer: PeerId, *, is_alive: bool) -> None:
+        if is_alive and peer not in self.names:
+            self._unnamed.add(peer)
+        else:
+            self._unnamed.discard(peer)
+            self.log(Level.INFO, f"{peer.short} {'is online' if is_alive else 'no longer answers'}")
 
     def _note(self, entry: Entry) -> None:
         self.output.entries[entry.bucket, entry.key] = entry.raw

@@ -26,7 +26,6 @@ from kairos_core.cli.leave import join, leave
 from kairos_core.cli.output import format_columns, printable
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ControlError
-from kairos_core.health.summary import CABLE
 from kairos_core.model import Finding, Role, Severity
 from kairos_testing.control import fake_machine
 from kairos_testing.served import ServedNode, served_node
@@ -54,72 +53,6 @@ def _fail(agent: ServedNode, command: click.Command, *arguments: str) -> str:
     assert result.exit_code == 1
     assert result.stdout == ""
     return str(result.exception)
-
-
-def test_status_shows_the_node_state_machines_dropped_packets_and_warnings(agent: ServedNode) -> None:
-    agent.control.change(warnings=("the clock is off by 90 s",))
-    lines = _run(agent, status.status).stdout.splitlines()
-    assert lines[0].startswith("node        node-1 (12D3KooW")
-    for line in (
-        "phase       ready",
-        "guarantee   at most one cluster: 2 of 3 votes decide",
-        "milestones  discovered after 1.5 s",
-        "dropped     unknown_key 4",
-        "warning     the clock is off by 90 s",
-    ):
-        assert line in lines
-    assert lines[-4].split() == ["NODE", "PEER", "ROLE", "ADDRESS", "ENGINE", "ALIVE", "MESSAGE"]
-    assert lines[-3].split()[:2] == ["node-1", "*"]
-    assert lines[-2].split() == ["node-2", TWO[-8:], "worker", "10.1.0.2", "ready", "yes", "-"]
-    assert lines[-1].split()[-4:] == ["no", "does", "not", "answer"]
-
-
-def test_status_labels_the_message_of_an_unresponsive_machine_as_last_known() -> None:
-    said = {"name": "n1", "peer": TWO, "role": "master", "kind": "node", "address": "10.1.0.1", "engine": "ready"}
-    view = {"me": {"peer": "other"}, "machines": [said | {"alive": False, "message": "k3s serves the cluster"}]}
-    row = status.format_machines(view).splitlines()[-1]
-    assert "unknown  no     does not answer; last message: k3s serves the cluster" in row
-
-
-def test_status_of_a_disconnected_machine_shows_the_others_as_unknown(agent: ServedNode) -> None:
-    me, other = fake_machine(1), replace(fake_machine(2, Role.MASTER, alive=False), message="k3s serves the cluster")
-    alone = Finding(CABLE, Severity.WRONG, "this machine is cut off", "check its cable")
-    agent.control.change(me=me, machines=(me, other), verdict=alone)
-    lines = _run(agent, status.status).stdout.splitlines()
-    assert lines[1:3] == ["summary     this machine is cut off", "to do       check its cable"]
-    assert "phase       cut off: local workloads keep running" in lines
-    assert lines[-2].split()[-4:] == ["unknown", "yes", "cut", "off"]
-    assert "no" not in lines[-1].split()
-    assert lines[-1].endswith("last message: k3s serves the cluster")
-
-
-def test_status_json_equals_the_api_response(agent: ServedNode) -> None:
-    document = json.loads(_run(agent, status.status, "--json").stdout)
-    assert document == agent.get("/api/v1/status")
-    assert document["machines"][1]["peer"] == TWO
-
-
-def test_status_escapes_control_characters_in_peer_names(agent: ServedNode) -> None:
-    agent.control.change(machines=(fake_machine(2, name="\x1b[2Jevil\r\u202e"),))
-    output = _run(agent, status.status).stdout
-    assert "\\x1b[2Jevil\\r\\u202e" in output
-    assert "\x1b" not in output
-
-
-def test_status_watch_prints_the_status_again_after_each_change(
-    agent: ServedNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    phases = iter(["ready", "failed"])
-
-    def sleep(_seconds: float) -> None:
-        phase = next(phases, None)
-        if phase is None:
-            raise KeyboardInterrupt
-        agent.control.change(phase=phase)
-
-    monkeypatch.setattr("kairos_core.cli.status.time.sleep", sleep)
-    lines = _run(agent, status.status, "--watch", "--json").stdout.splitlines()
-    assert [json.loads(line)["phase"] for line in lines] == ["ready", "failed"]
 
 
 def test_get_kubeconfig_prints_the_kubeconfig_unchanged(agent: ServedNode) -> None:
@@ -162,11 +95,11 @@ def test_role_list_omits_machines_that_run_kairos_bridge(agent: ServedNode) -> N
         ("node-3", None),
     ]
     table = _run(agent, role_command.role, "list").stdout.splitlines()
-    assert table[2].split() == ["node-2", TWO, "worker", "10.1.0.2", "yes"]
+    assert table[2].split() == ["node-2", "worker", "10.1.0.2", "yes"]
 
 
 def test_role_set_accepts_a_machine_name(agent: ServedNode) -> None:
-    assert _run(agent, role_command.role, "set", "node-2", "master").stdout == f"{TWO}: role set to master\n"
+    assert _run(agent, role_command.role, "set", "node-2", "master").stdout == "node-2: role set to master\n"
     assert list(agent.control.roles.values()) == [Role.MASTER]
     _run(agent, role_command.role, "set", TWO[-8:], "auto")
     assert list(agent.control.roles.values()) == [None]
@@ -303,7 +236,7 @@ def test_the_command_for_a_new_cluster_generation_asks_for_confirmation(agent: S
     assert json.loads(_run(agent, cluster_command.cluster, "new-generation", "--yes", "--force", "--json").stdout) == {
         "generation": 3
     }
-    assert "c1 (generation 3)" in _run(agent, status.status).stdout
+    assert "c1 (generation 3)" in _run(agent, status.status, "--verbose").stdout
 
 
 def test_cluster_adopt_sends_the_cluster_id_to_the_agent(agent: ServedNode) -> None:

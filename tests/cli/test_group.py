@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 import sys
@@ -211,3 +212,26 @@ def test_the_search_for_commands_does_not_import_parent_packages(
     (package / "plugin.py").write_text("x = 1")
     monkeypatch.syspath_prepend(str(tmp_path))
     assert may_offer_commands(EntryPoint("nested", "acme_nested.plugin", "kairos.plugins")) is False
+
+
+@pytest.mark.parametrize("names", [(), ("status",), ("role", "set"), ("cluster", "grow")])
+def test_the_help_command_prints_the_same_text_as_the_help_flag(names: tuple[str, ...]) -> None:
+    assert run("help", *names).stdout == run(*names, "--help").stdout != ""
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"), [("help statsu", "status"), ("cluster gorw", "grow"), ("help cluster gorw", "grow")]
+)
+def test_a_misspelt_subcommand_or_help_topic_gets_a_suggestion(words: str, expected: str) -> None:
+    result = run(*words.split())
+    assert result.exit_code == 2
+    assert f"Did you mean {expected!r}?" in result.stderr
+
+
+@pytest.mark.parametrize(("words", "expected"), [("sta", "status start"), ("help role s", "set spare")])
+def test_the_completion_script_completes_commands_in_bash(words: str, expected: str) -> None:
+    script = f"""source <(kairos completion bash); COMP_WORDS=(kairos {words}); COMP_CWORD={len(words.split())}
+        $(complete -p kairos | grep -o '_kairos[a-z_]*') kairos; echo "${{COMPREPLY[*]}}" """
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    output = subprocess.check_output(["bash", "-c", script], env={**os.environ, "PATH": path}, text=True)
+    assert output.strip() == expected

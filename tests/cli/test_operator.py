@@ -1,3 +1,4 @@
+import json
 import subprocess
 import sys
 
@@ -29,6 +30,11 @@ def test_create_config_creates_the_operator_key_only_once(operator_key_file):
     assert phrase in first.stderr
     assert phrase not in first.stdout + second.output
     assert str(named(first.stdout)) == str(named(second.stdout)) == run("operator", "show").stdout.split()[0]
+
+
+def test_the_operator_commands_print_the_public_key_as_json(operator_key_file):
+    key = json.loads(run("operator", "create", "-o", "json").stdout)["p2p"]["operator"]
+    assert json.loads(run("operator", "show", "-o", "json").stdout) == [{"key": key, "file": str(operator_key_file)}]
 
 
 def test_the_recovery_phrase_never_gets_into_the_cloud_config(operator_key_file):

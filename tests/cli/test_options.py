@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import click
 import pytest
 from click.testing import CliRunner
 
 from kairos_core import json_option
+from kairos_core.cli import kairos
 
 
 @click.command()
@@ -38,3 +41,45 @@ def test_a_command_keeps_its_own_output_flag_beside_the_json_option(own_flags: l
 
     assert CliRunner().invoke(save, arguments).output == "x True\n"
     assert CliRunner().invoke(save, "--help").output.count("--output") == 1
+
+
+WITHOUT_JSON = {
+    "runs a service": "start, bridge, relay, forward, demo",
+    "prints text for people or shells": "help, completion, logs, engine logs, self test",
+    "prints a cloud-config, which must be YAML": "create-config, init",
+    "prints a kubeconfig": "get-kubeconfig",
+    "makes a change, and prints only progress": """
+        install, uninstall, deploy, join, revoke, rotate, restore, apply, restart, upgrade agent, upgrade kubernetes,
+        role spare, cluster confirm, cluster grow, cluster move-master, operator adopt, operator recover,
+        engine start, engine stop, engine restart, ledger delete, self activate, self deactivate,
+        plugins install, plugins new, plugins remove, name add, name remove,
+        rollout abort, rollout pause, rollout resume, rollout undo, vpn approve-routes, vpn peer remove
+    """,
+}
+"""The commands that print no data, by reason. Every other command needs `json_option`."""
+
+
+def all_commands(group: click.Group = kairos, prefix: str = "") -> Iterator[tuple[str, click.Command]]:
+    context = click.Context(group)
+    for name in group.list_commands(context):
+        command = group.get_command(context, name)
+        assert command is not None
+        if isinstance(command, click.Group):
+            yield from all_commands(command, f"{prefix}{name} ")
+        else:
+            yield prefix + name, command
+
+
+def commands_with(*flags: str) -> set[str]:
+    return {name for name, each in all_commands() if set(flags) <= {flag for p in each.params for flag in p.opts}}
+
+
+def test_every_command_that_prints_data_has_both_json_flags() -> None:
+    exempt = {name.strip() for names in WITHOUT_JSON.values() for name in names.split(",")}
+    assert commands_with() - commands_with("--json", "-o") - exempt == set()
+    assert commands_with("--json") - commands_with("-o") <= {"demo"}  # its --json names a file
+
+
+def test_every_watch_flag_has_the_short_form() -> None:
+    assert "status" in commands_with("--watch")
+    assert commands_with("--watch") == commands_with("--watch", "-w")

@@ -46,7 +46,7 @@ def test_the_agent_notifies_systemd_when_its_api_is_ready_and_when_it_stops(
     with start(tmp_path) as agent:
         try:
             ready = manager.recv(4096).decode()
-            assert ready.startswith("READY=1\nSTATUS=node 12D3KooW")
+            assert ready.startswith("READY=1\nSTATUS=the agent is running")
             assert TOKEN not in ready
             with socket.socket(socket.AF_UNIX) as api:
                 api.connect(str(tmp_path / "run/api.sock"))

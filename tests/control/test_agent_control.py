@@ -68,6 +68,12 @@ async def test_the_status_of_a_new_node_lists_the_node_itself(control, node):
     assert {row["chosen"] for row in status.plugins} == {"", "yes"}
 
 
+async def test_findings_and_warnings_show_a_machine_name_instead_of_its_short_peer_id(control, node):
+    node.jobs.errors["backup"] = f"the copy on {node.driver.me.short} is damaged"
+    assert control.status().warnings == ("the copy on edge-1 is damaged",)
+    assert "the copy on edge-1 is damaged" in " ".join(finding.message for finding in control.doctor())
+
+
 async def test_the_status_ignores_what_this_node_reported_before_its_restart(control, node):
     before = {"role": "master", "engine": "ready", "phase": "ready", "message": "", "address": "10.1.0.1"}
     node.driver.publish(REPORTS, str(node.driver.me), before)

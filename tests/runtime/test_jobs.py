@@ -12,7 +12,7 @@ from kairos_core.agent.agent import Node
 from kairos_core.api.metrics import scrape
 from kairos_core.api.schema import status_document
 from kairos_core.builtin.dashboard.overview import overview
-from kairos_core.cli.status import format_status
+from kairos_core.cli.status_text import format_verbose_status
 from kairos_core.config import parse_config
 from kairos_core.control.agent_control import AgentControl
 from kairos_core.registry.registry import load_plugins
@@ -88,7 +88,7 @@ async def test_a_broken_job_does_not_hide_the_status_and_metrics_of_other_jobs(t
     node.driver.publish("peers", str(node.driver.me), {"name": "a"})
     control = AgentControl(node)
     assert control.job("weather") is node.job_host.job("weather") is node.parts.jobs["weather"]
-    assert "\nweather     sunny\n" in format_status(status_document(control.status()))
+    assert "\nweather     sunny\n" in format_verbose_status(status_document(control.status()))
     assert ["Weather", "sunny"] in overview(control)["job_facts"]
     assert b"\nkairos_weather_celsius 21.0\n" in scrape(control).body
 

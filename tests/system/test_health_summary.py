@@ -113,7 +113,7 @@ async def test_the_health_summary_ignores_a_deleted_worker_but_not_a_lost_master
     async def counted_ready() -> list[float]:
         """Return the number of ready nodes according to the CLI, the API and the metrics."""
         machine = workers[0].machine
-        table = (await machine.run("kairos", "status")).stdout.partition("\nNODE")[2]
+        table = (await machine.run("kairos", "status")).stdout.partition("\nNAME")[2]
         metrics = (await machine.run(sys.executable, "-S", "-c", SCRAPE)).stdout
         machines = json.loads((await machine.run("kairos", "status", "--json")).stdout)["machines"]
         of_metrics = map(float, re.findall(r'kairos_(?:engines|machines)\{state="ready"\} (\S+)', metrics))
@@ -159,4 +159,4 @@ async def test_the_health_summary_does_not_report_a_master_that_was_replaced(lab
     lost = agents.pop([each["me"]["role"] for each in seen].index("master/clusterinit"))
     await lost.machine.power_off()
     await until(agents, lambda seen: summaries(seen) == {"all 3 machines are ready"}, FORMED, "a new master")
-    assert "removed from the cluster" in (await agents[0].machine.run("kairos", "status")).stdout
+    assert " removed " in (await agents[0].machine.run("kairos", "status")).stdout

@@ -70,8 +70,8 @@ async def test_a_machine_finds_the_relay_through_the_address_that_the_relay_publ
     address, _ = await until_pings([told, untold], "the start")
     await ship.run("ping", "-c1", "-Mdo", f"-s{1420 - 28}", "-w30", address, timeout=DEADLINE)  # the tunnel's whole MTU
     await until_paths(untold, shop="relayed: both can send UDP")
-    for command in ("status", "doctor"):
-        said = (await ship.run("kairos", command, check=False)).stdout
+    for command in ("status --verbose", "doctor"):
+        said = (await ship.run("kairos", *command.split(), check=False)).stdout
         assert f"relayed by {relay}" in said
         assert "a NAT may be symmetric" in " ".join(said.split())
 
@@ -87,7 +87,7 @@ async def test_each_nat_type_gives_the_expected_direct_or_relayed_connection(lab
     await until_paths(
         agents[0], home="punched", ship="relayed: the NAT of the peer", office="relayed: UDP seems blocked for the peer"
     )
-    print((await machines[0].run("kairos", "status")).stdout)
+    print((await machines[0].run("kairos", "status", "--verbose")).stdout)
 
 
 @pytest.mark.thorough

@@ -110,7 +110,7 @@ async def test_the_agent_runs_as_the_service_that_kairos_installed(agents: list[
             "systemctl", "show", "kairos", "--property=Type,ActiveState,UnitFileState,StatusText"
         )
         assert {"Type=notify", "ActiveState=active", "UnitFileState=enabled"} <= set(shown.stdout.split("\n"))
-        assert "StatusText=node 12D3KooW" in shown.stdout
+        assert "StatusText=the agent is running" in shown.stdout
         again = await agent.machine.run("kairos", "install", timeout=120.0)
         assert again.stdout == "nothing to change\n"
 

@@ -1,4 +1,4 @@
-"""The reasons for which the DHT node drops a datagram; `kairos status` counts each."""
+"""The reasons for which the DHT node drops a datagram; `kairos status -v` counts each."""
 
 from enum import StrEnum
 

@@ -9,7 +9,7 @@ from enum import StrEnum
 from kairos_core import Address, Finding, Reachability, Severity, keep_old_names
 
 CHECK = "NAT"
-"""The name of the finding: `kairos status` shows it too."""
+"""The name of the finding: `kairos status --verbose` shows it too."""
 
 VOTES = 16
 """The number of hosts whose reports are kept; the most recent ones count."""

@@ -1,4 +1,4 @@
-"""The reasons for which a datagram from the router is dropped; `kairos status` counts each."""
+"""The reasons for which a datagram from the router is dropped; `kairos status -v` counts each."""
 
 from enum import StrEnum
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from kairos_core import EngineError, printable
+from kairos_core import EngineError, json_option, print_json, printable
 from kairos_engine_k3s import release
 from kairos_engine_k3s.binary import InvalidReleaseError
 from kairos_engine_k3s.download import Downloader, Timeouts
@@ -40,10 +40,15 @@ def k3s() -> None:
 @k3s.command()
 @click.argument("channel", default=release.STABLE, callback=_checked_by(release.checked_channel))
 @click.option("--channel-url", default="", envvar="KAIROS_K3S_CHANNEL_URL", callback=_mirror, help="A channel mirror.")
-def resolve(channel: str, channel_url: str) -> None:
+@json_option
+def resolve(channel: str, channel_url: str, as_json: bool) -> None:
     """Print the current version of a release CHANNEL (default: stable)."""
     url = release.channel_url(channel_url or release.CHANNELS, channel)
-    click.echo(Downloader(threading.Event()).channel(url, "Check the channel's name and its URL."))
+    version = Downloader(threading.Event()).channel(url, "Check the channel's name and its URL.")
+    if as_json:
+        print_json({"channel": channel, "version": version})
+    else:
+        click.echo(version)
 
 
 @k3s.command()
@@ -52,7 +57,8 @@ def resolve(channel: str, channel_url: str) -> None:
 @click.option("--arch", default=platform.machine, help="amd64, arm64 or armv7l.  [default: this machine's]")
 @click.option("--url", default="", envvar="KAIROS_K3S_URL", callback=_mirror, help="A mirror of k3s' releases.")
 @click.option("--check", is_flag=True, help="Only check that this machine can reach the release.")
-def download(version: str, directory: Path, arch: str, url: str, check: bool) -> None:
+@json_option
+def download(version: str, directory: Path, *, arch: str, url: str, check: bool, as_json: bool) -> None:  # noqa: PLR0913
     """Download and verify k3s and its container images, and print their paths.
 
     DIRECTORY (default: the current one) then works as k3s.install.source. An interrupted download resumes.
@@ -64,23 +70,29 @@ def download(version: str, directory: Path, arch: str, url: str, check: bool) ->
     sums = release.parse_sums(text)
     if assets.program not in sums:
         raise EngineError(f"{sums_url} has no checksum of {assets.program}, so it cannot be verified. {advice}")
-    if check:
-        return
+    files: list[str] = []
+
+    def report(file: Path) -> None:
+        files.append(str(file))
+        click.echo(file, err=as_json)
 
     def fetch(name: str) -> None:
         file, draft = directory / name, directory / f".{name}.part"
         if not _has_digest(file, sums[name]):
             downloader.file(release.asset_url(url or release.RELEASES, version, name), draft, sums[name], advice)
             draft.replace(file)
-        click.echo(file)
+        report(file)
 
     try:
-        fetch(assets.program)
-        (directory / assets.sums).write_text(text)
-        click.echo(directory / assets.sums)
-        _fetch_images(fetch, [name for name in assets.images if name in sums])
+        if not check:
+            fetch(assets.program)
+            (directory / assets.sums).write_text(text)
+            report(directory / assets.sums)
+            _fetch_images(fetch, [name for name in assets.images if name in sums])
     except OSError as error:
         raise EngineError(f"cannot write to {directory}: {error.strerror}. Choose another directory.") from None
+    if as_json:
+        print_json({"version": version, "files": files})
 
 
 def _fetch_images(fetch: Callable[[str], None], names: list[str]) -> None:

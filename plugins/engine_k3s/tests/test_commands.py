@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -40,6 +41,11 @@ def test_a_damaged_file_is_an_error_and_is_not_kept(releases: Releases, tmp_path
     releases.files[f"{PLACE}/{name}"] = b"damaged"
     result = download(releases, tmp_path)
     assert (result.exit_code, "is damaged" in result.output, list(tmp_path.glob(f"*{name}*"))) == (1, True, [])
+
+
+def test_the_download_command_prints_its_files_as_json(releases: Releases, tmp_path: Path) -> None:
+    files = json.loads(download(releases, tmp_path, "-o", "json").stdout)["files"]
+    assert files == [str(tmp_path / name) for name in ("k3s-arm64", SUMS, IMAGES)]
 
 
 def test_a_mirror_without_images_gives_a_warning(releases: Releases, tmp_path: Path) -> None:

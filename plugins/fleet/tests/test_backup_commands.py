@@ -131,6 +131,18 @@ def error_of(result: Result) -> str:
     return str(result.exception)
 
 
+async def test_the_backup_commands_print_their_results_as_json(cluster) -> None:
+    async with cluster(operator=True) as agents:
+        created = json.loads((await agents.backup("one", "create", "-o", "json")).stdout)
+        assert {copy["name"] for copy in created["copies"]} == {"boss", "one", "two"}
+        verified = json.loads((await agents.backup("one", "verify", "-o", "json")).stdout)
+        assert (verified["decrypted"], [copy["problem"] for copy in verified["copies"]]) == (True, ["", "", ""])
+        saved = json.loads((await agents.backup("one", "download", "-o", "saved.age", "--json")).stdout)
+        assert saved == {"id": created["id"], "file": "saved.age"}
+        key = json.loads((await agents.backup("one", "key", "saved.age", "-o", "json")).stdout)["key"]
+        assert key.startswith("AGE-SECRET-KEY-")
+
+
 async def test_kairos_bridge_can_download_and_decrypt_a_backup_after_the_master_is_lost(cluster) -> None:
     async with cluster(operator=True) as agents:
         assert agents.control("one").status().facts["versions"] == f"Kairos {__version__}; Kubernetes fake 1.0"

@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from kairos_core import ApiClient, ConfigError, ControlError, GuestAccess, Signer, api_option
+from kairos_core import ApiClient, ConfigError, ControlError, GuestAccess, Signer, api_option, complete_nodes
 
 GUEST, ROUTES = "guest", "routes"
 
@@ -50,7 +50,7 @@ def approving(client: ApiClient, name: str, guest: dict[str, Any] | None) -> Ite
 
 
 @click.command("approve-routes")
-@click.argument("node")
+@click.argument("node", shell_complete=complete_nodes)
 @click.argument("routes", metavar="[CIDR]…", nargs=-1)
 @api_option
 def approve_routes(node: str, routes: tuple[str, ...], api: str | None) -> None:
@@ -58,7 +58,7 @@ def approve_routes(node: str, routes: tuple[str, ...], api: str | None) -> None:
     signer, networks = Signer.require(ApiClient(api), "approve routes"), _networks(routes)
     peer = signer.subject(node)["peer"]
     signer.send(signer.sign(ROUTES, peer, {"routes": networks}))
-    click.echo(f"The node {peer} may advertise {', '.join(networks) or 'no routes'}.")
+    click.echo(f"The node {node} may advertise {', '.join(networks) or 'no routes'}.")
 
 
 def _networks(routes: Iterable[str]) -> list[str]:

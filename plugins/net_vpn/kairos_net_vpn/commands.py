@@ -9,7 +9,16 @@ from typing import Any
 
 import click
 
-from kairos_core import ApiClient, ControlError, GuestAccess, api_option, format_columns, json_option, print_json
+from kairos_core import (
+    ApiClient,
+    ControlError,
+    GuestAccess,
+    api_option,
+    complete_nodes,
+    format_columns,
+    json_option,
+    print_json,
+)
 from kairos_net_vpn.approval import approve_routes, approving
 from kairos_net_vpn.members import wgquick
 
@@ -80,7 +89,7 @@ def show_peers(api: str | None, as_json: bool) -> None:
 
 
 @vpn.command("exit")
-@click.argument("node", required=False)
+@click.argument("node", required=False, shell_complete=complete_nodes)
 @api_option
 @json_option
 def choose_exit(node: str | None, api: str | None, as_json: bool) -> None:

@@ -50,11 +50,15 @@ def list_backups(api: str | None, as_json: bool) -> None:
 
 @group.command("create")
 @api_option
-def create(api: str | None) -> None:
+@json_option
+def create(api: str | None, as_json: bool) -> None:
     """Take a backup now. Needs the operator key, except on a master."""
     listed = BackupClient(ApiClient(api)).create()
     record = listed.record
-    click.echo(f"Backup {record.id}: {format_size(record.blob.size)}, stored on {', '.join(listed.names)}. {VOLUMES}")
+    text = f"Backup {record.id}: {format_size(record.blob.size)}, stored on {', '.join(listed.names)}. {VOLUMES}"
+    copies = [{"peer": str(peer), "name": name} for peer, name in zip(listed.copies, listed.names, strict=True)]
+    document = {"id": record.id, "time": record.time, "size": record.blob.size, "copies": copies}
+    _print_result(text, document, as_json=as_json)
     if not set(listed.copies) - {record.master}:
         click.echo(
             "Warning: the backup is stored only on the master so far. Save a copy with: kairos backup download",
@@ -65,39 +69,47 @@ def create(api: str | None) -> None:
 @group.command("verify")
 @click.argument("backup", required=False)
 @api_option
-def verify(backup: str | None, api: str | None) -> None:
+@json_option
+def verify(backup: str | None, api: str | None, as_json: bool) -> None:
     """Check every copy of BACKUP (an ID; default: the newest), and decrypt it. BACKUP may also be a file."""
     backups = BackupClient(ApiClient(api))
     if backup and os.path.isfile(backup):
-        click.echo(_describe(backups.inspect(Path(backup))))
+        file = backups.inspect(Path(backup))
+        _print_result(_describe(file), {"id": file.blob.digest[:8], "copies": [], "decrypted": True}, as_json=as_json)
         return
     record = backups.find(backup).record
     results = backups.check_copies(record)
-    click.echo(format_columns(("HOLDER", "COPY"), [(name, problem or "intact") for name, problem in results]))
+    if not as_json:
+        click.echo(format_columns(("HOLDER", "COPY"), [(name, problem or "intact") for name, problem in results]))
     bad = sum(bool(problem) for _, problem in results)
-    if bad < len(results):
-        _decrypt(backups, record)
+    decrypted = _decrypt(backups, record) if bad < len(results) else None
+    if as_json:
+        copies = [{"name": name, "problem": problem or ""} for name, problem in results]
+        print_json({"id": record.id, "copies": copies, "decrypted": decrypted is not None})
+    elif decrypted is not None:
+        click.echo(_describe(decrypted))
     if bad:
         advice = "Take a new backup with: kairos backup create"
         raise FleetError(f"{bad} of {len(results)} copies of the backup {record.id} failed the check. {advice}")
 
 
-def _decrypt(backups: BackupClient, record: Record) -> None:
+def _decrypt(backups: BackupClient, record: Record) -> BackupFile | None:
     try:
         key = backups.key(record)
     except MissingKeyError as error:
         click.echo(f"Note: the content of the backup was not checked, because {error}", err=True)
-        return
+        return None
     with tempfile.TemporaryDirectory(prefix="kairos-backup-") as directory:
         backups.download(record, Path(directory, "backup.age"))
-        click.echo(_describe(backups.inspect(Path(directory, "backup.age"), key)))
+        return backups.inspect(Path(directory, "backup.age"), key)
 
 
 @group.command("download")
 @click.argument("backup", required=False)
 @click.option("--output", "-o", type=click.Path(path_type=Path, dir_okay=False), help="[default: kairos-TIME-ID.age]")
 @api_option
-def download(backup: str | None, output: Path | None, api: str | None) -> None:
+@json_option
+def download(backup: str | None, output: Path | None, api: str | None, as_json: bool) -> None:
     """Save BACKUP (an ID; default: the newest) as an encrypted file, and print the file's name."""
     backups = BackupClient(ApiClient(api))
     record = backups.find(backup).record
@@ -105,17 +117,26 @@ def download(backup: str | None, output: Path | None, api: str | None) -> None:
     if path.exists() and not path.is_file():
         raise FleetError(f"{path} is not a regular file. Give --output the name of a file")
     backups.download(record, path)
-    click.echo(path)
+    _print_result(str(path), {"id": record.id, "file": str(path)}, as_json=as_json)
 
 
 @group.command("key")
 @click.argument("backup", required=False)
 @api_option
-def key(backup: str | None, api: str | None) -> None:
+@json_option
+def key(backup: str | None, api: str | None, as_json: bool) -> None:
     """Print the secret age key that opens only BACKUP (an ID or a file; default: the newest)."""
     backups = BackupClient(ApiClient(api))
     is_file = backup is not None and os.path.isfile(backup)
-    click.echo(backups.inspect(Path(backup or "")).key if is_file else backups.key(backups.find(backup).record))
+    secret = backups.inspect(Path(backup or "")).key if is_file else backups.key(backups.find(backup).record)
+    _print_result(secret, {"key": secret}, as_json=as_json)
+
+
+def _print_result(text: str, document: object, *, as_json: bool) -> None:
+    if as_json:
+        print_json(document)
+    else:
+        click.echo(text)
 
 
 def _describe(file: BackupFile) -> str:

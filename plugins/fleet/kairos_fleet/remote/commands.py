@@ -14,7 +14,7 @@ from typing import BinaryIO
 
 import click
 
-from kairos_core import ApiClient, ControlError, Signer, api_option, printable
+from kairos_core import ApiClient, ControlError, Signer, api_option, complete_nodes, printable
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import private
 from kairos_fleet.remote.client import RemoteClient
@@ -29,7 +29,7 @@ Findings = list[dict[str, str]]
 
 
 @click.command()
-@click.argument("node")
+@click.argument("node", shell_complete=complete_nodes)
 @click.option("--engine", is_flag=True, help="Print the Kubernetes log instead of the agent's.")
 @click.option("-n", "--lines", type=click.IntRange(1, MAX_LINES), default=100, show_default=True, help="Lines to show.")
 @click.option("--follow", "-f", is_flag=True, help="Keep printing new lines until Ctrl-C, for up to an hour.")
@@ -51,7 +51,7 @@ def logs(node: str, engine: bool, lines: int, follow: bool, api: str | None) -> 
 
 
 @click.command()
-@click.argument("node", required=False)
+@click.argument("node", required=False, shell_complete=complete_nodes)
 @click.option("--bundle", type=click.Path(path_type=Path, dir_okay=False))
 @api_option
 def doctor_nodes(node: str | None, bundle: Path | None, api: str | None) -> dict[str, Findings]:

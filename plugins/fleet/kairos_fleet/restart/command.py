@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from kairos_core import ApiClient, api_option
+from kairos_core import ApiClient, api_option, complete_nodes
 from kairos_fleet.rollout.client import Options, Proposal, RolloutClient, rollout_options
 from kairos_fleet.rollout.order import key_of
 
@@ -18,7 +18,7 @@ _PLANS = {
 
 
 @click.command()
-@click.argument("nodes", nargs=-1, required=True, metavar="NODE...")
+@click.argument("nodes", nargs=-1, required=True, metavar="NODE...", shell_complete=complete_nodes)
 @click.option("--engine", is_flag=True, help="Restart Kubernetes instead of the agent.")
 @click.option("--reboot", is_flag=True, help="Drain each machine, and reboot it.")
 @rollout_options

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from kairos_core import ApiClient, ControlError, api_option
+from kairos_core import ApiClient, ControlError, api_option, complete_nodes
 from kairos_fleet.restore.choices import Machine, choose_additional, choose_target
 from kairos_fleet.restore.session import Session, Source
 from kairos_fleet.text import clean, format_age
@@ -106,7 +106,7 @@ def _rebuild(session: Session, survivor: Machine, target: Machine, *, yes: bool)
 
 
 @click.command("move-master")
-@click.argument("node", required=False)
+@click.argument("node", required=False, shell_complete=complete_nodes)
 @click.option("--cancel", is_flag=True, help="End an interrupted move, and start the old master again.")
 @yes_option
 @api_option
@@ -154,7 +154,7 @@ def _move(session: Session, target: Machine, *, yes: bool) -> None:
 
 
 @click.command("grow")
-@click.argument("nodes", nargs=-1, metavar="[NODE]...")
+@click.argument("nodes", nargs=-1, metavar="[NODE]...", shell_complete=complete_nodes)
 @click.option("--masters", type=click.IntRange(2, 9), required=True, help="The number of masters: 3 or 5.")
 @yes_option
 @api_option

@@ -1,0 +1,52 @@
+"""Replaces the short peer ids in logs and messages with machine names. No I/O.
+
+Most code knows only a peer's id, and writes `peer.short`. The agent inserts the names just before it shows the text.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+
+from kairos_core.ledger.buckets import PEERS
+from kairos_core.ledger.entry import Entry
+from kairos_core.model import PeerId
+
+_SHORT_ID = re.compile(r"(?<!\S)[1-9A-HJ-NP-Za-km-z]{8}(?=[,.:;]?(?:\s|$))")
+"""A separate word of eight base58 digits. An id in parentheses, a path or a host name is deliberate, and stays."""
+
+_HOST_NAME = re.compile(r"\w[\w.-]{0,62}", re.ASCII)
+"""The names that are safe in a message or a shell command. Each peer chooses its own name."""
+
+
+class PeerNames:
+    """The names that the members have published. Register the method `note` with `Ledger.follow`."""
+
+    def __init__(self) -> None:
+        self._names: dict[str, str] = {}  # by short peer id; empty if the name is unsafe
+        self._counts = Counter[str]()
+
+    def note(self, entry: Entry, *, stands: bool) -> None:
+        """Record that a ledger entry was added or removed."""
+        if entry.bucket != PEERS or entry.key != str(entry.author):
+            return
+        if (old := self._names.pop(entry.author.short, None)) is not None:
+            self._counts[old] -= 1
+            if not self._counts[old]:
+                del self._counts[old]
+        if stands and isinstance(content := entry.decoded(), dict):
+            name = content.get("name")
+            name = name if isinstance(name, str) and _HOST_NAME.fullmatch(name) else ""
+            self._names[entry.author.short] = name
+            self._counts[name] += 1
+
+    def __contains__(self, peer: PeerId) -> bool:
+        return peer.short in self._names
+
+    def insert(self, text: str) -> str:
+        """Replace each short peer id in `text` with its machine's name, unless the name is unknown or a duplicate."""
+        return _SHORT_ID.sub(self._name, text)
+
+    def _name(self, short_id: re.Match[str]) -> str:
+        name = self._names.get(short_id[0])
+        return name if name and self._counts[name] == 1 else short_id[0]

@@ -1,0 +1,65 @@
+"""A command that lacks permission for root's files suggests the same command with sudo."""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+from click.testing import CliRunner
+
+from kairos_core.cli import kairos
+from kairos_core.cli.sudo import sudo_command
+from kairos_core.errors import ControlError
+
+NOBODY = 65534
+DENIED = PermissionError(13, "Permission denied", "/var/lib/kairos/identity")
+
+
+@contextmanager
+def without_root() -> Iterator[None]:
+    user = os.geteuid()
+    os.seteuid(user or NOBODY)
+    try:
+        yield
+    finally:
+        os.seteuid(user)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("arguments", ["status --api unix://{}/api.sock", "uuid --state {}"])
+def test_a_user_without_access_to_the_agents_directory_is_told_to_use_sudo(
+    arguments: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("KAIROS_API", raising=False)
+    with tempfile.TemporaryDirectory() as private, socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(f"{private}/api.sock")
+        words = arguments.format(private).split()
+        monkeypatch.setattr(sys, "argv", ["/opt/bin/kairos", *words])
+        assert "sudo" not in CliRunner().invoke(kairos, words).stderr  # this also imports the command as root
+        with without_root():
+            result = CliRunner().invoke(kairos, words)
+    assert result.exit_code == 1
+    advice = result.stderr.splitlines()[-1]
+    assert advice.startswith("Use sudo: sudo ")
+    assert advice.endswith(f"kairos {' '.join(words)}")
+
+
+def test_the_sudo_command_hides_secrets_and_keeps_the_api_variable(monkeypatch: pytest.MonkeyPatch) -> None:
+    words = ["bridge", "--token", "s3cret", "--token=s3cret", "x" * 200, "--state", "/a b"]
+    monkeypatch.setattr(sys, "argv", ["/opt/bin/kairos", *words])
+    monkeypatch.setenv("KAIROS_API", "/run/b.sock")
+    with without_root():
+        command = sudo_command(DENIED) or ""
+    assert command.startswith("sudo env KAIROS_API=/run/b.sock ")
+    assert command.endswith("kairos bridge --token ... --token=... ... --state '/a b'")
+
+
+def test_sudo_is_not_suggested_for_other_errors_or_for_the_users_own_files() -> None:
+    with without_root(), tempfile.TemporaryDirectory() as own:
+        assert sudo_command(PermissionError(13, "Permission denied", f"{own}/operator.key")) is None
+        assert sudo_command(ControlError("no agent answers")) is None
