@@ -12,6 +12,7 @@ import ssl
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from datetime import datetime
 from pathlib import Path
 
 from kairos_core.kubernetes.credentials import Credentials, read_kubeconfig
@@ -35,6 +36,10 @@ REGISTRATION_TIMEOUT = 60.0
 """Seconds after which a missing node counts as deleted, even if this agent never saw it (the agent may have started
 after the deletion). A kubelet retries its registration at least every 7 s, and never again once it succeeds (kubelet's
 registerWithAPIServer). A lower value could report the node of a slow machine as deleted."""
+
+FIRST_REPORT_TIMEOUT = 15.0
+"""Seconds to wait for the first status report of a restarted kubelet. Until that report, the Node has the old kubelet's
+Ready condition, and the report may be NotReady (kubernetes#124397). Some versions report nothing if nothing changed."""
 
 _DELETE_POD = "kubectl -n kube-system delete pod -l k8s-app=kube-proxy --field-selector spec.nodeName={node}"
 _NODE = b"system:node:"
@@ -65,6 +70,7 @@ class OwnNode:
     def __init__(self, clock: Callable[[], float] = time.monotonic, *, restart_proxy: str = _DELETE_POD) -> None:
         self._clock, self._restart_proxy = clock, restart_proxy
         self.forget()
+        self._unix_exited = 0.0  # the kubelet may have been running since before this agent started
 
     def forget(self) -> None:
         """Clear the cache. Call this after the kubelet has exited or was replaced."""
@@ -73,6 +79,8 @@ class OwnNode:
         self._is_known = False
         self._services = ServiceCheck(self._clock)
         self._missing_since: float | None = None
+        self._unix_exited = time.time()
+        self._report_deadline: float | None = None
 
     async def health(self, kubeconfig: Path) -> NodeHealth:
         """Return the health of the node; `kubeconfig` is the file of its kubelet."""
@@ -100,6 +108,8 @@ class OwnNode:
             self._missing_since = self._clock() if missing_since is None else missing_since
             return self._missing(name, self._clock() - self._missing_since)
         trouble = _not_ready_reason(name, status, text)
+        if not trouble and self._is_from_old_kubelet(text):
+            trouble = f"the restarted kubelet has not reported the status of the node {name} yet"
         self._is_known = self._is_known or status == 200
         self._ready_at = self._ready_at if trouble else self._clock()
         pod_networks = _pod_networks(text) if status == 200 else self._health.pod_networks
@@ -107,6 +117,16 @@ class OwnNode:
             trouble = f"kube-proxy does not see new Services. Restart it: {self._restart_proxy.replace('{node}', name)}"
             return NodeHealth(trouble, pod_networks=pod_networks, has_stale_proxy=True)
         return NodeHealth(trouble, pod_networks=pod_networks)
+
+    def _is_from_old_kubelet(self, text: str) -> bool:
+        """Return True if the Node's Ready condition predates the kubelet's restart, and a new one may still come."""
+        if self._report_deadline is None:
+            self._report_deadline = self._clock() + FIRST_REPORT_TIMEOUT
+        try:  # the kubelet writes this time with this machine's clock, in whole seconds
+            reported = datetime.fromisoformat(_ready_condition(text)["lastHeartbeatTime"]).timestamp()
+        except (ValueError, KeyError, TypeError):
+            return False
+        return reported < int(self._unix_exited) and self._clock() < self._report_deadline
 
     def _missing(self, name: str, seconds: float) -> NodeHealth:
         if self._is_known:
@@ -136,11 +156,14 @@ def _pod_networks(text: str) -> tuple[str, ...]:
         return ()
 
 
+def _ready_condition(text: str) -> dict[str, str]:
+    return next((each for each in json.loads(text)["status"]["conditions"] if each["type"] == "Ready"), {})
+
+
 def _not_ready_reason(name: str, status: int, text: str) -> str:
     """Return why a node is not ready, according to the API server's response. Return "" if the node is ready."""
     try:
-        conditions = json.loads(text)["status"]["conditions"] if status == 200 else []
-        ready: dict[str, str] = next((each for each in conditions if each["type"] == "Ready"), {})
+        ready = _ready_condition(text) if status == 200 else {}
         is_ready, why = ready.get("status") == "True", str(ready.get("message") or "")
     except (ValueError, KeyError, TypeError):
         is_ready, why = False, ""

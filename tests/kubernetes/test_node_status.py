@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import ssl
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ import pytest
 from kairos_core.kubernetes import node_status
 from kairos_core.kubernetes.credentials import read_kubeconfig
 from kairos_core.kubernetes.node_status import (
+    FIRST_REPORT_TIMEOUT,
     GRACE,
     POLL_INTERVAL,
     REGISTRATION_TIMEOUT,
@@ -26,9 +28,11 @@ from kairos_testing.k3s.identity import KubeletIdentity, issue_identity
 NAME = "a-machine.with-a-long-name." + "x" * 120
 
 
-def _answer(status: str, message: str = "") -> tuple[int, str]:
-    conditions = [{"type": "DiskPressure", "status": "False"}, {"type": "Ready", "status": status, "message": message}]
-    return 200, json.dumps({"status": {"conditions": conditions}})
+def _answer(status: str, message: str = "", *, age: float | None = None) -> tuple[int, str]:
+    ready = {"type": "Ready", "status": status, "message": message}
+    if age is not None:
+        ready["lastHeartbeatTime"] = f"{datetime.now(UTC) - timedelta(seconds=age):%Y-%m-%dT%H:%M:%SZ}"
+    return 200, json.dumps({"status": {"conditions": [{"type": "DiskPressure", "status": "False"}, ready]}})
 
 
 class Watched:
@@ -98,6 +102,24 @@ async def test_the_node_status_is_cached_while_the_node_is_ready(watched: Watche
     assert watched.asked == 2
     watched.answer = _answer("Unknown", "Kubelet stopped posting node status.")
     assert (await watched.after(TRUSTED)).trouble.endswith("Kubelet stopped posting node status.")
+
+
+async def test_a_node_is_not_ready_until_its_restarted_kubelet_has_reported(watched: Watched) -> None:
+    watched.answer = _answer("True", age=60)
+    assert await watched.after(0) == NodeHealth()
+    watched.forget()
+    assert "the restarted kubelet has not reported" in (await watched.after(0)).trouble
+    watched.answer = _answer("False", "PLEG is not healthy", age=0)
+    assert "PLEG is not healthy" in (await watched.after(POLL_INTERVAL)).trouble
+    watched.answer = _answer("True", age=0)
+    assert await watched.after(POLL_INTERVAL) == NodeHealth()
+
+
+async def test_a_node_is_ready_after_a_timeout_if_its_restarted_kubelet_reports_no_change(watched: Watched) -> None:
+    watched.answer = _answer("True", age=60)
+    watched.forget()
+    assert (await watched.after(10 * FIRST_REPORT_TIMEOUT)).trouble
+    assert await watched.after(FIRST_REPORT_TIMEOUT) == NodeHealth()
 
 
 async def test_a_known_node_that_disappears_counts_as_deleted(watched: Watched) -> None:

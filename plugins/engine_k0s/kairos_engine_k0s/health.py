@@ -53,27 +53,29 @@ class HealthChecker:
                 message = "k0s was stopped here. To start it: kairos engine start"
                 return Health(status=EngineStatus(EngineState.STOPPED, message))
             return await self._not_ready(launch, "k0s has ended", EngineState.FAILED)
+        port = launch.health_port if launch.runs_pods else 0  # port 0 turns the check off
+        if is_kubelet_down := bool(port) and not await ask_kubelet(port):
+            self._node.forget()  # also while the API server is starting, or a restart of k0s could go unnoticed
         if not launch.is_controller:
-            return await self._node_health(launch, "k0s runs as a worker of the cluster")
+            return await self._node_health(launch, "k0s runs as a worker of the cluster", is_kubelet_down)
         kubeconfig = await asyncio.to_thread(self._disk.read, f"{launch.data_directory}/{ADMIN}")
         if not kubeconfig:
             return await self._not_ready(launch, "k0s is starting")
         server = await server_health(kubeconfig)
         if server.trouble:
             return await self._not_ready(launch, server.trouble)
-        health = await self._node_health(launch, "k0s serves the cluster")
+        health = await self._node_health(launch, "k0s serves the cluster", is_kubelet_down)
         is_ready = health.status.state is EngineState.READY
         if is_ready and endpoint and (trouble := await self._elastic_ip.trouble(kubeconfig, endpoint)):
             health = replace(health, status=EngineStatus(EngineState.STARTING, trouble))
         return replace(health, status=replace(health.status, nodes=server.nodes), is_serving=True)
 
-    async def _node_health(self, launch: Launch, message: str) -> Health:
+    async def _node_health(self, launch: Launch, message: str, is_kubelet_down: bool) -> Health:
         """Return the health of this machine's Kubernetes node. `message` is used if it is ready or runs no kubelet."""
         ready = EngineStatus(EngineState.READY, message)
         if not launch.runs_pods:
             return Health(status=ready)
-        if launch.health_port and not await ask_kubelet(launch.health_port):  # port 0 turns the check off
-            self._node.forget()
+        if is_kubelet_down:
             return await self._not_ready(launch, "the kubelet has not started yet")
         node = await self._node.health(self._kubeconfig(launch))
         if node.is_deleted:

@@ -72,6 +72,9 @@ class HealthChecker:
     async def _readiness(self, launch: Launch) -> EngineStatus:
         """Return the status of a running k3s: ready, or the reason why it is not."""
         nodes: tuple[str, ...] = ()
+        port = launch.health_port if launch.runs_node else 0  # port 0 disables the check
+        if is_kubelet_down := bool(port) and not await ask_kubelet(port):
+            self._node.forget()  # also while the API server is starting, or a restart of k3s could go unnoticed
         if launch.is_server:
             kubeconfig = await self._credentials(launch)
             if not kubeconfig:
@@ -82,6 +85,8 @@ class HealthChecker:
             nodes = health.nodes
             if launch.endpoint and (trouble := await self._elastic.trouble(kubeconfig, launch.endpoint)):
                 return await self._not_ready(launch, EngineState.STARTING, trouble)
+        if is_kubelet_down:
+            return await self._not_ready(launch, EngineState.STARTING, "k3s is joining the cluster")
         if launch.runs_node and (status := await self._node_error(launch)):
             return status
         message = "k3s serves the cluster" if launch.is_server else "k3s runs as an agent of the cluster"
@@ -102,9 +107,6 @@ class HealthChecker:
 
     async def _node_error(self, launch: Launch) -> EngineStatus | None:
         """Return why this machine's node is not ready; None when it is."""
-        if launch.health_port and not await ask_kubelet(launch.health_port):  # port 0 disables the check
-            self._node.forget()
-            return await self._not_ready(launch, EngineState.STARTING, "k3s is joining the cluster")
         kubeconfig = self._disk.path(f"{launch.data_directory}/agent/kubelet.kubeconfig")
         node = await self._node.health(kubeconfig)
         if not node.trouble:
