@@ -40,6 +40,7 @@ CLEARED_BY = {
     **dict.fromkeys(("kairos cluster move-master", "kairos restore"), _RESTORE),
     **dict.fromkeys(("kairos rollout abort", "kairos rollout resume"), _ROLLOUT),
     "kairos backup create": _BACKUPS,
+    "kairos rollout undo": "test_apply.py::test_applied_settings_can_be_combined_removed_and_undone",
     "kairos engine stop": "test_local_changes.py::test_the_suggested_command_restarts_a_master_that_waits_for_other_masters",  # noqa: E501
     "kairos cluster confirm": "test_remedies_cluster.py::test_doctor_advice_merges_two_competing_clusters_into_one",
     "kairos leave": "test_remedies_cluster.py::test_doctor_advice_replaces_a_master_with_high_network_latency",

@@ -120,6 +120,23 @@ class Signer:
         """Sign a value with the operator key and send it to the agent. None deletes the value. Raises ControlError."""
         self.send(self.sign(VALUE, key, {} if value is None else {"value": value}))
 
+    def amend_value(self, key: str, old: Any, new: Any, *, priority: int) -> bool:
+        """Replace a signed value only if the value is still `old`. Return True on success. Raises ControlError.
+
+        The serial increases by `priority`, and not to the current time. So a later `set_value` wins even if this agent
+        has not received it yet. Of two simultaneous amendments, the one with the higher `priority` wins.
+        """
+        held = self.book.get(VALUE, key)
+        if held is None or held.body.get("value") != old:
+            return False
+        try:
+            order = sign_order(Order(VALUE, key, held.serial + priority, {"value": new}), self.key, self.network)
+        except ValueError as error:
+            raise ControlError(str(error)) from error
+        self.send(order)
+        book = read_book(self.client)
+        return book is not None and order.raw in (each.raw for each in book)
+
     def subject(self, node: str) -> Mapping[str, Any]:
         """Ask the agent for the details of a node, given its name or peer id. Raises ControlError."""
         return dict(self.client.get("drafts", "nodes", node))

@@ -11,6 +11,7 @@ import pytest
 from kairos_testing.agents import Agent, until
 from kairos_testing.fleets import LabFleet
 from kairos_testing.lab import Lab
+from tests.system.test_doctor_advice import advice, cleared
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1200)]
 
@@ -87,6 +88,10 @@ async def test_applied_settings_can_be_combined_removed_and_undone(lab: Lab) -> 
 
     output = await fleet.apply("p2p: {plugins: {transport: pigeon}}", code=1)
     assert re.search(r"halted: worker: the restarted agent exited: .*pigeon.* has gone back", output), output
+    assert await applied(worker) == both
+    await advice(master.machine, "rollout", "kairos rollout undo settings")
+    await fleet.kairos("rollout", "undo", "settings", "--yes")
+    await cleared(master.machine, "rollout")
     assert await applied(worker) == both
 
 

@@ -108,6 +108,21 @@ async def test_a_kubernetes_upgrade_overrides_the_configured_version_even_on_new
 
 
 @pytest.mark.thorough
+async def test_the_suggested_command_gives_a_new_machine_the_version_that_an_undo_has_restored(forks, tmp_path):
+    publish(tmp_path, PATCH)
+    async with Lab(forks=forks, containers=True) as lab:
+        agents, laptop, config = await start_cluster(lab, tmp_path)
+        await upgrade(laptop, PATCH)
+        await kairos(laptop, "rollout", "undo", "--yes")
+        late = await add_node(lab, "node-3", config.replace(OLD, PATCH))
+        async with asyncio.timeout(180):
+            while f"Send them: kairos upgrade kubernetes {OLD}" not in await kairos(laptop, "rollout", "status"):  # noqa: ASYNC110
+                await asyncio.sleep(1)
+        await upgrade(laptop, OLD)
+        await until_running([*agents, late], OLD)
+
+
+@pytest.mark.thorough
 async def test_a_broken_upgrade_is_rolled_back_automatically_only_for_a_patch_version(forks, tmp_path):
     for version in (PATCH, MINOR):
         publish(tmp_path, version, is_broken=True)

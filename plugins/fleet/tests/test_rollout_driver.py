@@ -2,23 +2,26 @@
 
 import asyncio
 import json
+import re
 import time
 from base64 import b64decode, b64encode
+from copy import deepcopy
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
+from kairos_fleet.apply.command import _behind
 from kairos_fleet.errors import FleetError
-from kairos_fleet.rollout import commands, cordons, driver, routes
+from kairos_fleet.rollout import commands, driver, routes
 from kairos_fleet.rollout.action import Action
 from kairos_fleet.rollout.client import Options, Proposal, RolloutClient
 from kairos_fleet.rollout.kinds import Actions
 from kairos_fleet.rollout.rules import Need
 from kairos_fleet.rollout.state import TOPIC, decode
 
-from kairos_core import EngineError, EngineState, KairosError, Role
-from kairos_core.trust.signed_orders import OrderBook
+from kairos_core import EngineError, EngineState, Identity, KairosError, ProtocolError, Role
+from kairos_core.trust.signed_orders import OrderBook, sign_order
 
 
 class FakeAction(Action):
@@ -86,14 +89,14 @@ class Cluster:
 
         asyncio.run_coroutine_threadsafe(take(), self.loop).result()
 
-    async def start(self, version=2, *, kind="settings", wait=True):
+    async def start(self, version=2, *, kind="settings", wait=True, **changes):
         """Start a rollout, and return its error message or ""."""
 
         def command():
             client, target = RolloutClient(self), {"version": version}
             previous = client.current_target(kind) or {"version": 1}
             fields = {"machines": client.machines(), "target": target, "previous": previous, "is_lasting": True}
-            client.start(Proposal(kind=kind, title=f"Set {version}", **fields), Options(yes=True, wait=wait))
+            client.start(Proposal(kind=kind, title=f"Set {version}", **fields | changes), Options(yes=True, wait=wait))
 
         try:
             await asyncio.to_thread(command)
@@ -106,6 +109,13 @@ class Cluster:
         result = await asyncio.to_thread(CliRunner().invoke, commands.group, arguments)
         assert isinstance(result.exception, KairosError | None), result.output
         return f"{result.output}{result.exception or ''}"
+
+    async def current_target(self):
+        return await asyncio.to_thread(lambda: RolloutClient(self).current_target("settings"))
+
+    def signed_order(self):
+        [order] = self.book.of("value").values()
+        return order
 
     def versions(self):
         return [node.action.version for node in self.nodes]
@@ -125,6 +135,7 @@ async def cluster(network, monkeypatch):
     monkeypatch.setattr("kairos_fleet.rollout.client.POLL", 0.01)
     monkeypatch.setattr("kairos_core.cli.signing.read_keys", lambda: {"file": network.operator})
     monkeypatch.setattr(driver, "CORDON_CHECK_DELAY", 0.05)
+    monkeypatch.setattr(driver, "SAVE_RETRY", 0.05)
     masters = [await made.add(name) for name in ("m1", "m2", "w1", "w2")][:2]
     for node in masters:
         node.me = replace(node.me, role=Role.HA)
@@ -147,14 +158,19 @@ async def test_a_machine_that_joins_after_a_rollout_is_undone_gets_the_previous_
     await cluster.until(lambda: cluster.versions() == [1] * 5)
 
 
-@pytest.mark.parametrize(("command", "versions"), [("resume", [2, 2, 2, 2]), ("abort", [2, 2, 1, 1])])
-async def test_the_suggested_command_unblocks_a_rollout_that_cannot_drain_a_node(cluster, command, versions):
+@pytest.mark.parametrize(
+    ("command", "changes", "versions"),
+    [("resume", {}, [2, 2, 2, 2]), ("undo", {}, [1, 1, 1, 1]), ("abort", {"previous": None}, [2, 2, 1, 1])],
+)
+async def test_the_suggested_command_unblocks_a_rollout_that_cannot_drain_a_node(cluster, command, changes, versions):
     cluster.blocked = "w1"
-    assert "halted: cannot evict the pod default/web" in await cluster.start()
+    error = await cluster.start(**changes)
+    assert "halted: cannot evict the pod default/web" in error
     assert (cluster.versions(), cluster.cordoned) == ([2, 2, 1, 1], set())
     [finding], cluster.blocked = cluster.findings(), ""
-    assert f"kairos rollout {command} settings" in finding.remedy
-    await cluster.rollout(command, "settings")
+    for advice in (finding.remedy, error, await cluster.rollout("status")):
+        assert f"kairos rollout {command} settings" in advice
+    await cluster.rollout(command, "settings", *["--yes"] * (command == "undo"))
     assert (cluster.findings(), cluster.versions()) == ((), versions)
 
 
@@ -179,7 +195,136 @@ async def test_a_halted_rollback_does_not_make_the_failed_change_the_desired_sta
     assert "m2: broken. The machine has gone back" in await cluster.start()
     cluster.nodes[0].action.error = FleetError("broken too")
     assert "m1: broken too" in await cluster.rollout("undo", "--yes")
-    assert await asyncio.to_thread(lambda: RolloutClient(cluster).current_target("settings")) == {"version": 1}
+    assert await cluster.current_target() == {"version": 1}
+    assert cluster.findings()[0].remedy.endswith("kairos rollout abort settings")
+
+
+async def test_an_undo_keeps_the_skipped_machines_and_the_canary(cluster):
+    cluster.nodes[3].action.version, cluster.nodes[3].action.error = 7, FleetError("broken")
+    assert "w2: broken" in await cluster.start(canary=True)
+    await cluster.rollout("resume", "--skip", "w2")
+    cluster.log.clear()
+    output = await cluster.rollout("undo", "--yes")
+    assert "Skipped, as before: w2" in output
+    assert (cluster.log, cluster.versions()) == (["w1", "m1", "m2"], [1, 1, 1, 7])
+    assert "settings" not in state_of(cluster.nodes[3]).progress
+
+
+async def test_aborting_a_complete_rollout_keeps_its_target_as_the_current_state(cluster):
+    await cluster.nodes[3].stop()
+    await cluster.start()
+    await cluster.rollout("abort", "settings")
+    await cluster.nodes[3].start()
+    assert (cluster.status(), await cluster.current_target()) == ("aborted", {"version": 2})
+    assert await asyncio.to_thread(lambda: _behind(RolloutClient(cluster), is_complete=True)) == {"w2"}
+
+
+async def test_a_rollout_that_is_aborted_during_its_last_step_keeps_its_target_as_the_current_state(cluster):
+    (gate := cluster.nodes[3].action.gate).clear()
+    await cluster.start(wait=False)
+    await cluster.until(lambda: "w2" in cluster.log)
+    await cluster.rollout("abort")
+    gate.set()
+    await cluster.until(lambda: cluster.status() == "aborted")
+    assert await cluster.current_target() == {"version": 2}
+
+
+async def signed_by_an_isolated_bridge(cluster, book, *arguments):
+    """Run `kairos rollout` against an outdated copy of the signed orders, and return the order that it signs."""
+    [before], current = book.of("value").values(), cluster.book
+    cluster.book = book
+    await cluster.rollout(*arguments)
+    order, cluster.book = cluster.signed_order(), current
+    assert order != before
+    return order
+
+
+@pytest.mark.parametrize("command", ["pause", "abort", "resume --no-wait", "undo --yes --no-wait"])
+async def test_a_command_through_an_outdated_bridge_does_not_replace_a_newer_rollout(cluster, monkeypatch, command):
+    await cluster.start()
+    outdated = deepcopy(cluster.book)
+    monkeypatch.setattr("kairos_core.cli.signing.time", SimpleNamespace(time=lambda: time.time() + 60))
+    await cluster.start(3)
+    late = await signed_by_an_isolated_bridge(cluster, outdated, *command.split(), "settings")
+    assert cluster.book.take(late.raw) is None
+    assert await cluster.current_target() == {"version": 3}
+
+
+async def test_an_abort_wins_over_a_simultaneous_resume_by_another_operator(cluster):
+    await cluster.start()
+    outdated = deepcopy(cluster.book)
+    await cluster.rollout("abort", "settings")
+    cluster.book.take((await signed_by_an_isolated_bridge(cluster, outdated, "resume", "--no-wait")).raw)
+    assert cluster.status() == "aborted"
+
+
+async def test_a_command_fails_if_another_operator_has_started_a_rollout_meanwhile(cluster):
+    await cluster.start()
+    client = await asyncio.to_thread(RolloutClient, cluster)
+    order = (await asyncio.to_thread(client.orders))["settings"]
+    await cluster.start(3)
+    newest, options = cluster.signed_order(), Options(yes=True)
+    proposal = Proposal(kind="settings", title="Set 4", machines=client.machines(), target={"version": 4})
+    for call in ((client.amend, order, 1), (client.undo, order, options), (client.start, proposal, options)):
+        with pytest.raises(FleetError, match="another operator has just changed the rollout"):
+            await asyncio.to_thread(*call)
+    assert cluster.signed_order() == newest
+
+
+async def test_a_replayed_or_forged_rollout_order_is_rejected(cluster):
+    await cluster.start()
+    old = cluster.signed_order()
+    await cluster.start(3)
+    assert cluster.book.take(old.raw) is None
+    with pytest.raises(ProtocolError):
+        cluster.book.take(sign_order(replace(old, serial=1 << 60), Identity(b"w" * 32), cluster.book.network).raw)
+    assert await cluster.current_target() == {"version": 3}
+
+
+async def test_a_worker_that_was_offline_during_two_rollouts_applies_only_the_last_one(cluster):
+    await cluster.nodes[3].stop()
+    assert (await cluster.start(2), await cluster.start(3)) == ("", "")
+    await cluster.nodes[3].start()
+    await cluster.until(lambda: cluster.versions() == [3] * 4)
+    assert cluster.log.count("w2") == 1
+
+
+@pytest.mark.parametrize(
+    ("accepts", "excuse"),
+    [((), "follows no rollouts: its agent is too old"), (("restart",), "does not accept orders of the kind settings")],
+    ids=["older agent", "refusal"],
+)
+async def test_a_machine_that_does_not_accept_a_rollout_is_named_before_any_change(cluster, capsys, accepts, excuse):
+    def restrict(node):
+        entries = cluster.network.topics["fleet-inventory"]
+        entries[node.peer] = {**entries[node.peer], "accepts": list(accepts)}
+
+    for node in cluster.nodes:
+        await node.stop()  # a running node would publish its inventory again
+    restrict(cluster.nodes[3])
+    assert await cluster.start(wait=False) == ""
+    assert f"w2 is left out: it {excuse}" in capsys.readouterr().err
+    await cluster.rollout("abort")
+    restrict(cluster.nodes[1])
+    assert f"nothing was changed, because the master m2 {excuse}" in await cluster.start(masters_first=True)
+
+
+def test_a_machine_rejects_a_kind_of_rollout_that_its_own_settings_refuse():
+    with pytest.raises(FleetError, match=r"its p2p\.fleet\.refuse lists settings"):
+        Actions(None, ("restart",)).of("settings")
+
+
+async def test_a_machine_that_does_not_finish_preparing_halts_the_rollout(cluster, monkeypatch):
+    cluster.nodes[3].action.prepare = lambda order: asyncio.Event().wait()
+    await cluster.start(wait=False)
+    await cluster.until(lambda: cluster.nodes[0].fleet.rollouts.summaries()[0].message == "preparing w2")
+    await cluster.rollout("pause")
+    await cluster.until(lambda: not cluster.nodes[0].fleet.rollouts._tasks)
+    with monkeypatch.context() as patch:
+        patch.setattr(driver, "PREPARE_TIMEOUT", 0.01)
+        assert "halted: w2: not prepared after" in await cluster.rollout("resume")
+    assert cluster.log == []
+    assert "The rollout is complete" in await cluster.rollout("resume", "--skip", "w2")
 
 
 @pytest.mark.parametrize(
@@ -198,17 +343,50 @@ async def test_every_kind_of_error_halts_the_rollout_and_publishes_no_secret(clu
     assert "secret" not in str(cluster.network.topics[TOPIC])
 
 
-async def test_a_machine_that_cannot_save_its_state_halts_the_rollout_before_any_change(cluster):
-    worker = cluster.nodes[3]
-    (obstacle := worker.fleet.directory / ".rollout.json.draft").mkdir(parents=True)
-    await cluster.start(wait=False)
-    await cluster.until(lambda: worker.task.done() and cluster.status() == "halted")
-    assert "w2: cannot write" in cluster.findings()[0].message
-    assert isinstance(worker.task.exception(), FleetError)
-    assert cluster.log == []
+def block_saving(node):
+    (obstacle := node.fleet.directory / ".rollout.json.draft").mkdir(parents=True)
+    return obstacle
+
+
+def cannot_save(node):
+    return any(each.message.startswith("cannot write") for each in node.fleet.rollouts.examine())
+
+
+@pytest.mark.parametrize("at", [0, 3], ids=["master", "worker"])
+async def test_a_machine_that_cannot_save_its_state_halts_the_rollout_before_any_change(cluster, at):
+    node = cluster.nodes[at]
+    obstacle = block_saving(node)
+    assert f"halted: {node.me.name}: cannot write" in await cluster.start()
+    assert cannot_save(node)
+    assert not node.task.done()
     obstacle.rmdir()
-    await worker.start()
+    await cluster.until(lambda: not cannot_save(node))
+    assert (cluster.status(), cluster.log) == ("halted", [])
     assert "The rollout is complete" in await cluster.rollout("resume")
+
+
+async def test_a_worker_whose_disk_fills_up_before_its_turn_halts_the_rollout(cluster):
+    (gate := cluster.nodes[0].action.gate).clear()
+    await cluster.start(wait=False)
+    await cluster.until(lambda: cluster.log)
+    block_saving(cluster.nodes[2])
+    gate.set()
+    await cluster.until(lambda: cluster.status() == "halted")
+    assert "w1: cannot write" in cluster.findings()[0].message
+    assert (cluster.log, cluster.cordoned) == (["m1", "m2"], set())
+
+
+async def test_a_change_is_not_repeated_if_its_result_cannot_be_saved_immediately(cluster):
+    worker = cluster.nodes[2]
+    worker.action.gate.clear()
+    await cluster.start(wait=False)
+    await cluster.until(lambda: "w1" in cluster.log)
+    obstacle = block_saving(worker)
+    worker.action.gate.set()
+    await cluster.until(lambda: cannot_save(worker))
+    obstacle.rmdir()
+    await cluster.until(lambda: cluster.status() == "complete")
+    assert cluster.log == ["m1", "m2", "w1", "w2"]
 
 
 @pytest.mark.parametrize("damage", [{}, {"ticket": -1}], ids=["intact", "damaged"])
@@ -249,12 +427,21 @@ async def test_a_master_uncordons_a_node_that_an_earlier_rollout_step_left_cordo
 
 
 @pytest.mark.parametrize("name", ["M1", "", "--all", 7])
-async def test_a_node_name_that_is_invalid_or_belongs_to_another_machine_is_not_drained(cluster, name):
-    master, worker = cluster.nodes[0], cluster.nodes[2]
-    cluster.network.topics["peers"][worker.peer] = {"kind": "node", "node": name}
-    with pytest.raises(FleetError, match="cannot drain w1"):
-        await cordons.cordon_only(master, master.fleet.rollouts.view(), [worker.peer])
-    assert cluster.cordoned == set()
+async def test_a_worker_that_reports_an_invalid_node_name_or_that_of_a_master_is_not_drained(cluster, name):
+    cluster.network.topics["peers"][cluster.nodes[2].peer] = {"kind": "node", "node": name}
+    error = await cluster.start()
+    assert "cannot drain w1" in error
+    assert (cluster.log, cluster.cordoned) == (["m1", "m2"], set())
+    [advice] = re.findall(r"kairos rollout (resume --skip \w+)", error)
+    assert "The rollout is complete" in await cluster.rollout(*advice.split())
+
+
+async def test_a_worker_is_drained_although_another_worker_reports_the_same_node_name(cluster):
+    old = await cluster.add("old")
+    await old.stop()
+    cluster.network.topics["peers"][old.peer] = {"kind": "node", "node": "w1"}
+    assert await cluster.start() == ""
+    assert cluster.versions() == [2, 2, 2, 2, 1]
 
 
 async def test_a_machine_must_acquire_the_restart_lock_again_for_a_second_restart(cluster):

@@ -90,7 +90,7 @@ class World:
         assert all(each.minor <= oldest for each in self.honest if not each.is_master), "a kubelet is too new"
 
     def run(self, node, task, fails):
-        if task.work is Work.WAIT and not fails:
+        if task.work in (Work.WAIT, Work.WAIT_FOR_PREPARATION) and not fails:
             return
         if task.work is Work.APPLY and task not in node.started:
             node.is_down = True

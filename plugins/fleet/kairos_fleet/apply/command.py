@@ -18,6 +18,7 @@ from kairos_fleet.blobs.store import Blob
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.client import Options, Proposal, RolloutClient, rollout_options
 from kairos_fleet.rollout.planning import Machine
+from kairos_fleet.rollout.summary import Status
 
 SHOWN = 8
 """Machines that the heading of a difference names."""
@@ -66,8 +67,6 @@ def apply(file: Path | None, unset: tuple[str, ...], reset: bool, api: str | Non
     blob = Blob(hashlib.sha256(content).hexdigest(), len(content))
 
     def upload() -> PeerId:
-        if (latest := client.orders().get(KIND)) and (last is None or latest.id != last.id):
-            raise FleetError("another operator has just applied settings, so nothing was changed. Try again")
         with tempfile.NamedTemporaryFile() as copy:
             Path(copy.name).write_bytes(content)
             return BackupClient(client.api).upload(Path(copy.name), blob)
@@ -142,10 +141,14 @@ def _layers(signer: Signer, target: Mapping[str, Any], *, is_optional: bool) -> 
 
 def _behind(client: RolloutClient, *, is_complete: bool) -> set[str]:
     """Return the names of the machines that may not have the settings of the last complete rollout."""
-    rows = [row for each in client.summaries() if each.kind == KIND for row in each.machines]
+    summary = next((each for each in client.summaries() if each.kind == KIND), None)
+    rows = summary.machines if summary else []
     failed = {row["name"] for row in rows if row["step"] == "failed"}
     changed = {row["name"] for row in rows if row["step"] == "done"}
-    return (failed if is_complete else changed) & {each.name for each in client.machines() if KIND in each.accepts}
+    names = {each.name for each in client.machines() if KIND in each.accepts}
+    if is_complete and summary and summary.has_completed and summary.status is Status.ABORTED:
+        return names - changed  # after an abort, no machine catches up by itself
+    return names & (failed if is_complete else changed)
 
 
 def _matches(selector: Selector, machine: Machine) -> bool:

@@ -107,7 +107,8 @@ class KubernetesUpgrade(Action):
     async def before_first_start(self, order: Order) -> None:
         """On a new machine, install the last upgrade's Kubernetes version if the masters run it. Raises EngineError.
 
-        If that fails, the machine may still start with a version of its own that the masters support.
+        If that fails, the machine may still start with a version of its own that the masters support. If the order has
+        no files, the machine's own settings may install Kubernetes, as they did before the first upgrade.
         """
         engine, target, oldest = self._host.engine, Target.from_json(order.target), self._oldest_master()
         is_in_force = oldest == target.version if oldest else order.mode is not Mode.ABORTED
@@ -116,7 +117,9 @@ class KubernetesUpgrade(Action):
         installed = None
         try:
             upgrader = self._upgrader(target)
-            if (installed := await upgrader.installed()) != target.version:
+            if (installed := await upgrader.installed()) is None and not target.files:
+                return
+            if installed != target.version:
                 await self._stage(order, target)
             await upgrader.switch(target.version)
         except KairosError as error:
@@ -144,7 +147,15 @@ class KubernetesUpgrade(Action):
             raise FleetError(f"the upgrade has no files for {self._architecture}. {advice}")
         blobs = target.files.get(self._architecture, {})
         files = {name: await self._fleet.rollouts.fetch(order, blob) for name, blob in blobs.items()}
-        await self._upgrader(target).stage(target.version, files)
+        try:
+            await self._upgrader(target).stage(target.version, files)
+        except EngineError as error:
+            if target.files:
+                raise
+            raise FleetError(
+                f"an undo returned the cluster to {target.version}, but no upgrade has sent the files of that version "
+                f"({str(error).rstrip('.')}). Send them: kairos upgrade kubernetes {target.version}"
+            ) from None
 
     async def _keep_files(self, order: Order, target: Target) -> None:
         """Try to download the Kubernetes release files, so that machines that join later can get them from here."""

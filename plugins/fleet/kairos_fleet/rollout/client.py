@@ -7,21 +7,28 @@ import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, TypeVar
 
 import click
 
 from kairos_core import ApiClient, ControlError, PeerId, Signer
 from kairos_fleet.errors import FleetError
-from kairos_fleet.rollout.order import Order, key_of, prefix, read_orders
+from kairos_fleet.rollout.order import Mode, Order, key_of, prefix, read_orders
 from kairos_fleet.rollout.planning import Machine, plan_batches
-from kairos_fleet.rollout.summary import Status, Summary
+from kairos_fleet.rollout.summary import Status, Summary, exit_advice
 
 POLL = 0.5
 """Seconds between two requests while a command shows the progress."""
 
 PATIENCE = 240.0
 """Seconds that the local agent may be unreachable while a command shows the progress. A rollout may restart it."""
+
+PRIORITY = {Mode.RUNNING: 3, Mode.PAUSED: 4, Mode.ABORTED: 5}
+UNDO_PRIORITY = 100
+"""Decide between simultaneous commands of two operators. The more cautious command wins, and two commands beat one."""
+
+_CONFLICT = "another operator has just changed the rollout, so this command had no effect. See: kairos rollout status"
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
@@ -64,6 +71,7 @@ class Proposal:
     details: Sequence[str] = ()
     upload: Callable[[], PeerId] | None = None
     canary: bool = False
+    skipped: str = ""
     is_lasting: bool = False
     masters_first: bool = False
     needs_backup: bool = False
@@ -76,6 +84,11 @@ class RolloutClient:
         self.api = client
         self._document = client.get("rollouts")
         self._prefix = prefix(self._document["cluster"])
+
+    @cached_property
+    def _values(self) -> Mapping[str, Any]:
+        """The signed orders that this command is based on. They are read once, to detect changes by other operators."""
+        return Signer.signed_values(self.api, self._prefix)
 
     def machines(self) -> list[Machine]:
         """Return the machines of the cluster, sorted by name."""
@@ -102,18 +115,19 @@ class RolloutClient:
         return [Summary(**each | {"status": Status(each["status"])}) for each in self.api.get("rollouts")["rollouts"]]
 
     def orders(self) -> Mapping[str, Order]:
-        """Return the rollout orders whose signatures are valid, keyed by kind of rollout, oldest first."""
-        return read_orders(Signer.signed_values(self.api, self._prefix))
+        """Return the verified rollout orders that this command is based on, keyed by kind, oldest first."""
+        return read_orders(self._values)
 
     def current_target(self, kind: str) -> Mapping[str, Any] | None:
         """Return the desired state that the last completed rollout of this kind has set, or None if it is unknown."""
         order = self.orders().get(kind)
-        is_complete = any(each.kind == kind and each.status is Status.COMPLETE for each in self.summaries())
+        is_complete = any(each.kind == kind and each.has_completed for each in self.summaries())
         return None if order is None else order.target if is_complete else order.previous
 
-    def start(self, proposal: Proposal, options: Options) -> None:
+    def start(self, proposal: Proposal, options: Options, *, is_undo: bool = False) -> None:
         """Preview a rollout, ask for confirmation, start it, and show its progress. Raises FleetError if it halts."""
         signer = None if options.dry_run else Signer.require(self.api, "start a rollout")
+        replaced = self._values.get(proposal.kind)
         self._require_idle()
         batches = plan_batches(self._followers(proposal), canary=proposal.canary, size=options.batch_size)
         _print_plan(proposal, batches)
@@ -123,7 +137,7 @@ class RolloutClient:
             raise FleetError("nothing was changed. To skip the confirmation, use --yes")
         source = str(proposal.upload()) if proposal.upload else ""
         self._require_idle()
-        flags = ("target", "previous", "is_lasting", "masters_first", "needs_backup")
+        flags = ("target", "previous", "is_lasting", "masters_first", "needs_backup", "canary", "skipped")
         order = Order(
             kind=proposal.kind,
             id=secrets.token_hex(6),
@@ -133,31 +147,45 @@ class RolloutClient:
             source=source,
             **{name: getattr(proposal, name) for name in flags},
         )
-        self.send(order, wait=options.wait)
+        if is_undo:
+            self.amend(order, UNDO_PRIORITY)
+        elif Signer.signed_values(self.api, self._prefix).get(order.kind) == replaced:
+            Signer.require(self.api, "start a rollout").set_value(f"{self._prefix}{order.kind}", order.to_json())
+        else:  # the plan is based on an outdated state
+            raise FleetError(_CONFLICT)
+        del self._values
+        if options.wait:
+            self.follow(order)
 
     def undo(self, order: Order, options: Options) -> None:
         """Start a rollout that returns the machines to their state before the given rollout."""
         if order.previous is None:
             raise FleetError(f"the rollout '{order.title}' cannot be undone. To stop it: kairos rollout abort")
+        skipped = [each.name for each in self.machines() if key_of(each.peer) in order.skipped.split()]
         proposal = Proposal(
             kind=order.kind,
             title=f"Undo: {order.title}"[:200],
             machines=[each for each in self.machines() if order.applies_to(each.peer)],
             target=order.previous,
             previous=self.current_target(order.kind),  # never a target that has not completed
+            details=[f"Skipped, as before: {', '.join(skipped)}"] if skipped else (),
+            canary=order.canary,
+            skipped=order.skipped,
             is_lasting=order.is_lasting,
             masters_first=order.masters_first,
         )
-        self.start(proposal, options)
+        self.start(proposal, options, is_undo=True)
 
-    def send(self, order: Order, *, wait: bool) -> None:
-        """Sign a rollout order and send it. If `wait` is set, show the progress until the rollout has ended."""
-        Signer.require(self.api, "control a rollout").set_value(f"{self._prefix}{order.kind}", order.to_json())
-        if wait:
-            click.echo(
-                "The rollout goes on if you press Ctrl-C. To see it again: kairos rollout status --watch", err=True
-            )
-            self.watch(order)
+    def amend(self, order: Order, priority: int) -> None:
+        """Replace the rollout order that this command has read. A newer order of another operator stays in force."""
+        signer, old = Signer.require(self.api, "control a rollout"), self._values[order.kind]
+        if not signer.amend_value(f"{self._prefix}{order.kind}", old, order.to_json(), priority=priority):
+            raise FleetError(_CONFLICT)
+
+    def follow(self, order: Order) -> None:
+        """Tell the user that the rollout needs no terminal, and show the progress until the rollout has ended."""
+        click.echo("The rollout goes on if you press Ctrl-C. To see it again: kairos rollout status --watch", err=True)
+        self.watch(order)
 
     def watch(self, order: Order) -> None:
         """Print each change until the rollout has ended. Raises FleetError unless it is complete."""
@@ -234,7 +262,7 @@ def _print_plan(proposal: Proposal, batches: Sequence[Sequence[Machine]]) -> Non
 
 def _print_result(summary: Summary) -> None:
     if summary.status is Status.HALTED:
-        advice = "Fix the cause and run `kairos rollout resume`, or give up with `kairos rollout abort`"
+        advice = f"Fix the cause, then run: kairos rollout resume {summary.kind}. {exit_advice(summary)}"
         raise FleetError(f"the rollout has halted: {summary.message.rstrip('.')}. {advice}")
     if summary.status is not Status.COMPLETE:
         raise FleetError(f"the rollout is {summary.status}: {summary.message}")

@@ -10,9 +10,9 @@ import click
 
 from kairos_core import ApiClient, api_option, format_columns, json_option, print_json
 from kairos_fleet.errors import FleetError
-from kairos_fleet.rollout.client import Options, RolloutClient, rollout_options
+from kairos_fleet.rollout.client import PRIORITY, Options, RolloutClient, rollout_options
 from kairos_fleet.rollout.order import Mode, Order, key_of
-from kairos_fleet.rollout.summary import Status, Summary
+from kairos_fleet.rollout.summary import Status, Summary, exit_advice
 from kairos_fleet.text import format_age
 
 _OPEN = (Status.RUNNING, Status.PAUSED, Status.HALTED)
@@ -43,6 +43,8 @@ def status(kind: str | None, watch: bool, api: str | None, as_json: bool) -> Non
         return
     if summary.message:
         click.echo(summary.message)
+    if summary.status is Status.HALTED:
+        click.echo(f"To try again: kairos rollout resume {summary.kind}. {exit_advice(summary)}")
     rows = [(row["name"], row["step"], row["reason"]) for row in summary.machines]
     click.echo(format_columns(("MACHINE", "STEP", "REASON"), rows))
 
@@ -80,7 +82,9 @@ def resume(kind: str | None, skip: tuple[str, ...], wait: bool, api: str | None)
     has_failed = summary.status is Status.HALTED or any(row["step"] == "failed" for row in summary.machines)
     skipped = " ".join(dict.fromkeys((*order.skipped.split(), *(key_of(each.peer) for each in machines))))
     attempt = order.attempt + (has_failed or order.mode is Mode.ABORTED)
-    client.send(replace(order, mode=Mode.RUNNING, attempt=attempt, skipped=skipped), wait=wait)
+    client.amend(replace(order, mode=Mode.RUNNING, attempt=attempt, skipped=skipped), PRIORITY[Mode.RUNNING])
+    if wait:
+        client.follow(order)
 
 
 @group.command()
@@ -99,7 +103,7 @@ def _set_mode(client: RolloutClient, kind: str | None, mode: Mode) -> None:
         raise FleetError(f"no rollout is in progress; the last one, '{order.title}', is {summary.status}")
     if order.mode is Mode.ABORTED and mode is Mode.PAUSED:
         raise _aborted(order)
-    client.send(replace(order, mode=mode), wait=False)
+    client.amend(replace(order, mode=mode, has_completed=summary.has_completed), PRIORITY[mode])
     click.echo(f"The rollout '{order.title}' is {mode}. Machines that have begun their change still finish it.")
 
 

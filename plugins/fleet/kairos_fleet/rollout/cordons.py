@@ -7,7 +7,6 @@ administrator has cordoned stays cordoned.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from collections.abc import Sequence
 
 from kairos_core import Drainer, JobHost, PeerId
@@ -40,12 +39,19 @@ async def _drainer(host: JobHost) -> Drainer:
 
 
 def _node_names(host: JobHost, view: View, machines: Sequence[PeerId]) -> list[str]:
-    """Return the machines' node names. A name that two members report is refused, since one of them is lying."""
+    """Return the machines' node names. Names are self-reported, so a worker must not cause the drain of a master.
+
+    Other duplicates are drained. Otherwise any member could block the drain of another machine by reporting its name.
+    """
     entries = host.published("peers")
     reported = {peer: entries[peer].get("node") for peer in view.names if peer in entries}
     names = {peer: safe_name(name, peer).lower() for peer, name in reported.items() if safe_name(name, peer) == name}
-    counts = Counter(names.values())
+    of_masters = {names[peer] for peer in view.masters & names.keys()}
     for peer in machines:
-        if counts[names.get(peer, "")] != 1:
-            raise FleetError(f"cannot drain {view.name(peer)}: its node name is unknown, or another machine has it too")
-    return [names[peer] for peer in machines]
+        if peer not in names or (names[peer] in of_masters and peer not in view.masters):
+            problem = "the node name of a master" if peer in names else "no valid node name"
+            raise FleetError(
+                f"cannot drain {view.name(peer)}, because that machine reports {problem}. To continue without the "
+                f"machine: kairos rollout resume --skip {peer.short}"
+            )
+    return list(dict.fromkeys(names[peer] for peer in machines))

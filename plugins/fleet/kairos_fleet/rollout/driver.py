@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId
+from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, Severity
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.rollout import cordons, lock, rules
@@ -19,8 +19,8 @@ from kairos_fleet.rollout.kinds import Actions
 from kairos_fleet.rollout.order import Order, prefix, read_orders
 from kairos_fleet.rollout.rules import Need, Task, Work
 from kairos_fleet.rollout.state import TOPIC, Phase, State, Step, decode, encode
-from kairos_fleet.rollout.summary import Status, Summary, findings, summarize
-from kairos_fleet.rollout.view import View
+from kairos_fleet.rollout.summary import Status, Summary, findings, list_names, summarize
+from kairos_fleet.rollout.view import View, still_preparing
 from kairos_fleet.text import safe_name
 
 if TYPE_CHECKING:
@@ -34,6 +34,12 @@ logger = logging.getLogger(__name__)
 
 TURN_TIMEOUT = 2100.0
 """Seconds that workers may take for a turn, including a reboot and going back. Then the rollout halts."""
+
+PREPARE_TIMEOUT = 1800.0
+"""Seconds that a rollout waits until all machines are prepared. Then it halts; downloads continue meanwhile."""
+
+SAVE_RETRY = 5.0
+"""Seconds between two attempts to save the rollout state, for example while the disk is full."""
 
 DOWN_AFTER = 60.0
 """Seconds without a ready Kubernetes after which a master may take its turn although another master is down too."""
@@ -49,6 +55,8 @@ class Rollouts:
         self._host, self._blobs, self._backups, self.actions = host, blobs, backups, actions
         self._file = directory / "rollout.json"
         self._state: State | None = None
+        self._save_error = ""
+        self._save_retry: asyncio.TimerHandle | None = None
         self._tasks: dict[Task, asyncio.Task[Need | str]] = {}
         self._decoded: dict[PeerId, tuple[Mapping[str, Any], State | None]] = {}
         self._wake, self._local_lock = asyncio.Event(), asyncio.Lock()
@@ -60,7 +68,7 @@ class Rollouts:
         blobs.store.pins.append(lambda: actions.files(self.orders().values()))
 
     async def run(self) -> None:
-        """Carry out the operator's rollout orders until cancelled. Raises KairosError if the state cannot be saved."""
+        """Carry out the operator's rollout orders until cancelled."""
         if self._host.engine is None:  # such as a bridge
             return
         watchers = [asyncio.create_task(each) for each in (self._watch_changes(), self._watch_cordons())]
@@ -111,7 +119,9 @@ class Rollouts:
 
     def examine(self) -> Sequence[Finding]:
         """Return a finding for each rollout that needs the operator."""
-        return tuple(findings(self.summaries()))
+        remedy = "free space on that disk, or repair the disk. Until then, this machine takes no part in rollouts"
+        unsaved = [Finding("rollout", Severity.WRONG, self._save_error, remedy)] if self._save_error else []
+        return (*findings(self.summaries()), *unsaved)
 
     def facts(self) -> Mapping[str, str]:
         """Return the `kairos status` line that shows a rollout in progress."""
@@ -155,27 +165,41 @@ class Rollouts:
             state = lock.released(state)
         if view.wants_local_turn:
             view = replace(view, masters=view.masters - self.without_turns)
-        for task, running in list(self._tasks.items()):
+        finished = []
+        for task, running in self._tasks.items():
             if running.done() and task in rules.tasks_of(view, state):
-                del self._tasks[task]
+                finished.append(task)
                 result = f"the step {task.work} was interrupted" if running.cancelled() else running.result()
                 state = rules.finish(state, task, *(("", result) if isinstance(result, Need) else (result,)))
         while (decided := rules.decide(view, state)) != state:
             state = decided
-        if state != saved:
-            try:
-                await asyncio.to_thread(self._save, state)
-            except FleetError as error:
-                self._host.publish(TOPIC, encode(_unsaved(saved, state, str(error))))
-                raise
+        if state != saved or self._save_error:
+            await self._try_to_save(state)
+        if self._save_error:  # the results of finished tasks are kept for the next attempt
+            state, finished = rules.unsaved(view, saved, state, self._save_error), []
+        for task in finished:
+            del self._tasks[task]
         is_lost = view.me in view.names and view.me not in view.states
         if (state != self._state or is_lost) and (state != State() or view.me in view.states):
             self._host.publish(TOPIC, encode(state))
         self._state = state
         self._host.announce_maintenance(state.turn is not None and view.me in state.turn.machines)
-        if _is_local(state):
+        if _is_local(state) and not self._save_error:
             request.set()
         await self._run_tasks(view, state)
+
+    async def _try_to_save(self, state: State) -> None:
+        """Save the rollout state. If that fails, set `_save_error` and schedule another attempt."""
+        if self._save_retry is not None:
+            self._save_retry.cancel()
+        try:
+            await asyncio.to_thread(self._save, state)
+            self._save_error = ""
+        except FleetError as error:
+            if str(error) != self._save_error:
+                logger.warning("rollouts cannot continue on this machine: %s", error)
+            self._save_error = str(error)
+            self._save_retry = asyncio.get_running_loop().call_later(SAVE_RETRY, self._wake.set)
 
     async def _observe_engine(self) -> None:
         state, engine = self._host.engine_state, self._host.engine
@@ -219,6 +243,15 @@ class Rollouts:
         elif task.work is Work.WAIT:
             await asyncio.sleep(TURN_TIMEOUT)
             raise FleetError(f"{', '.join(map(view.name, task.machines))}: no result after {TURN_TIMEOUT / 60:.0f} min")
+        elif task.work is Work.WAIT_FOR_PREPARATION:
+            assert order is not None
+            await asyncio.sleep(PREPARE_TIMEOUT)
+            view = self.view()
+            if late := still_preparing(view, view.orders.get(task.kind, order)):
+                raise FleetError(
+                    f"{list_names(view, late)}: not prepared after {PREPARE_TIMEOUT / 60:.0f} min. "
+                    f"See: kairos logs {view.name(late[0])}"
+                )
         else:
             assert order is not None
             action = self.actions.of(order.kind)
@@ -277,13 +310,3 @@ class Rollouts:
 
 def _is_local(state: State) -> bool:
     return state.turn is not None and state.turn.phase is Phase.LOCAL
-
-
-def _unsaved(saved: State, wanted: State, error: str) -> State:
-    """Return what to publish after a failed save: the saved state, with a failure for each order in preparation."""
-    failed = {
-        kind: replace(each, step=Step.FAILED, reason=error)
-        for kind, each in wanted.progress.items()
-        if each != saved.progress.get(kind) and each.step in (Step.PREPARING, Step.PREPARED, Step.FAILED)
-    }
-    return replace(saved, progress={**saved.progress, **failed})

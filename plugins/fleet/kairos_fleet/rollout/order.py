@@ -42,7 +42,7 @@ class Order:
     Each of the `batches` has the keys of machines that take a turn together, separated by spaces. With `is_lasting`,
     the order also applies to machines that join later. With `masters_first`, no worker changes before all masters have.
     `attempt` increases when the operator resumes a halted rollout. `source` is the peer ID of the first member that has
-    the order's files.
+    the order's files. `has_completed` records that the rollout was complete when the operator paused or aborted it.
     """
 
     kind: str
@@ -59,6 +59,8 @@ class Order:
     is_lasting: bool = False
     masters_first: bool = False
     needs_backup: bool = False
+    canary: bool = False
+    has_completed: bool = False
 
     @cached_property
     def positions(self) -> Mapping[str, int]:

@@ -13,7 +13,7 @@ from kairos_core import PeerId
 from kairos_fleet.rollout import lock
 from kairos_fleet.rollout.order import Mode, Order
 from kairos_fleet.rollout.state import MAX_REASON, Phase, Progress, State, Step, Turn
-from kairos_fleet.rollout.view import View, failure_among, halt_reason, next_machines
+from kairos_fleet.rollout.view import View, failure_among, halt_reason, next_machines, remaining, still_preparing
 
 
 class Work(StrEnum):
@@ -25,6 +25,7 @@ class Work(StrEnum):
     BACKUP = "backup"
     CORDON = "cordon"  # drain these machines, and uncordon all others that a rollout has cordoned
     WAIT = "wait"  # for these machines; fails after a timeout
+    WAIT_FOR_PREPARATION = "wait for preparation"  # of all machines; fails after a timeout
 
 
 class Need(StrEnum):
@@ -67,6 +68,10 @@ def tasks_of(view: View, state: State) -> frozenset[Task]:
         is_wanted = kind in view.orders and view.orders[kind].mode is not Mode.ABORTED
         if work is not None and (work is not Work.PREPARE or is_wanted):
             tasks.add(Task(work, kind, progress.id, progress.attempt))
+    if view.me == min(view.masters, default=None):
+        view = replace(view, states={**view.states, view.me: state})
+        late = (order for order in view.orders.values() if still_preparing(view, order) and _is_running(view, order))
+        tasks |= {Task(Work.WAIT_FOR_PREPARATION, order.kind, order.id, order.attempt) for order in late}
     if turn := state.turn:
         others = tuple(peer for peer in turn.machines if peer != view.me)
         choices = {
@@ -92,6 +97,8 @@ def finish(state: State, task: Task, error: str = "", need: Need = Need.NOTHING)
         return replace(
             state, progress={**state.progress, task.kind: progress}, active=None if is_over else state.active
         )
+    if task.work is Work.WAIT_FOR_PREPARATION:
+        return _halted(state, Turn(Phase.CHECK, task.kind, task.id, task.attempt), error)
     turn = state.turn
     assert turn is not None
     if turn.phase is Phase.UNCORDON:  # after an error, `View.has_cordons` causes another try
@@ -101,6 +108,23 @@ def finish(state: State, task: Task, error: str = "", need: Need = Need.NOTHING)
     if turn.phase is Phase.BACKUP:
         return replace(state, backup_for=turn.id, turn=replace(turn, phase=_phase_after_backup(turn)))
     return replace(state, turn=replace(turn, phase=Phase.CHECK))
+
+
+def unsaved(view: View, before: State, wanted: State, error: str) -> State:
+    """Return the state to continue with if `wanted` cannot be saved: `before`, with failures that halt the rollouts.
+
+    A change that has begun is not marked as failed. A master halts all rollouts, because every turn needs its lock.
+    """
+    failed = {
+        kind: replace(each, step=Step.FAILED, reason=error[:MAX_REASON])
+        for kind, each in wanted.progress.items()
+        if each != before.progress.get(kind) and not (before.active and before.active.kind == kind)
+    }
+    state = replace(before, progress={**before.progress, **failed}, is_ready=wanted.is_ready)
+    for order in view.orders.values() if view.me in view.masters else ():
+        if _is_running(view, order) and remaining(view, order):
+            state = _halted(state, order, f"{view.name(view.me)}: {error}")
+    return state
 
 
 def _after(progress: Progress, work: Work, error: str, need: Need) -> Progress:

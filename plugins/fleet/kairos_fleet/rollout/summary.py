@@ -27,7 +27,10 @@ class Status(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Summary:
-    """A rollout as the API shows it. `machines` has the `name`, `step` and `reason` of each machine, in sequence."""
+    """A rollout as the API shows it. `machines` has the `name`, `step` and `reason` of each machine, in sequence.
+
+    `has_completed` stays True if the operator aborts a complete rollout. `can_undo` is True if an undo is possible.
+    """
 
     kind: str
     id: str
@@ -37,6 +40,15 @@ class Summary:
     status: Status
     message: str
     machines: list[dict[str, str]]
+    has_completed: bool = False
+    can_undo: bool = False
+
+
+def exit_advice(summary: Summary) -> str:
+    """Return the command that ends a halted rollout. Only an undo gives all machines the same state again."""
+    if summary.can_undo:
+        return f"To undo the change: kairos rollout undo {summary.kind}"
+    return f"To give up: kairos rollout abort {summary.kind}"
 
 
 def summarize(view: View, order: Order) -> Summary:
@@ -46,6 +58,7 @@ def summarize(view: View, order: Order) -> Summary:
     late = sorted(peer for peer in view.names if order.applies_to(peer) and view.progress(peer, order))
     rows = [_row(view, order, peer, turn) for peer in dict.fromkeys((*view.planned(order), *late))]
     status, message = _status(view, order, turn)
+    is_done = turn is None and all(view.step(peer, order) is Step.DONE for peer in view.planned(order))
     return Summary(
         kind=order.kind,
         id=order.id,
@@ -55,6 +68,8 @@ def summarize(view: View, order: Order) -> Summary:
         status=status,
         message=message,
         machines=rows,
+        has_completed=order.has_completed or status is Status.COMPLETE or (status is Status.ABORTED and is_done),
+        can_undo=order.previous not in (None, order.target),
     )
 
 
@@ -64,7 +79,7 @@ def findings(summaries: Sequence[Summary]) -> Iterator[Finding]:
         failed = [row for row in each.machines if row["step"] == Step.FAILED]
         resume = f"fix the cause, then run: kairos rollout resume {each.kind}"
         if each.status is Status.HALTED:
-            advice = f"{resume}. To give up: kairos rollout abort {each.kind}"
+            advice = f"{resume}. {exit_advice(each)}"
             yield Finding("rollout", Severity.WRONG, f"the rollout '{each.title}' has halted: {each.message}", advice)
         elif failed and each.status is not Status.ABORTED:
             message = f"{failed[0]['name']} did not follow the rollout '{each.title}': {failed[0]['reason']}"
@@ -85,7 +100,7 @@ def _status(view: View, order: Order, turn: Turn | None) -> tuple[Status, str]:
     if turn is not None:  # a turn always ends first, whatever else has happened
         away = (view.masters & view.states.keys()) - view.alive - set(turn.machines)
         is_stalled = any(view.states[peer].turn is turn for peer in away)
-        activity = _ACTIVITY[turn.phase].format(_names(view, turn.machines))
+        activity = _ACTIVITY[turn.phase].format(list_names(view, turn.machines))
         return Status.RUNNING, _obstacle(view, order) if is_stalled else activity
     if order.mode is Mode.ABORTED:
         return Status.ABORTED, "no further machine will change"
@@ -93,7 +108,7 @@ def _status(view: View, order: Order, turn: Turn | None) -> tuple[Status, str]:
         return Status.HALTED, reason
     if not remaining(view, order):
         offline = [peer for peer in view.planned(order) if view.step(peer, order) is not Step.DONE]
-        return Status.COMPLETE, f"offline, and so not changed yet: {_names(view, offline)}" if offline else ""
+        return Status.COMPLETE, f"offline, and so not changed yet: {list_names(view, offline)}" if offline else ""
     if order.mode is Mode.PAUSED:
         return Status.PAUSED, "continue with: kairos rollout resume"
     return Status.RUNNING, _obstacle(view, order)
@@ -111,13 +126,16 @@ _ACTIVITY = {
 
 def _obstacle(view: View, order: Order) -> str:
     if offline := sorted(view.masters - view.alive):
-        return f"waiting for a master that is offline: {_names(view, offline)}"
+        return f"waiting for a master that is offline: {list_names(view, offline)}"
     if waiting := unprepared(view, order):
-        return f"preparing {_names(view, waiting)}"
+        return f"preparing {list_names(view, waiting)}"
     unready = [peer for peer in sorted(view.masters) if peer not in view.states or not view.states[peer].is_ready]
-    return f"waiting until Kubernetes is ready on {_names(view, unready)}" if unready else "waiting for the next turn"
+    return (
+        f"waiting until Kubernetes is ready on {list_names(view, unready)}" if unready else "waiting for the next turn"
+    )
 
 
-def _names(view: View, peers: Sequence[PeerId]) -> str:
+def list_names(view: View, peers: Sequence[PeerId]) -> str:
+    """Return the names of the first few machines, and the number of the others."""
     more = f" and {len(peers) - SHOWN} more" if len(peers) > SHOWN else ""
     return ", ".join(map(view.name, peers[:SHOWN])) + more

@@ -88,6 +88,12 @@ def unprepared(view: View, order: Order) -> list[PeerId]:
     return [peer for peer in remaining(view, order) if view.step(peer, order) is not Step.PREPARED]
 
 
+def still_preparing(view: View, order: Order) -> list[PeerId]:
+    """Return the online machines that delay a rollout because they have not reported a result of their preparation."""
+    online = (peer for peer in remaining(view, order) if peer in view.alive)
+    return [peer for peer in online if view.step(peer, order) in (None, Step.PREPARING)]
+
+
 def next_machines(view: View, order: Order) -> tuple[PeerId, ...]:
     """Return the machines that a rollout changes next: one master, one machine that is catching up, or some workers."""
     machines = remaining(view, order)
