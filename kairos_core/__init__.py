@@ -18,6 +18,7 @@ _EXPORTS = {
     "api.route": "Call Refusal Route json_response read_body",
     "api.schema": "machine_document",
     "api.server": "serve_http",
+    "api.sessions": "sudo_or_own_uid",
     "api.sse": "EventStream encode_event",
     "cli.bridge": "joining_options",
     "cli.operator_key": "read_operator_keys",
@@ -59,6 +60,7 @@ _EXPORTS = {
         "MAX_DATAGRAM MAX_MESSAGE Discovery DiscoveryHost Engine EngineService LedgerStore Network NetworkHost "
         "PeerLink RendezvousNames StoreBatch Stream Transport TransportHost"
     ),
+    "interfaces.action": "ActionParameter DashboardAction",
     "interfaces.certificates": "Certificate Certificates",
     "interfaces.datastore": "Datastore Snapshot",
     "interfaces.drainer": "Drainer",

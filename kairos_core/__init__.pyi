@@ -13,6 +13,7 @@ from kairos_core.api.route import json_response as json_response
 from kairos_core.api.route import read_body as read_body
 from kairos_core.api.schema import machine_document as machine_document
 from kairos_core.api.server import serve_http as serve_http
+from kairos_core.api.sessions import sudo_or_own_uid as sudo_or_own_uid
 from kairos_core.api.sse import EventStream as EventStream
 from kairos_core.api.sse import encode_event as encode_event
 from kairos_core.cli.bridge import joining_options as joining_options
@@ -97,6 +98,8 @@ from kairos_core.interfaces import StoreBatch as StoreBatch
 from kairos_core.interfaces import Stream as Stream
 from kairos_core.interfaces import Transport as Transport
 from kairos_core.interfaces import TransportHost as TransportHost
+from kairos_core.interfaces.action import ActionParameter as ActionParameter
+from kairos_core.interfaces.action import DashboardAction as DashboardAction
 from kairos_core.interfaces.certificates import Certificate as Certificate
 from kairos_core.interfaces.certificates import Certificates as Certificates
 from kairos_core.interfaces.datastore import Datastore as Datastore

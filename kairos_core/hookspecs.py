@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
 
     from kairos_core.interfaces import Discovery, Engine, LedgerStore, Network, Transport
+    from kairos_core.interfaces.action import DashboardAction
     from kairos_core.interfaces.job import Job
     from kairos_core.interfaces.peer_service import PeerService
     from kairos_core.settings import Settings
@@ -126,3 +127,8 @@ def register_routes(register: Register[Sequence[Any]]) -> None:
 @hookspec
 def register_commands(register: Register[click.Command]) -> None:
     """Register subcommands of `kairos` (or `cluster.NAME`); the factory returns the click command."""
+
+
+@hookspec
+def register_actions(register: Register[Sequence[DashboardAction]]) -> None:
+    """Register commands that the dashboard of `kairos bridge` may run. The factory returns `DashboardAction`s."""

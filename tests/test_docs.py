@@ -313,7 +313,7 @@ def test_every_method_of_the_interfaces_is_in_the_reference(name: str) -> None:
 
 def test_the_reference_names_the_conformance_check_of_every_plugin_kind() -> None:
     checks = rows(DOCS / "reference" / "plugins.md")
-    for kind in set(Kind) - {Kind.COMMANDS, Kind.ROUTES}:  # these have no conformance check
+    for kind in set(Kind) - {Kind.COMMANDS, Kind.ROUTES, Kind.ACTIONS}:  # these have no conformance check
         module, _, function = checks[kind.value][0].strip("`").rpartition(".")
         assert callable(getattr(import_module(module), function))
 

@@ -27,6 +27,7 @@ BUILT_IN = {
     Kind.PEER_SERVICE: "forward",
     Kind.ROUTES: "dashboard",
     Kind.COMMANDS: "vpn",
+    Kind.ACTIONS: "dashboard",
 }
 
 

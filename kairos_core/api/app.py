@@ -16,7 +16,7 @@ from starlette.responses import Response
 from starlette.routing import Route as StarletteRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from kairos_core.api import members, node_removal, signed_orders, v1
+from kairos_core.api import members, node_removal, sign_in, signed_orders, v1
 from kairos_core.api.auth import MAX_REQUEST_BODY, Authenticator, AuthMiddleware, is_local, is_remote
 from kairos_core.api.concurrency import ConcurrencyLimit
 from kairos_core.api.openapi import openapi_operation
@@ -41,6 +41,7 @@ OPERATIONS: tuple[Route, ...] = (
     *signed_orders.OPERATIONS,
     *members.OPERATIONS,
     *node_removal.OPERATIONS,
+    *sign_in.OPERATIONS,
     _METRICS,
 )
 """The routes of the core, except openapi.json."""
@@ -129,7 +130,8 @@ class _Endpoint:
 
     async def _answer(self, request: Request) -> ASGIApp:
         operation = self._methods["GET" if request.method == "HEAD" else request.method]
-        if not is_local(request.scope):
+        caller = sign_in.identify(self._guard.sessions, request, operation)
+        if not caller.is_local and caller.grant is None:
             self._guard.check_token(operation, request.headers)
         call = Call(
             self._control,
@@ -138,6 +140,7 @@ class _Endpoint:
             await _read(request, operation.max_body or MAX_REQUEST_BODY) if operation.takes_body else b"",
             self._stopping,
             is_remote=is_remote(request),
+            caller=caller,
         )
         return await operation.handler(call)
 

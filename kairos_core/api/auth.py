@@ -24,6 +24,7 @@ from starlette.requests import Request
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from kairos_core.api.route import Refusal, Route, error_response
+from kairos_core.api.sessions import Sessions
 from kairos_core.model import Address
 
 MAX_REQUEST_BODY = 64 * 1024
@@ -45,6 +46,7 @@ class Authenticator:
     hosts: frozenset[str] = LOCAL_NAMES
     open_reads: bool = True  # False when listening beyond loopback
     any_address: bool = False  # True when listening on all addresses
+    sessions: Sessions = field(default_factory=Sessions, kw_only=True, repr=False, compare=False)
 
     def check_origin(self, headers: Headers, *, is_visit: bool = False) -> None:
         """Refuse requests from web pages of other sites. Raises Refusal (403).

@@ -14,6 +14,7 @@ from starlette.responses import Response
 from starlette.types import ASGIApp
 
 from kairos_core.api.json_codec import format_json, parse_json
+from kairos_core.api.sessions import Caller
 from kairos_core.control.interface import Control
 
 
@@ -40,6 +41,12 @@ class Call:
     body: bytes
     stopping: asyncio.Event  # set when the server stops, so that streams end
     is_remote: bool = field(default=False, kw_only=True)  # the client may be on another machine
+    caller: Caller | None = field(default=None, kw_only=True, repr=False)
+
+    @property
+    def is_signed_in(self) -> bool:
+        """Whether the client is a browser on this machine that has signed in with `kairos dashboard`."""
+        return bool(self.caller and self.caller.grant and self.caller.grant.is_session)
 
 
 Handler = Callable[[Call], Awaitable[ASGIApp]]

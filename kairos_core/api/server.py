@@ -10,7 +10,7 @@ import os
 import socket
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import uvicorn
@@ -21,6 +21,7 @@ from kairos_core.api.auth import MAX_HEAD, make_guard
 from kairos_core.api.connection import Connection
 from kairos_core.api.listener import inherited_listener, remove_socket, tcp_listener, unix_listener
 from kairos_core.api.route import Route
+from kairos_core.api.sessions import Sessions
 from kairos_core.control.interface import Control
 from kairos_core.errors import ControlError
 
@@ -49,6 +50,7 @@ class Served:
 
     endpoints: tuple[str, ...]
     port: int | None
+    sessions: Sessions = field(default_factory=Sessions, kw_only=True, repr=False, compare=False)
 
 
 @asynccontextmanager
@@ -62,11 +64,12 @@ async def serving(control: Control, listen: Listen, table: Sequence[Route] | Non
         tcp = next((sock for sock in sockets if sock.family != socket.AF_UNIX), None)
         guard = make_guard(listen.token_file, tcp.getsockname()[0] if tcp else None, listen.names)
         if tcp:
+            guard.sessions.listener = tcp.getsockname()[:2]
             _write_token(listen.token_file, guard.token)
             stack.callback(listen.token_file.unlink, missing_ok=True)
         stopping = asyncio.Event()
         async with _running(build_app(control, guard, stopping, table), sockets, stopping):
-            yield Served(tuple(map(_endpoint, sockets)), tcp.getsockname()[1] if tcp else None)
+            yield Served(tuple(map(_endpoint, sockets)), tcp.getsockname()[1] if tcp else None, sessions=guard.sessions)
 
 
 @asynccontextmanager

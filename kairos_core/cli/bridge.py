@@ -6,6 +6,7 @@ import json
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -106,6 +107,8 @@ def bridge(run_dir: Path | None, api: str, lease_dir: Path | None, **given: Any)
     elif needs_root(config):
         click.echo(_WITHOUT_ROOT, err=True)
         config = unprivileged(config)
+    if not (given["token"] or given["network_id"]):  # otherwise the files may describe another cluster
+        config = replace(config, paths=tuple(str(path.absolute()) for path in given["paths"]))
     with ExitStack() as stack:
         # By default each run gets a new identity, so that two laptops never share one. It is kept in memory (/run), so
         # that not even a power cut leaves a key on the disk.

@@ -41,8 +41,11 @@ admin. Only a new CA or a new cluster removes that access: kairos cluster new-ge
 @click.option("--without", multiple=True, metavar="NODE", help="Also withhold the new secret from this machine.")
 @click.option("--force", is_flag=True, help="Revoke the machine even if it is a master.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
 @api_option
-def revoke(node: str, without: tuple[str, ...], force: bool, yes: bool, api: str | None) -> None:
+def revoke(  # noqa: PLR0913 - one for each option
+    node: str, without: tuple[str, ...], force: bool, yes: bool, api: str | None, *, dry_run: bool = False
+) -> None:
     """Permanently ban a stolen or lost machine.
 
     NODE is a machine name, a peer id, or the last eight characters of a peer id. All other machines reject it and get a
@@ -54,6 +57,8 @@ def revoke(node: str, without: tuple[str, ...], force: bool, yes: bool, api: str
     left_out = {PeerId.parse(each["peer"]) for each in (subject, *(_find(signer, name) for name in without))}
     plan = _plan(signer, left_out)
     click.echo("\n".join(_announcement(subject, plan)))
+    if dry_run:
+        return
     if not yes and not click.confirm("Revoke it? Say no if a machine above is not yours", default=False, err=True):
         raise ControlError("nothing was changed. To also exclude an unknown machine, add: --without NODE")
     signer.send(signer.sign(REVOKE, subject["peer"], _body(signer, subject)))

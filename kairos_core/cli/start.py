@@ -104,6 +104,7 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
     from kairos_core.agent.agent import Node
     from kairos_core.api.app import route_table
     from kairos_core.api.server import Listen, serving
+    from kairos_core.api.sessions import sudo_or_own_uid
     from kairos_core.control.agent_control import AgentControl
     from kairos_core.install.this_agent import RESTART_SIGNAL, run_command_again
     from kairos_core.registry.registry import load_plugins
@@ -137,7 +138,8 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
         async with serving(AgentControl(running), listen, routes) as served, asyncio.TaskGroup() as tasks:
             failover = tasks.create_task(running.failover.run())  # not part of `Node.run`: `kairos forward` needs none
             if any(route.path == "/" for route in routes):
-                _print_dashboard_link(served.endpoints[-1], listen.token_file)
+                code = served.sessions.new_code(sudo_or_own_uid()) if kind == "operator" else ""
+                _print_dashboard_link(served.endpoints[-1], listen.token_file, code)
             logging.getLogger("kairos").info("%s is running with the peer id %s", kind, running.driver.me)
             notifier.ready(f"the {'agent' if kind == 'node' else 'bridge'} is running; see: kairos status")
             await stop.wait()
@@ -169,10 +171,11 @@ def operator_keys(config: Config) -> list[Identity]:
     return [key for key in read_keys().values() if key.peer_id == operator] if operator else []
 
 
-def _print_dashboard_link(endpoint: str, token_file: Path) -> None:
+def _print_dashboard_link(endpoint: str, token_file: Path, code: str = "") -> None:
     """Print the dashboard's link if the API listens on TCP. Print only to a terminal: the link has the API token."""
     if endpoint.startswith("http") and sys.stderr.isatty():
-        print(f"Open {endpoint}/#token={token_file.read_text().strip()}", file=sys.stderr)
+        sign_in = f"&code={code}" if code else ""
+        print(f"Open {endpoint}/#token={token_file.read_text().strip()}{sign_in}", file=sys.stderr)
 
 
 def _wait_for_rejoin(state: Path, notifier: Notifier) -> None:

@@ -145,11 +145,15 @@ def _recovery_message(view: View, rules: Rules) -> str:
     )
 
 
+def needed_to_start(view: View, rules: Rules) -> int:
+    """Return the number of nodes that must be online before an election starts."""
+    # minimum_nodes applies only to the first start: a new generation usually follows the loss of a machine.
+    return max(rules.quorum, rules.nodes_to_start if view.generation == 1 else 1)
+
+
 def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Election:
     """Open a Paxos round or propose a value, if this node is the preferred choice for first master."""
-    # minimum_nodes applies only to the first start: a new generation usually follows the loss of a machine.
-    least = rules.nodes_to_start if view.generation == 1 else 1
-    here, needed = len(election.candidacy.seen), max(rules.quorum, least)
+    here, needed = len(election.candidacy.seen), needed_to_start(view, rules)
     if here < needed:
         phase = "discovering" if here <= 1 else "deciding"
         return replace(election, phase=phase, message=f"{here} of {needed} nodes are here; waiting for the others")

@@ -14,7 +14,7 @@ from kairos_core.agent.traffic import Traffic, TunnelMeter, total
 from kairos_core.cluster import leave_requests, roles
 from kairos_core.cluster.api_servers import ranked_servers
 from kairos_core.cluster.continuation import Change
-from kairos_core.cluster.election import guarantee
+from kairos_core.cluster.election import guarantee, needed_to_start
 from kairos_core.cluster.fencing import DISPUTED, is_disputed
 from kairos_core.cluster.node_name import kubernetes_name
 from kairos_core.cluster.role_authorization import may_set
@@ -35,11 +35,12 @@ from kairos_core.health.peer_paths import examine_paths
 from kairos_core.health.summary import Situation, judge
 from kairos_core.host.lan_addresses import is_linked
 from kairos_core.interfaces import Discovery, Network, Stream
-from kairos_core.interfaces.job import Job, Metric
+from kairos_core.interfaces.job import Job, JobHost, Metric
 from kairos_core.kubernetes.kubeconfig import rewrite_kubeconfig, server_address
 from kairos_core.ledger.buckets import CARRIED, PEERS, ROLES, Policy, policy_of
 from kairos_core.ledger.entry import Entry
 from kairos_core.model import API_PORT, Finding, PeerId, Role, Severity
+from kairos_core.registry.providers import Kind
 from kairos_core.runtime.admin_requests import NEEDS_ORDER, request_adoption, request_generation, request_leave
 from kairos_core.runtime.connectivity import read_reaches
 from kairos_core.runtime.master_reports import read_master_reports
@@ -47,6 +48,7 @@ from kairos_core.runtime.order_preview import OrderPreview
 from kairos_core.runtime.remote_leave import describe_removal
 
 if TYPE_CHECKING:
+    from kairos_core.interfaces.action import DashboardAction
     from kairos_core.trust.signed_orders import OrderBook
 
 logger = logging.getLogger(__name__)
@@ -89,6 +91,7 @@ class AgentControl(Control):
             verdict=self._pending_approval or self._named(judge(facts.situation, self._findings(facts, of_machines))),
             network_hash=self._driver.ledger.network.hex(),
             quorum=self._reconciler.spec.rules.quorum,
+            needed=needed_to_start(view, self._reconciler.spec.rules),
             expected=self._reconciler.spec.rules.expected or 0,
             nat=next((finding.message for finding in self._of_discoveries() if finding.check == _NAT), ""),
             facts={label: text for each in self._ask_jobs(lambda job: job.facts()) for label, text in each.items()},
@@ -141,6 +144,13 @@ class AgentControl(Control):
 
     def _named(self, finding: Finding) -> Finding:
         return replace(finding, message=self.insert_names(finding.message), remedy=self.insert_names(finding.remedy))
+
+    def job_host(self) -> JobHost:
+        return self._node.job_host
+
+    def dashboard_actions(self) -> Sequence[DashboardAction]:
+        offers = self._node.plugins.offers(Kind.ACTIONS).values() if self._node.kind == "operator" else ()
+        return [action for offer in offers for action in offer.create(self._node.config.settings)]
 
     def metrics(self) -> Sequence[Metric]:
         return [metric for each in self._ask_jobs(lambda job: job.metrics()) for metric in each]

@@ -13,12 +13,13 @@ from kairos_core.health.connectivity import Connectivity
 from kairos_core.health.events import Event
 from kairos_core.health.summary import MachineState
 from kairos_core.interfaces import Stream
-from kairos_core.interfaces.job import Job, Metric
+from kairos_core.interfaces.job import Job, JobHost, Metric
 from kairos_core.ledger import buckets
 from kairos_core.model import Finding, PeerId, Role, Severity
 
 if TYPE_CHECKING:
     from kairos_core.cluster.continuation import Change
+    from kairos_core.interfaces.action import DashboardAction
     from kairos_core.runtime.order_preview import OrderPreview
     from kairos_core.trust.signed_orders import OrderBook
 
@@ -83,6 +84,7 @@ class NodeStatus:
     nat: str = ""  # one sentence: how peers in other networks reach this node; empty if unknown
     network_hash: str = field(default="", kw_only=True)  # public, in hexadecimal: equal on all members of one network
     facts: Mapping[str, str] = field(default_factory=dict, kw_only=True)  # the lines of `Job.facts`, by label
+    needed: int = field(default=0, kw_only=True)  # machines that must be online before the election starts
 
 
 class Control(ABC):
@@ -178,6 +180,14 @@ class Control(ABC):
     def insert_names(self, text: str) -> str:
         """Replace each short peer id in a message with the machine's name, if the name is known and unique."""
         return text
+
+    def job_host(self) -> JobHost | None:
+        """Return the access to the node that its jobs have, or None if this node cannot run jobs."""
+        return None
+
+    def dashboard_actions(self) -> Sequence[DashboardAction]:
+        """Return the commands that plugins let the dashboard run. An agent has none. Raises PluginError."""
+        return ()
 
     def metrics(self) -> Sequence[Metric]:
         """Return the gauges of this node's jobs."""

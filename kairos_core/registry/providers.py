@@ -42,6 +42,7 @@ class Kind(StrEnum):
     PEER_SERVICE = "peer_service"
     ROUTES = "routes"
     COMMANDS = "commands"
+    ACTIONS = "actions"
 
     @property
     def hook(self) -> str:
@@ -50,13 +51,14 @@ class Kind(StrEnum):
     @property
     def noun(self) -> str:
         """The word that messages use for a provider of this kind."""
-        return {"commands": "command", "routes": "route list"}.get(self.value, self.value.replace("_", " "))
+        nouns = {"commands": "command", "routes": "route list", "actions": "action list"}
+        return nouns.get(self.value, self.value.replace("_", " "))
 
     @property
     def setting(self) -> str:
         """The setting that controls which providers of this kind a node uses."""
         keys = {"ledger_store": "store", "network": "networks", "job": "jobs"}
-        keys |= {"peer_service": "disabled", "routes": "disabled"}
+        keys |= {"peer_service": "disabled", "routes": "disabled", "actions": "disabled"}
         return "p2p.plugins." + keys.get(self.value, self.value)
 
 
@@ -70,6 +72,7 @@ _TYPES: Mapping[Kind, type] = {
     Kind.PEER_SERVICE: PeerService,
     Kind.ROUTES: Sequence,
     Kind.COMMANDS: click.Command,
+    Kind.ACTIONS: Sequence,
 }
 
 _FEATURES: Mapping[Kind, tuple[Feature, ...]] = {

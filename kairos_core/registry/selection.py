@@ -23,7 +23,7 @@ def selected_names(kind: Kind, config: Config, p2p: P2P, plugins: PluginRegistry
         return _networks(config, p2p, plugins)
     if kind is Kind.JOB:
         return tuple(offer.name for offer in plugins.select(kind, p2p.plugins.jobs))
-    if kind in (Kind.PEER_SERVICE, Kind.ROUTES, Kind.COMMANDS):
+    if kind in (Kind.PEER_SERVICE, Kind.ROUTES, Kind.COMMANDS, Kind.ACTIONS):
         return tuple(plugins.offers(kind))
     named = {
         Kind.TRANSPORT: p2p.plugins.transport,

@@ -103,13 +103,15 @@ def _machine(node: MachineStatus, names: Mapping[str, int], member: Mapping[str,
 def _counts(status: NodeStatus, nodes: Sequence[MachineStatus], tunnels: Sequence[Document]) -> Document:
     nodes = [node for node in nodes if node.state != "removed"]
     states, ways = Counter(str(node.state) for node in nodes), Counter(tunnel["way"] for tunnel in tunnels)
-    machines = len(nodes) if status.cluster_id else max(len(nodes), status.expected, status.quorum)
+    needed = max(status.needed, status.quorum)
+    machines = len(nodes) if status.cluster_id else max(len(nodes), needed)
     return {
         "machines": machines,
         "here": sum(node.alive for node in nodes),
         "silent": states["silent"],
         "votes": sum(node.has_voted for node in nodes),
         "quorum": status.quorum,
+        "needed": needed,
         "tunnels": len(tunnels),
         "tunnels_up": len(tunnels) - ways["waiting"],
         "relayed": ways["relayed"],

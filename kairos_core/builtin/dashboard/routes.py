@@ -1,4 +1,4 @@
-"""The dashboard's HTTP routes: its event stream, and its static files, which use the API like any other client.
+"""The dashboard's HTTP routes: its event stream, its actions, and its static files.
 
 The files contain no data and no secret, so they need no token. The data comes from untrusted machines: the scripts
 treat all of it as text, and the content security policy blocks any other script or resource.
@@ -16,6 +16,8 @@ from kairos_core import Call, EventStream, Route
 
 _FILES = Path(__file__).with_name("web")
 _TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
+_EVENTS = "text/event-stream"
+_Document = dict[str, Any]
 
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src data:; connect-src 'self'; base-uri 'none'; "
@@ -24,10 +26,12 @@ POLICY = (
 
 
 def page_routes() -> list[Route]:
-    """Return the route of the event stream, and a route for each file."""
+    """Return the routes of the event stream and the actions, and a route for each file."""
     files = {"/" if file.name == "index.html" else f"/{file.name}": file for file in sorted(_FILES.iterdir())}
     return [
-        Route("GET", "/api/v1/overview", _overview, "The dashboard's data", dict[str, Any], media="text/event-stream"),
+        Route("GET", "/api/v1/overview", _overview, "The dashboard's data", _Document, media=_EVENTS),
+        Route("GET", "/api/v1/actions", _list_actions, "The commands that the dashboard can run", _Document),
+        Route("POST", "/api/v1/actions/{name}", _run_action, "Run a command", _Document, _Document, media=_EVENTS),
         *(
             Route("GET", path, partial(_send_file, file), file.name, is_static=True)
             for path, file in files.items()
@@ -40,6 +44,18 @@ async def _overview(call: Call) -> EventStream:
     from kairos_core.builtin.dashboard.overview_feed import overview_events  # noqa: PLC0415 - unused on most agents
 
     return EventStream(overview_events(call.control), call.stopping)
+
+
+async def _list_actions(call: Call) -> Response:
+    from kairos_core.builtin.dashboard.actions import list_actions  # noqa: PLC0415 - unused on most agents
+
+    return await list_actions(call)
+
+
+async def _run_action(call: Call) -> EventStream:
+    from kairos_core.builtin.dashboard.actions import run_action  # noqa: PLC0415 - unused on most agents
+
+    return await run_action(call)
 
 
 async def _send_file(file: Path, _call: Call) -> Response:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from importlib import import_module
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from kairos_core import Register, hookimpl
 
@@ -15,3 +16,8 @@ if TYPE_CHECKING:
 def register_commands(register: Register[click.Command]) -> None:
     register("deploy", lambda: import_module("kairos_deploy.deploy_command").deploy)
     register("init", lambda: import_module("kairos_deploy.init_command").init)
+
+
+@hookimpl
+def register_actions(register: Register[Sequence[Any]]) -> None:
+    register("deploy", lambda: import_module("kairos_deploy.dashboard_actions").ACTIONS)

@@ -201,13 +201,10 @@ class Bridge:
         return found == ("operator", summary.network, summary.network_id)
 
     def _command_line(self) -> list[str]:
-        try:
-            socket.create_server(DASHBOARD).close()
-            no_dashboard = []
-        except OSError:
-            no_dashboard = ["--api="]
+        host, first = DASHBOARD
+        api = next((f"{host}:{port}" for port in range(first, first + 10) if _is_free(host, port)), "")
         config = self._config.path.resolve()
-        return [*KAIROS, "bridge", f"--config={config}", f"--run-dir={self._directory}", *no_dashboard]
+        return [*KAIROS, "bridge", f"--config={config}", f"--run-dir={self._directory}", f"--api={api}"]
 
     def _spawn(self, log: Path) -> subprocess.Popen[bytes]:
         try:
@@ -225,6 +222,14 @@ class Bridge:
         output = await run([*self.systemctl, *arguments], timeout=2 * START_TIMEOUT)
         if output.code:
             raise DeployError(f"cannot run `kairos bridge` as the service {self.unit}: {output.reason}")
+
+
+def _is_free(host: str, port: int) -> bool:
+    try:
+        socket.create_server((host, port)).close()
+    except OSError:
+        return False
+    return True
 
 
 def _quoted(word: str) -> str:

@@ -84,6 +84,7 @@ async def _describe(bridge: Bridge) -> str:
             text += "\nTo run it as a service, repeat this command with: --bridge service"
     else:
         text = f"{_THROUGH_BRIDGE}, which you have started. Leave it running."
+    text += "\nTo open the dashboard: kairos dashboard"
     return text if bridge.is_found_by_commands else f"{text}\nFor kairos commands: export KAIROS_API={bridge.api}"
 
 

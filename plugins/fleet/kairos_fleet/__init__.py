@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from importlib import import_module
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from kairos_core import Job, PeerService, Register, hookimpl
 from kairos_fleet.job import FleetJob, FleetService
@@ -46,3 +46,8 @@ def register_commands(register: Register[click.Command]) -> None:
     register("restore", lambda: import_module("kairos_fleet.restore.commands").restore)
     register("cluster.move-master", lambda: import_module("kairos_fleet.restore.commands").move_master)
     register("cluster.grow", lambda: import_module("kairos_fleet.restore.commands").grow)
+
+
+@hookimpl
+def register_actions(register: Register[Sequence[Any]]) -> None:
+    register(NAME, lambda: import_module("kairos_fleet.dashboard_actions").ACTIONS)

@@ -1,0 +1,33 @@
+"""Asks the kernel which local user owns the client's end of a loopback TCP connection. Source: sock_diag(7)."""
+
+from __future__ import annotations
+
+import socket
+import struct
+from ipaddress import ip_address
+
+_NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST, _TCP_ESTABLISHED = 4, 20, 1, 1
+_ALL = 0xFFFFFFFF  # all TCP states, and no socket cookie
+_HEADER = struct.Struct("=IHHII")  # nlmsghdr
+_REPLY = struct.Struct("=xB2x48x12xII")  # inet_diag_msg: the state, the user ID and the inode
+
+
+def socket_owner(client: tuple[str, int], server: tuple[str, int]) -> int | None:
+    """Return the user ID of a connected client on this machine; None for a remote client or a closed connection."""
+    try:
+        source, target = ip_address(client[0]), ip_address(server[0])
+        family = socket.AF_INET if source.version == 4 else socket.AF_INET6
+        request = (  # inet_diag_req_v2
+            struct.pack("=BBxxI", family, socket.IPPROTO_TCP, _ALL)
+            + struct.pack("!HH16s16sIII", client[1], server[1], source.packed, target.packed, 0, _ALL, _ALL)
+        )
+        with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
+            kernel.send(_HEADER.pack(_HEADER.size + len(request), _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST, 0, 0) + request)
+            reply = kernel.recv(4096, socket.MSG_DONTWAIT)  # the kernel has answered before `send` returns
+        if _HEADER.unpack_from(reply)[1] != _SOCK_DIAG_BY_FAMILY:
+            return None
+        state, uid, inode = _REPLY.unpack_from(reply, _HEADER.size)
+    except (OSError, ValueError, struct.error):
+        return None
+    # The kernel reports a socket that its process has closed as root's.
+    return int(uid) if state == _TCP_ESTABLISHED and inode else None

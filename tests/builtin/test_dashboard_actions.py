@@ -1,0 +1,240 @@
+"""Signing in to the dashboard, and its actions: real `kairos` processes against the real API server of a fake node."""
+
+from __future__ import annotations
+
+import json
+import socket
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import click
+import pytest
+from click.testing import CliRunner
+
+from kairos_core import ActionParameter, DashboardAction, Identity
+from kairos_core.api import sessions
+from kairos_core.api.agent_address import Endpoint
+from kairos_core.api.socket_owner import socket_owner
+from kairos_core.builtin.dashboard import command_run
+from kairos_core.builtin.dashboard.command import dashboard
+from kairos_core.cli import kairos
+from kairos_core.cli.operator_key import format_phrase
+from kairos_core.registry.registry import load_plugins
+from kairos_testing.jobs import FakeJobHost
+from kairos_testing.served import ServedNode
+
+INSTALLED = {each.name: each for offer in load_plugins().offers("actions").values() for each in offer.create()}
+ADDED = (
+    DashboardAction("put", "ledger set values", (ActionParameter("key"), ActionParameter("value", ".+"))),
+    DashboardAction("follow", "ledger watch", is_read_only=True),
+    DashboardAction("ask", "cluster new-generation", checks_plan=True),
+)
+PUT = {"arguments": {"key": "colour", "value": "1"}}
+SEED = b"o" * 32
+
+
+class Bridge:
+    """Makes a fake node offer actions, and sends the requests of a browser."""
+
+    def __init__(self, node: ServedNode, directory: Path) -> None:
+        self.node, self.host = node, FakeJobHost(directory)
+        self.host.api_socket, self.host.operator = node.listen.socket, None
+        node.control.job_host = lambda: self.host
+        node.control.dashboard_actions = lambda: (*INSTALLED.values(), *ADDED)
+        self.token = self.ask("POST", "session", self.code()).json["token"]
+
+    def code(self, uid: int = 0) -> str:
+        url = self.node.ask("POST", "/api/v1/sign-in-links", json.dumps({"uid": uid}).encode()).json["url"]
+        return url.removeprefix(f"{self.node.tcp}/#code=")
+
+    def ask(self, method: str, path: str, token: str, body: object = None, **headers: str):
+        headers["Authorization"] = f"Bearer {token}"
+        return self.node.ask(method, f"/api/v1/{path}", json.dumps(body).encode(), headers=headers, tcp=True)
+
+    @contextmanager
+    def start(self, name: str, body: object) -> Iterator[Iterator[dict[str, Any]]]:
+        with closing(Endpoint.parse(self.node.tcp).connection(60)) as connection:
+            headers = {"Authorization": f"Bearer {self.token}"}
+            connection.request("POST", f"/api/v1/actions/{name}", json.dumps(body), headers)
+            with connection.getresponse() as response:
+                assert response.status == 200, response.read()
+                yield (json.loads(line[6:]) for line in response if line.startswith(b"data: "))
+
+    def run(self, name: str, body: object) -> tuple[int, list[str]]:
+        with self.start(name, body) as stream:
+            events = list(stream)
+        return events[-1]["exit"], [line for event in events for line in event.get("lines", ())]
+
+    def children(self) -> list[Path]:
+        """Return the processes that were started for this bridge."""
+        found = []
+        for file in Path("/proc").glob("[0-9]*/environ"):
+            try:
+                found += [file] * (f"KAIROS_API={self.node.unix}\0".encode() in file.read_bytes())
+            except OSError:
+                continue
+        return found
+
+
+@pytest.fixture
+def bridge(agent: ServedNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Bridge:
+    monkeypatch.setenv("KAIROS_OPERATOR_KEY", str(tmp_path / "operator.key"))
+    return Bridge(agent, tmp_path)
+
+
+def until(holds: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 60
+    while not holds():
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
+
+
+def test_a_signed_in_browser_runs_the_real_command_without_a_shell(bridge: Bridge) -> None:
+    text = '"$(id); {config}"'
+    assert bridge.run("put", {"arguments": {"key": "colour", "value": text}})[0] == 0
+    assert bridge.node.control.value("values", "colour") == text.strip('"')
+
+
+def test_the_page_receives_the_error_and_the_exit_code_of_a_failed_command(bridge: Bridge) -> None:
+    code, lines = bridge.run("set-role", {"arguments": {"node": "nobody", "role": "worker"}})
+    assert (code, "nobody" in lines[-1]) == (1, True)
+
+
+def test_the_api_token_the_unix_socket_and_an_unused_code_cannot_run_actions(bridge: Bridge) -> None:
+    assert bridge.ask("POST", "actions/put", bridge.node.token, PUT).code == "sign_in"
+    assert bridge.node.ask("POST", "/api/v1/actions/put", json.dumps(PUT).encode()).code == "sign_in"
+    assert bridge.ask("POST", "actions/put", bridge.code(), PUT).code == "token_needed"
+    assert bridge.ask("GET", "actions", bridge.node.token).json["command"] == "kairos dashboard"
+    assert bridge.ask("GET", "actions", bridge.token).json["available"]
+
+
+@pytest.mark.parametrize("path", ["sign-in-links", "session"])
+def test_neither_the_api_token_nor_a_session_token_can_create_a_sign_in(bridge: Bridge, path: str) -> None:
+    for token in (bridge.node.token, bridge.token):
+        assert bridge.ask("POST", path, token, {"uid": 0}).code == "sign_in"
+
+
+@pytest.mark.parametrize("headers", [{"Origin": "http://a.test"}, {"Sec-Fetch-Site": "same-site"}, {"Host": "a.test"}])
+def test_a_page_of_another_site_cannot_run_actions(bridge: Bridge, headers: dict[str, str]) -> None:
+    assert bridge.ask("POST", "actions/put", bridge.token, PUT, **headers).status == 403
+
+
+def test_a_sign_in_code_works_once_and_expires(bridge: Bridge, monkeypatch: pytest.MonkeyPatch) -> None:
+    code = bridge.code()
+    assert [bridge.ask("POST", "session", code).status for _ in range(2)] == [200, 401]
+    monkeypatch.setattr(sessions, "CODE_LIFETIME", 0)
+    assert bridge.ask("POST", "session", bridge.code()).status == 401
+
+
+def test_new_sign_in_codes_replace_the_oldest_code_but_no_session(bridge: Bridge) -> None:
+    codes = [bridge.code() for _ in range(sessions.MAX_GRANTS + 1)]
+    assert [bridge.ask("POST", "session", code).status for code in codes[:2]] == [401, 200]
+    assert bridge.ask("PUT", "ledger/values/colour", bridge.token, 1).status == 200
+
+
+@pytest.mark.system
+def test_another_local_user_cannot_use_a_sign_in_code_or_a_session_token(bridge: Bridge) -> None:
+    def post(uid: int, path: str, token: str) -> dict[str, Any]:
+        request = f"POST /api/v1/{path} HTTP/1.0\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n\r\n"
+        script = f"exec 3<>/dev/tcp/127.0.0.1/{bridge.node.port}; cat >&3; cat <&3"
+        done = subprocess.run(["bash", "-c", script], input=request.encode(), capture_output=True, check=True, user=uid)
+        return json.loads(done.stdout.partition(b"\r\n\r\n")[2])
+
+    code = bridge.code(uid=4242)
+    assert post(4243, "session", code)["error"]["code"] == "other_user"
+    token = post(4242, "session", code)["token"]
+    assert post(4243, "actions/put", token)["error"]["code"] == "other_user"
+    assert post(4242, "actions/put", token)["error"]["code"] == "bad_body"
+
+
+def test_a_closed_connection_has_no_owner() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as client:
+        addresses = client.getsockname(), server.getsockname()
+        assert socket_owner(*addresses) == Path("/proc/self").stat().st_uid
+        client.close()
+        assert socket_owner(*addresses) is None
+
+
+def test_actions_need_the_operator_key_of_a_network_that_has_one(bridge: Bridge, tmp_path: Path) -> None:
+    assert "revoke" not in bridge.ask("GET", "actions", bridge.token).json["actions"]
+    bridge.host.operator = Identity(SEED).peer_id
+    (tmp_path / "operator.key").write_text(format_phrase(b"x" * 32))
+    assert bridge.ask("POST", "actions/put", bridge.token, PUT).code == "no_key"
+    (tmp_path / "operator.key").write_text(format_phrase(SEED))
+    answer = bridge.ask("GET", "actions", bridge.token).json
+    assert (answer["available"], answer["actions"]["revoke"]) == (True, {"has_plan": True})
+
+
+def test_adding_a_machine_needs_the_bridges_configuration_file(bridge: Bridge, tmp_path: Path) -> None:
+    """Without the file, `kairos deploy` would create a new cluster."""
+    bridge.host.config_paths = [str(tmp_path / "kairos.yaml")]
+    assert bridge.ask("POST", "actions/add-machine", bridge.token, {"arguments": {"host": "a"}}).status == 404
+    (tmp_path / "kairos.yaml").touch()
+    assert "add-machine" in bridge.ask("GET", "actions", bridge.token).json["actions"]
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [{}, {"key": "a b", "value": "1"}, {"key": "a", "value": "1", "api": "x"}, [], {"key": "a", "value": 1}]
+    + [{"key": "a", "value": value} for value in ("--help", "a\nb", "a\0b", "\ud800", "a" * 1001)],
+    ids=lambda each: ascii(each)[:40],
+)
+def test_invalid_arguments_are_refused(bridge: Bridge, arguments: object) -> None:
+    assert bridge.ask("POST", "actions/put", bridge.token, {"arguments": arguments}).status == 400
+
+
+def test_a_dry_run_is_refused_for_a_command_that_has_none(bridge: Bridge) -> None:
+    assert bridge.ask("POST", "actions/put", bridge.token, {**PUT, "dry_run": True}).status == 400
+
+
+def test_closing_the_page_stops_a_read_only_command_but_not_a_change(bridge: Bridge) -> None:
+    for name, body in (("follow", {}), ("put", PUT)):
+        with bridge.start(name, body):
+            until(bridge.children)
+        until(lambda: not bridge.children())
+    assert bridge.node.control.value("values", "colour") == 1
+
+
+def test_the_number_of_running_commands_is_limited(bridge: Bridge, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(command_run, "MAX_RUNNING", 1)
+    with ExitStack() as stack:
+        next(stack.enter_context(bridge.start("follow", {})))
+        assert bridge.run("put", PUT) == (1, ["The dashboard already runs 1 commands. Close a log, and try again."])
+    until(lambda: not bridge.children())
+
+
+def test_a_command_is_stopped_at_the_time_limit(bridge: Bridge, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(command_run, "TIME_LIMIT", 0.2)
+    code, lines = bridge.run("follow", {})
+    assert (code, "was stopped" in lines[-1], bridge.children()) == (1, True, [])
+
+
+def test_a_question_is_answered_with_no_if_the_plan_has_changed(bridge: Bridge) -> None:
+    code, lines = bridge.run("ask", {"plan": "another plan"})
+    assert (code, any("The plan differs" in line for line in lines)) == (1, True), lines
+
+
+@pytest.mark.parametrize("action", INSTALLED.values(), ids=INSTALLED)
+def test_each_action_names_an_existing_command_and_existing_options(action: DashboardAction) -> None:
+    command, words = kairos, action.command.split()
+    while isinstance(command, click.Group):
+        command = command.get_command(click.Context(command), words.pop(0))
+    for each in action.parameters:
+        words += map(each.template.format, each.pattern.split("|") if each.template == "--{}" else ["x"])
+    used = {word.partition("=")[0] for word in words + ["--dry-run", "--yes"] * action.has_plan if word[0] == "-"}
+    assert used <= {name for each in command.params for name in (*each.opts, *each.secondary_opts)}
+
+
+@pytest.mark.filterwarnings("ignore:subprocess:ResourceWarning")
+def test_kairos_dashboard_opens_a_link_without_a_lasting_secret(bridge: Bridge, tmp_path: Path) -> None:
+    opened, environment = tmp_path / "opened", {"SUDO_UID": None}
+    environment["BROWSER"] = f"sh -c 'echo \"$0\" >{opened}' %s"
+    result = CliRunner().invoke(dashboard, ["--api", bridge.node.unix], env=environment)
+    until(lambda: opened.exists() and opened.read_text())
+    assert opened.read_text() == result.stdout
+    code = result.stdout.strip().removeprefix(f"{bridge.node.tcp}/#code=")
+    assert [bridge.ask("POST", "session", code).status for _ in range(2)] == [200, 401]
