@@ -60,11 +60,13 @@ class Traits(TypedDict, total=False):
     """The optional keyword arguments that a plugin can pass to the `register` function.
 
     `feature` puts the provider under a switch of the configuration (see `Feature`). `services` names the system
-    services that the provider may run; their logs go into the support bundle.
+    services that the provider may run; their logs go into the support bundle. A job with `needs_root=False` also runs
+    in `kairos bridge` without root.
     """
 
     feature: Feature | None
     services: Sequence[str]
+    needs_root: bool
 
 
 class Register(Protocol[Provider_contra]):

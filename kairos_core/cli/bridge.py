@@ -106,7 +106,7 @@ def bridge(run_dir: Path | None, api: str, lease_dir: Path | None, **given: Any)
         config = without_tunnel(config)
     elif needs_root(config):
         click.echo(_WITHOUT_ROOT, err=True)
-        config = unprivileged(config)
+        config = unprivileged(config, plugins.offers("job").values())
     if not (given["token"] or given["network_id"]):  # otherwise the files may describe another cluster
         config = replace(config, paths=tuple(str(path.absolute()) for path in given["paths"]))
     with ExitStack() as stack:

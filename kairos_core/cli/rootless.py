@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -12,6 +13,7 @@ from kairos_core.errors import ConfigError
 
 if TYPE_CHECKING:
     from kairos_core.config import Config
+    from kairos_core.registry.providers import Provider
 
 _CAP_NET_ADMIN = 12  # linux/capability.h
 
@@ -24,12 +26,14 @@ def needs_root(config: Config) -> bool:
     return os.geteuid() != 0 and not _may_configure_networks() and switches(config, network_block(config))["overlay"]
 
 
-def unprivileged(config: Config) -> Config:
-    """Return the configuration without network plugins and background jobs, because they need root."""
+def unprivileged(config: Config, jobs: Iterable[Provider] = ()) -> Config:
+    """Return the configuration without network plugins, and with only those of `jobs` that do not need root."""
     from kairos_core.agent.assembly import network_block
 
     p2p = network_block(config)
-    return replace(config, p2p=replace(p2p, dns=False, plugins=replace(p2p.plugins, networks=(), jobs=())))
+    selected = p2p.plugins.jobs
+    kept = tuple(job.name for job in jobs if not job.needs_root and (selected is None or job.name in selected))
+    return replace(config, p2p=replace(p2p, dns=False, plugins=replace(p2p.plugins, networks=(), jobs=kept)))
 
 
 def make_run_directory(named: Path | None) -> Path:

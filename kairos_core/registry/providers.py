@@ -94,6 +94,7 @@ class Provider:
     version: str
     feature: Feature | None = None
     services: tuple[str, ...] = ()
+    needs_root: bool = field(default=True, kw_only=True)
 
     def create(self, settings: Mapping[str, object] | None = None, **extra: Any) -> Any:
         """Create the provider by calling its factory with its settings and `extra` arguments, such as a directory.
@@ -178,7 +179,10 @@ class Registrar:
             self._check(kind, name, factory)
             feature, services = _checked_traits(kind, traits)
             sections = _sections(settings, section)
-            self.offers.append(Provider(kind, name, factory, sections, *self._origin, feature, services))
+            needs_root = traits.get("needs_root", True)
+            self.offers.append(
+                Provider(kind, name, factory, sections, *self._origin, feature, services, needs_root=needs_root)
+            )
 
         return register
 

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
 @hookimpl
 def register_job(register: Register[Job]) -> None:
-    register(NAME, FleetJob, settings={"p2p.fleet": FleetSettings, "p2p.backup": BackupSettings})
-    register("fleet-restore", RestoreJob)
+    register(NAME, FleetJob, settings={"p2p.fleet": FleetSettings, "p2p.backup": BackupSettings}, needs_root=False)
+    register("fleet-restore", RestoreJob, needs_root=False)
 
 
 @hookimpl
