@@ -1,6 +1,7 @@
 """How a node leaves the cluster: its request, the master's removal, and when Kubernetes stops."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -266,3 +267,10 @@ def test_a_returning_first_master_continues_from_the_latest_role_assignment() ->
     assert assigned(state, HA) == Assignment((B, C, D), 1)
     [value] = published(actions_for(state, running(A)), "assignments").values()
     assert (len(value["ha"]), value["epoch"]) == (3, 1), "no master is demoted"
+
+
+def test_the_last_additional_master_keeps_running_after_all_other_masters_have_left() -> None:
+    left = {"epochs": {(ID, B): 2}, "assignments": {(ID, B): (B,)}, "expelled": {(ID, B): (A, C)}}
+    alone = view(B, servers=(ApiServer(B, ID, "10.1.0.1"),), alive=frozenset({B}), **left)
+    actions = actions_for(alone, running(B, join_token=SimpleNamespace(text="token")))
+    assert (actions.phase, actions.role) == ("ready", Role.HA)
