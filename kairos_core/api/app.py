@@ -16,7 +16,7 @@ from starlette.responses import Response
 from starlette.routing import Route as StarletteRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from kairos_core.api import members, node_removal, sign_in, signed_orders, v1
+from kairos_core.api import members, node_removal, ping, sign_in, signed_orders, v1
 from kairos_core.api.auth import MAX_REQUEST_BODY, Authenticator, AuthMiddleware, is_local, is_remote
 from kairos_core.api.concurrency import ConcurrencyLimit
 from kairos_core.api.openapi import openapi_operation
@@ -42,6 +42,7 @@ OPERATIONS: tuple[Route, ...] = (
     *members.OPERATIONS,
     *node_removal.OPERATIONS,
     *sign_in.OPERATIONS,
+    *ping.OPERATIONS,
     _METRICS,
 )
 """The routes of the core, except openapi.json."""

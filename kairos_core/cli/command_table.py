@@ -31,6 +31,7 @@ class Builtin(NamedTuple):
 
 COMMANDS: dict[str, Builtin] = {
     "status": Builtin("kairos_core.cli.status:status", "Show the machines and their health.", "everyday"),
+    "ping": Builtin("kairos_core.cli.ping:ping", "Show the round-trip time and the path to a machine.", "everyday"),
     "get-kubeconfig": Builtin(
         "kairos_core.cli.kubeconfig:get_kubeconfig", "Print the kubeconfig of the cluster.", "everyday"
     ),

@@ -22,6 +22,7 @@ from kairos_core.cluster.view import NodeEntry, View
 from kairos_core.control.interface import NO_KEY, Control, NodeStatus
 from kairos_core.control.machine_table import MachineTable
 from kairos_core.control.peer_paths import find_paths
+from kairos_core.control.ping import ping
 from kairos_core.doctor.network_conflicts import examine_host_networks
 from kairos_core.errors import ControlError, KairosError, NetworkError, StoreError
 from kairos_core.gossip.wire import Life
@@ -135,6 +136,9 @@ class AgentControl(Control):
 
     async def open_stream(self, peer: PeerId, service: str) -> Stream:
         return await self._node.job_host.open_stream(peer, service)
+
+    async def ping(self, peer: PeerId) -> Mapping[str, Any] | None:
+        return await ping(self._node, peer)
 
     def job(self, name: str) -> Job | None:
         return self._node.parts.jobs.get(name)

@@ -163,6 +163,10 @@ class Control(ABC):
         """Return the plan and the progress of a machine's removal, as JSON. Raises ControlError."""
         raise ControlError(f"this node cannot remove {peer} from the network. Run on that machine: kairos leave")
 
+    async def ping(self, peer: PeerId) -> Mapping[str, Any] | None:
+        """Ping a member once. Return the round-trip time and the path as JSON, or None if there is no reply."""
+        raise ControlError(f"this agent cannot send pings, so it cannot check the path to {peer}")
+
     def absent_machines(self) -> Mapping[PeerId, str]:
         """Return the names of known machines that the status omits: removed ones, and those offline for days."""
         return {}

@@ -393,6 +393,11 @@ class FailureDetector:
             heapq.heappush(self._agenda, (due, next(self._order), member))
         member.due = due
 
+    def ping(self, member: MemberState, nonce: int) -> None:
+        """Send a member a ping that is not part of a probe. The caller handles the answer."""
+        if member.address is not None:
+            self._ping(member, nonce, member.address)
+
     def _ping(self, member: MemberState, nonce: int, address: Address) -> None:
         piggybacked = self._queue.to_carry(_update_of(member))
         self._send(Ping(nonce, self.incarnation, self._table.census(nonce), piggybacked), address)

@@ -22,6 +22,7 @@ from kairos_core.gossip.anti_entropy import AntiEntropy
 from kairos_core.gossip.blocklist import Blocklist
 from kairos_core.gossip.callbacks import ProbeCallbacks
 from kairos_core.gossip.dissemination import Disseminator
+from kairos_core.gossip.echo import EchoRequest
 from kairos_core.gossip.failure_detector import FailureDetector
 from kairos_core.gossip.join import Introducer, addresses_of
 from kairos_core.gossip.membership import Membership, MemberState
@@ -116,6 +117,7 @@ class Gossip:
         self._disseminator = Disseminator(ledger, self.membership, self._detector, self._send, self._want_stream)
         self._anti_entropy = AntiEntropy(ledger, self._disseminator, self._tag, self._send, self._want_stream)
         self._blocklist = Blocklist()
+        self.echoes: dict[int, EchoRequest] = {}  # by nonce
         self._banned: dict[bytes, PeerId] = {}  # by tag
         self._introducer = Introducer(identity.peer_id, ledger, self._detector, self._disseminator, self._send)
         ledger.changed = self._events.append
@@ -152,6 +154,9 @@ class Gossip:
             elif isinstance(message, Push):
                 self._detector.receive_push(member, source, now)
                 self._merge_pushed(message.entries, member.peer, source, now, unix_now)
+            elif isinstance(message, Ack | Reached) and message.nonce in self.echoes:
+                if reply := self.echoes[message.nonce].reply(member, message, source, now):
+                    self.echoes.pop(message.nonce).on_reply(reply)
             else:
                 self._receive(member, message, source, now)
         except ProtocolError as error:
@@ -300,6 +305,17 @@ class Gossip:
         """Send a hello datagram to an address that a discovery plugin has found."""
         self._use_keys(unix_now)
         self._introducer.hail(address)
+
+    def send_echo(self, request: EchoRequest, unix_now: float) -> int:
+        """Send a ping for `kairos ping`, and return its nonce. After a timeout, the caller deletes it from `echoes`."""
+        self._use_keys(unix_now)
+        nonce = self._random.getrandbits(32)
+        self.echoes[nonce] = request
+        if request.helper is None:
+            self._detector.ping(request.target, nonce)
+        elif request.helper.address is not None:
+            self._send(Probe(nonce, request.target.tag), request.helper.address)
+        return nonce
 
     def met(self, peer: PeerId, address: Address | None, now: float) -> None:
         """Mark a peer as alive after an authenticated stream was established.
