@@ -5,7 +5,7 @@
         names: Annotated[tuple[str, ...], After(sorted_names)] = setting((), description="The allowed hosts.")
 
 Pydantic validates the values when a configuration is read; the result is plain data. So an agent, which reads its
-configuration in a child process, never loads pydantic (docs/decisions/config-in-a-subprocess.md).
+configuration in a child process, never loads pydantic (docs/decisions/code.md).
 """
 
 from __future__ import annotations

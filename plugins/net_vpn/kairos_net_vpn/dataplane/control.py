@@ -86,7 +86,7 @@ class ControlChannel:
         """Messages that arrived together with the configuration."""
         self.poller = select.poll()
         """The poll object of the main loop. Not epoll: on some paths the kernel would trigger 44 wake-ups for each
-        super-packet that the process sends (docs/decisions/poll-not-epoll.md)."""
+        super-packet that the process sends (docs/explanation/vpn-fast-path.md)."""
         self.drops: Counter[VpnDrop] = Counter()
         self._agent: socket.socket | None = connection
         self._handover_socket = handover_socket
