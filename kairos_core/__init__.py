@@ -88,6 +88,7 @@ _EXPORTS = {
         "API_PORT Address AddressRange Attachment EngineState EngineStatus Finding Inbound Join Manifest NodePlan "
         "PeerId PodNetworks Preview Reachability Role Severity Step StepKind"
     ),
+    "overlay.entries": "VPN_TOPIC",
     "prefixes": "NEVER_ROUTED ConnectedNetwork Prefix Prefixes is_within read_prefixes",
     "port_ranges": "PortRanges",
     "registry.registry": "load_engine",

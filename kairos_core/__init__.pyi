@@ -160,6 +160,7 @@ from kairos_core.model import Role as Role
 from kairos_core.model import Severity as Severity
 from kairos_core.model import Step as Step
 from kairos_core.model import StepKind as StepKind
+from kairos_core.overlay.entries import VPN_TOPIC as VPN_TOPIC
 from kairos_core.port_ranges import PortRanges as PortRanges
 from kairos_core.prefixes import NEVER_ROUTED as NEVER_ROUTED
 from kairos_core.prefixes import ConnectedNetwork as ConnectedNetwork

@@ -399,6 +399,10 @@ class Engine(ABC):
         """Return the object that takes and restores snapshots, or None if the engine cannot. Works on any node."""
         return None
 
+    async def describe_node(self) -> Mapping[str, Any]:
+        """Return this Node's `conditions` and its number of `pods`; see `OwnNode.describe`. Raises EngineError."""
+        return {}
+
     def upgrader(self) -> Upgrader | None:
         """Return the object that changes the engine's version, or None if the engine cannot."""
         return None

@@ -14,7 +14,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode
 
+from kairos_core.errors import EngineError
 from kairos_core.kubernetes.credentials import Credentials, read_kubeconfig
 from kairos_core.kubernetes.health import ask_server, silence
 from kairos_core.kubernetes.services import ServiceCheck
@@ -69,6 +72,7 @@ class OwnNode:
 
     def __init__(self, clock: Callable[[], float] = time.monotonic, *, restart_proxy: str = _DELETE_POD) -> None:
         self._clock, self._restart_proxy = clock, restart_proxy
+        self._kubeconfig: Path | None = None
         self.forget()
         self._unix_exited = 0.0  # the kubelet may have been running since before this agent started
 
@@ -84,12 +88,33 @@ class OwnNode:
 
     async def health(self, kubeconfig: Path) -> NodeHealth:
         """Return the health of the node; `kubeconfig` is the file of its kubelet."""
+        self._kubeconfig = kubeconfig
         if self._clock() >= self._until:
             began = self._clock()
             self._health = await self._ask(kubeconfig)
             pause = max(POLL_INTERVAL if self._health.trouble else TRUSTED, BACKOFF * (self._clock() - began))
             self._until = self._clock() + min(pause, MAX_POLL_INTERVAL)
         return self._health
+
+    async def describe(self) -> dict[str, Any]:
+        """Return the Node's `conditions`, and the number of its `pods` that have not ended. Raises EngineError.
+
+        This uses the kubeconfig of the last call to `health`. The pod count is None if the kubelet may not list pods.
+        """
+        if self._kubeconfig is None:
+            raise EngineError("the kubelet has not started on this machine")
+        try:
+            credentials = await asyncio.to_thread(read_kubeconfig, self._kubeconfig)
+            name = node_name(credentials)
+            # A kubelet may list only the pods of its own node. Version 0 is served from the API server's cache.
+            selector = f"spec.nodeName={name},status.phase!=Succeeded,status.phase!=Failed"
+            query = urlencode({"fieldSelector": selector, "resourceVersion": 0})
+            _, node = await ask_server(credentials, f"/api/v1/nodes/{name}", accept="application/json")
+            status, pods = await ask_server(credentials, f"/api/v1/pods?{query}")
+            count = len(json.loads(pods)["items"] or ()) if status == 200 else None
+            return {"conditions": json.loads(node)["status"]["conditions"], "pods": count}
+        except (OSError, ValueError, KeyError, TypeError) as error:
+            raise EngineError(f"cannot read this machine's Node from Kubernetes: {error!r}") from None
 
     async def _ask(self, kubeconfig: Path) -> NodeHealth:
         missing_since, self._missing_since = self._missing_since, None

@@ -12,6 +12,7 @@ import kairos_core.builtin.dashboard.routes
 from kairos_core.builtin.dashboard.overview import overview
 from kairos_core.health.summary import MachineState
 from kairos_testing.control import FakeControl, fake_machine
+from kairos_testing.jobs import FakeJobHost
 from kairos_testing.served import ServedNode
 
 WEB = Path(kairos_core.builtin.dashboard.routes.__file__).with_name("web")
@@ -58,3 +59,18 @@ def test_the_dashboards_ready_count_omits_removed_machines_and_workers_without_a
     control.node = replace(control.node, machines=machines)
     counts = overview(control)["counts"]
     assert [counts[name] for name in ("engines", "ready", "no_master", "silent")] == [2, 0, 1, 1]
+
+
+def test_the_forming_dashboard_counts_the_machines_that_the_election_needs() -> None:
+    control = FakeControl()
+    control.node = replace(control.node, machines=(fake_machine(1),), cluster_id=None, quorum=2, needed=2, expected=3)
+    counts = overview(control)["counts"]
+    assert [counts[name] for name in ("here", "machines", "needed")] == [1, 2, 2]
+
+
+def test_the_dashboard_lists_valid_subnet_routes_and_exit_nodes(agent: ServedNode, tmp_path: Path) -> None:
+    host, peers = FakeJobHost(tmp_path), [fake_machine(number).peer for number in (1, 2, 3)]
+    entries = ({"routes": ["0.0.0.0/0", "192.168.1.0/24", "<b>", []], "exit": True}, {"routes": []}, {"routes": 7})
+    host.topics["vpn"] = dict(zip(peers, entries, strict=True))
+    agent.control.job_host = lambda: host
+    assert agent.get("/api/v1/routes") == [{"peer": str(peers[0]), "routes": ["192.168.1.0/24"], "is_exit_node": True}]

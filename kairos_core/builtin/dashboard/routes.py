@@ -12,7 +12,7 @@ from typing import Any
 
 from starlette.responses import Response
 
-from kairos_core import Call, EventStream, Route
+from kairos_core import Call, EventStream, Route, json_response
 
 _FILES = Path(__file__).with_name("web")
 _TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
@@ -30,6 +30,7 @@ def page_routes() -> list[Route]:
     files = {"/" if file.name == "index.html" else f"/{file.name}": file for file in sorted(_FILES.iterdir())}
     return [
         Route("GET", "/api/v1/overview", _overview, "The dashboard's data", _Document, media=_EVENTS),
+        Route("GET", "/api/v1/routes", _subnet_routes, "The subnet routes and exit nodes", list[_Document]),
         Route("GET", "/api/v1/actions", _list_actions, "The commands that the dashboard can run", _Document),
         Route("POST", "/api/v1/actions/{name}", _run_action, "Run a command", _Document, _Document, media=_EVENTS),
         *(
@@ -44,6 +45,13 @@ async def _overview(call: Call) -> EventStream:
     from kairos_core.builtin.dashboard.overview_feed import overview_events  # noqa: PLC0415 - unused on most agents
 
     return EventStream(overview_events(call.control), call.stopping)
+
+
+async def _subnet_routes(call: Call) -> Response:
+    from kairos_core.builtin.dashboard.subnet_routes import advertised_routes  # noqa: PLC0415 - unused on most agents
+
+    host = call.control.job_host()
+    return json_response(list(advertised_routes(host)) if host else [])
 
 
 async def _list_actions(call: Call) -> Response:

@@ -226,6 +226,9 @@ class K0sEngine(Engine):
         self._controller = with_arguments(self._controller, arguments)
         self._worker = with_arguments(self._worker, arguments)
 
+    async def describe_node(self) -> dict[str, object]:
+        return await self._health.node.describe()
+
     def certificates(self) -> Certificates:
         return K0sCertificates(self._disk, self._supervisor, self._changing)
 

@@ -42,20 +42,20 @@ class HealthChecker:
 
     def __init__(self, supervisor: Supervisor, disk: Disk) -> None:
         self._supervisor, self._disk = supervisor, disk
-        self._node, self._elastic_ip = OwnNode(), ElasticIp()
+        self.node, self._elastic_ip = OwnNode(), ElasticIp()
         self._message = ""
 
     async def health(self, launch: Launch, endpoint: str | None = None) -> Health:
         """Return the health of k0s; `endpoint` is the elastic IP, if any. Raises EngineError."""
         if not await self._supervisor.is_running(launch.service):
-            self._node.forget()
+            self.node.forget()
             if await self._supervisor.is_stopped(launch.service):
                 message = "k0s was stopped here. To start it: kairos engine start"
                 return Health(status=EngineStatus(EngineState.STOPPED, message))
             return await self._not_ready(launch, "k0s has ended", EngineState.FAILED)
         port = launch.health_port if launch.runs_pods else 0  # port 0 turns the check off
         if is_kubelet_down := bool(port) and not await ask_kubelet(port):
-            self._node.forget()  # also while the API server is starting, or a restart of k0s could go unnoticed
+            self.node.forget()  # also while the API server is starting, or a restart of k0s could go unnoticed
         if not launch.is_controller:
             return await self._node_health(launch, "k0s runs as a worker of the cluster", is_kubelet_down)
         kubeconfig = await asyncio.to_thread(self._disk.read, f"{launch.data_directory}/{ADMIN}")
@@ -77,7 +77,7 @@ class HealthChecker:
             return Health(status=ready)
         if is_kubelet_down:
             return await self._not_ready(launch, "the kubelet has not started yet")
-        node = await self._node.health(self._kubeconfig(launch))
+        node = await self.node.health(self._kubeconfig(launch))
         if node.is_deleted:
             message = f"{node.trouble}. To let it join again: kairos engine restart"
             return Health(status=EngineStatus(EngineState.FAILED, message))

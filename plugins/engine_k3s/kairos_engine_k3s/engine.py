@@ -250,6 +250,9 @@ class K3sEngine(Engine):
     def use_arguments(self, arguments: SecretStr) -> None:
         self._server, self._agent = with_arguments(self._server, arguments), with_arguments(self._agent, arguments)
 
+    async def describe_node(self) -> dict[str, object]:
+        return await self._health.node.describe()
+
     def certificates(self) -> Certificates:
         return RenewedAtStart(self._disk, self._supervisor, self._changing, CERTIFICATES)
 

@@ -41,7 +41,7 @@ class HealthChecker:
 
     def __init__(self, supervisor: Supervisor, disk: Disk, clock: Callable[[], float] = time.monotonic) -> None:
         self._supervisor, self._disk, self._clock = supervisor, disk, clock
-        self._node, self._elastic = OwnNode(clock, restart_proxy="kairos engine restart"), ElasticIp()
+        self.node, self._elastic = OwnNode(clock, restart_proxy="kairos engine restart"), ElasticIp()
         self._loop = CrashLoop()
         self._launch: Launch | None = None
         self._log_at_ready = ""
@@ -62,7 +62,7 @@ class HealthChecker:
 
     async def _check(self, launch: Launch) -> EngineStatus:
         if not await self._supervisor.is_running(launch.service):
-            self._node.forget()
+            self.node.forget()
             return await self._not_running(launch)
         self._loop.note_running(self._clock())
         if self._loop.is_on:
@@ -74,7 +74,7 @@ class HealthChecker:
         nodes: tuple[str, ...] = ()
         port = launch.health_port if launch.runs_node else 0  # port 0 disables the check
         if is_kubelet_down := bool(port) and not await ask_kubelet(port):
-            self._node.forget()  # also while the API server is starting, or a restart of k3s could go unnoticed
+            self.node.forget()  # also while the API server is starting, or a restart of k3s could go unnoticed
         if launch.is_server:
             kubeconfig = await self._credentials(launch)
             if not kubeconfig:
@@ -108,7 +108,7 @@ class HealthChecker:
     async def _node_error(self, launch: Launch) -> EngineStatus | None:
         """Return why this machine's node is not ready; None when it is."""
         kubeconfig = self._disk.path(f"{launch.data_directory}/agent/kubelet.kubeconfig")
-        node = await self._node.health(kubeconfig)
+        node = await self.node.health(kubeconfig)
         if not node.trouble:
             return None
         if node.has_stale_proxy:

@@ -161,6 +161,9 @@ class KubeadmEngine(Engine):
         if self._work is not None:
             self._work.kubelet_settings = self._settings
 
+    async def describe_node(self) -> dict[str, object]:
+        return await self._health.node.describe()
+
     def certificates(self) -> Certificates:
         return KubeadmCertificates(self._disk, self._supervisor)
 

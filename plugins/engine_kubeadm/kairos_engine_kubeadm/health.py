@@ -28,7 +28,7 @@ class Health:
 
     def __init__(self, disk: Disk, supervisor: Supervisor) -> None:
         self._disk, self._supervisor = disk, supervisor
-        self._node, self._elastic_ip = OwnNode(), ElasticIp()
+        self.node, self._elastic_ip = OwnNode(), ElasticIp()
         self._message = ""
 
     async def status(self, record: Membership | None, work: Reconciler | None) -> EngineStatus:
@@ -39,7 +39,7 @@ class Health:
         if record is not None and record.is_complete:
             status = await self._member_status(record, work)
         else:
-            self._node.forget()
+            self.node.forget()
             error = work.errors.get("kubeadm") if work else None
             message = error or (work.activity if work else "") or "kubeadm has not finished"
             status = await self._explained(EngineState.FAILED if error else EngineState.STARTING, message)
@@ -49,7 +49,7 @@ class Health:
 
     async def _member_status(self, record: Membership, work: Reconciler | None) -> EngineStatus:
         if not await self._supervisor.is_running(SERVICE):
-            self._node.forget()
+            self.node.forget()
             if await self._supervisor.is_stopped(SERVICE):
                 return EngineStatus(EngineState.STOPPED, "the kubelet was stopped. To start it: kairos engine start")
             return await self._explained(EngineState.FAILED, "the kubelet has exited")
@@ -80,7 +80,7 @@ class Health:
         )
 
     async def _node_status(self, work: Reconciler | None, ready: str) -> EngineStatus:
-        node = await self._node.health(self._disk.path(paths.KUBELET_KUBECONFIG))
+        node = await self.node.health(self._disk.path(paths.KUBELET_KUBECONFIG))
         warning = (work.errors.get("addons") or work.pod_network.warning) if work else ""
         if node.is_deleted:
             return EngineStatus(EngineState.FAILED, f"{node.trouble}. To let it join again: kairos engine restart")

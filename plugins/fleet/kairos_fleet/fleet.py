@@ -24,6 +24,7 @@ from kairos_fleet.settings import BackupSettings, FleetSettings
 from kairos_fleet.turns.local_turns import LocalTurns
 
 if TYPE_CHECKING:
+    from kairos_fleet.inventory.usage import Usage
     from kairos_fleet.remote.relay import Relay
 
 POLL_TIME = 5.0
@@ -52,6 +53,7 @@ class Fleet:
             "ping": partial(answer_ping, host),
             "settings-key": lambda *call: cast("Any", self.rollouts.actions.of("settings")).serve_key(*call),
             "remote": lambda stream, _: self.remote.answers.serve(stream),
+            "usage": lambda *_: self.usage.of(host.me.peer),
             **self.backups.handlers,
         }
         self._operations: dict[str, asyncio.Task[Any]] = {}
@@ -64,6 +66,13 @@ class Fleet:
         from kairos_fleet.remote.relay import Relay  # noqa: PLC0415
 
         return Relay(Answers(self.host, self._accepts))
+
+    @cached_property
+    def usage(self) -> Usage:
+        """The resource usage of this machine and its peers. Loaded on first use."""
+        from kairos_fleet.inventory.usage import Usage  # noqa: PLC0415
+
+        return Usage(self.host)
 
     async def run(self) -> None:
         """Run the fleet plugin's background tasks until cancelled."""

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from base64 import b64decode
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from starlette.responses import FileResponse, Response
 
-from kairos_core import Call, ProtocolError, Refusal, Route, json_response, read_body
+from kairos_core import Call, PeerId, ProtocolError, Refusal, Route, json_response, read_body
 from kairos_fleet.errors import FleetError
 from kairos_fleet.job import fleet_of
 
@@ -93,6 +94,20 @@ async def _inventory(call: Call) -> Response:
     return json_response({str(peer): asdict(each) for peer, each in machines.items()})
 
 
+async def _usage(call: Call) -> Response:
+    from kairos_fleet.inventory.usage import MAX_PEERS  # noqa: PLC0415 - keeps the agent's start fast
+
+    texts = call.query.get("peers", "").split(",")
+    try:
+        peers = [PeerId.parse(text) for text in texts] if len(texts) <= MAX_PEERS else []
+    except ValueError:
+        peers = []
+    if not peers:
+        raise Refusal(400, "bad_query", f"expected ?peers= with 1 to {MAX_PEERS} peer IDs, separated by commas")
+    usage = (await fleet_of(call.control)).usage
+    return json_response(dict(zip(map(str, peers), await asyncio.gather(*map(usage.of, peers)), strict=True)))
+
+
 async def _find(call: Call) -> Listed:
     for listed in await (await fleet_of(call.control)).backups.listing():
         if listed.record.id == call.parameters["id"]:
@@ -141,5 +156,6 @@ ROUTES = (
     Route("GET", "/api/v1/blobs/{sha256}", _download, "A file on this node", is_secret=True, media=_BYTES),
     Route("POST", "/api/v1/blobs/{sha256}/fetch", _fetch_blob, "Fetch a file to this node", Document, Document),
     Route("GET", "/api/v1/inventory", _inventory, "What each machine runs, by peer ID", Document),
+    Route("GET", "/api/v1/usage", _usage, "The current resource usage of machines", Document),
     Route("PUT", "/api/v1/blobs/{sha256}", _upload, "Upload a piece of a file", Document, Document, max_body=1 << 20),
 )

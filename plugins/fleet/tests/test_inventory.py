@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
 import platform
 import time
 
 import pytest
+from kairos_fleet.inventory import usage
+from kairos_fleet.messages import ask
 
 
 async def test_each_machine_has_the_details_of_the_other_machines(network):
@@ -20,3 +24,35 @@ async def test_invalid_details_from_a_peer_are_dropped_or_shortened(network):
     entry = {"cluster": "kairos", "os": "\x1b" + "x" * 500, "kernel": [], "cpus": "8", "memory": -1, "disk": 1 << 63}
     two.publish("fleet-inventory", entry)
     assert one.jobs["fleet"].machine_details()[two.peer] == {"os": "?" + "x" * 79}
+
+
+async def test_a_machine_measures_its_usage_once_for_many_requests(network):
+    one, two = await network.with_master("two")
+    calls = []
+
+    async def describe_node():
+        calls.append(None)
+        return {"pods": 3, "conditions": [{"type": "Ready", "status": "True", "reason": "KubeletReady"}]}
+
+    two.engine.describe_node = describe_node
+    answers = await asyncio.gather(*(ask(one, two.peer, {"request": "usage"}) for _ in range(20)))
+    found = await one.fleet.usage.of(two.peer)
+    assert (len(calls), answers) == (1, [found] * 20)
+    assert None not in found.values()
+    assert 0 < found["memory_used"] < found["memory_total"]
+    assert (found["pods"], found["conditions"]) == (3, [{"type": "Ready", "status": "True", "message": ""}])
+
+
+async def test_invalid_usage_from_a_peer_is_dropped_or_shortened(network):
+    one, two = await network.with_master("two")
+    answer = {"cpu": 7, "uptime": float("nan"), "pods": "3", "other": 1, "conditions": [{"type": "x" * 500}, 1] * 100}
+    two.tamper = lambda _: json.dumps(answer).encode()
+    conditions = [{"type": "x" * 200, "status": "", "message": ""}] * (usage.MAX_CONDITIONS // 2)
+    assert await one.fleet.usage.of(two.peer) == {**dict.fromkeys(usage.NUMBERS), "conditions": conditions}
+
+
+async def test_a_bridge_and_an_offline_machine_report_no_usage(network):
+    one, two, three = await network.with_master("two", "three")
+    two.engine = None
+    await three.stop()
+    assert [list(await one.fleet.usage.of(each.peer)) for each in (two, three)] == [["error"], ["error"]]

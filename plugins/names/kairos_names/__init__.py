@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING
 
@@ -21,3 +22,8 @@ def register_job(register: Register[Job]) -> None:
 @hookimpl
 def register_commands(register: Register[click.Command]) -> None:
     register("name", lambda: import_module("kairos_names.commands").group)
+
+
+@hookimpl
+def register_routes(register: Register[Sequence[object]]) -> None:
+    register("names", lambda: import_module("kairos_names.routes").ROUTES)

@@ -17,8 +17,9 @@ from kairos_core import (
     json_option,
     print_json,
 )
+from kairos_names.listing import describe_names
 from kairos_names.patterns import PATTERNS
-from kairos_names.zone import DOMAIN, MAX_RECORDS, RECORDS, make_zone, parse_record
+from kairos_names.zone import DOMAIN, MAX_RECORDS, RECORDS, parse_record
 
 
 @click.group("name")
@@ -32,19 +33,13 @@ def group() -> None:
 def list_names(api: str | None, as_json: bool) -> None:
     """List this cluster's machines, the records, and EdgeVPN's patterns."""
     client = ApiClient(api)
-    members = _members(client)
-    signed = Signer.signed_values(client, RECORDS)
-    machines = make_zone(members, {}, "").names.keys() - signed.keys()
-    zone = make_zone(members, _stored(client, RECORDS), "", signed=signed)
-    rows = [(f"{name}.{DOMAIN}", "machine" if name in machines else "record", at) for name, at in zone.names.items()]
-    for pattern, record in _stored(client, PATTERNS).items():
-        if isinstance(record, dict):
-            rows.append((pattern, "pattern", tuple(f"{kind} {data}" for kind, data in record.items())))
+    names, faults = describe_names(_members(client), "", _stored(client, ""), Signer.signed_values(client, RECORDS))
     if as_json:
-        print_json([{"name": name, "kind": kind, "answers": answers} for name, kind, answers in rows])
+        print_json(names)
     else:
-        click.echo(format_columns(("NAME", "KIND", "ANSWER"), [(*row, ", ".join(answers)) for *row, answers in rows]))
-    for fault in zone.faults:
+        rows = [(each["name"], each["kind"], ", ".join(each["answers"])) for each in names]
+        click.echo(format_columns(("NAME", "KIND", "ANSWER"), rows))
+    for fault in faults:
         click.echo(f"Warning: {fault}", err=True)
 
 

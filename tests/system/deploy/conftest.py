@@ -14,9 +14,11 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+import yaml
 
 from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.kubernetes.cache import cache_directory
+from kairos_testing.kubernetes.distribution import Distribution, fetch_kubernetes
 from kairos_testing.lab import Lab, Machine, Output, Process
 from kairos_testing.lab.sshd import add_user, start_sshd
 
@@ -61,6 +63,7 @@ class Site:
     def __init__(self, lab: Lab, laptop: Machine, home: str, archive: Path) -> None:
         self.lab, self.laptop, self.home = lab, laptop, home
         self.archive = archive
+        self.machines: list[Machine] = []
         self.mirror = laptop.path(f"{home}/mirror")
         self.env = {
             "HOME": home,
@@ -97,7 +100,26 @@ class Site:
             known_hosts.write(host_key if is_known else "")
         with self.file(".ssh/config").open("a") as config:
             config.write(f"Host {name} 10.0.0.{9 + machine.link.host}\n  HostName {machine.ipv4}\n  User pi\n")
+        self.machines.append(machine)
         return machine
+
+    async def deploy_cluster(self, *, real: bool, distribution: Distribution | None = None, options: str = "") -> None:
+        """Deploy node-1 and node-2 with real Kubernetes or the fake k3s. node-3 (pi@10.0.0.13) stays a spare."""
+        machines = [await self.add(f"node-{number}") for number in (1, 2, 3)]
+        if real:
+            distribution = distribution or await asyncio.to_thread(fetch_kubernetes)
+            await asyncio.gather(*map(distribution.install, machines))
+            for machine in machines:
+                machine.path("/etc/kairos/lab.yaml").write_text(yaml.safe_dump({"kubeadm": distribution.settings()}))
+            await self.laptop.run("install", "-m755", str(distribution.kubectl), f"{self.home}/bin/kubectl")
+            self.env["KAIROS_ENGINE"] = "kubeadm"
+        else:
+            self.publish_fake_k3s()
+        await self.sh(f"kairos deploy pi@10.0.0.11 pi@10.0.0.12 {options}")
+
+    async def dashboard_link(self) -> str:
+        """Return a new sign-in link for the dashboard of the laptop's bridge."""
+        return (await self.sh("kairos dashboard --no-open")).stdout.strip()
 
     async def start_user_manager(self) -> None:
         """Start the user's systemd, as a login does."""

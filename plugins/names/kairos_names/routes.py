@@ -1,0 +1,22 @@
+"""The API route that lists the network's DNS names."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from kairos_core import Call, Route, json_response
+
+
+async def _names(call: Call) -> Any:
+    from kairos_names.listing import describe_names  # noqa: PLC0415 - keeps the agent's start fast
+    from kairos_names.zone import RECORDS  # noqa: PLC0415
+
+    host = call.control.job_host()
+    if host is None:
+        return json_response([])
+    return json_response(
+        describe_names(host.members(), host.me.cluster, host.values(""), host.signed_values(RECORDS))[0]
+    )
+
+
+ROUTES = (Route("GET", "/api/v1/names", _names, "The DNS names of the network", list[dict[str, Any]]),)
