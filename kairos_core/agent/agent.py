@@ -343,19 +343,19 @@ class Node:
             return True
 
     async def _discover(self, name: str, discovery: Discovery, beacon: NodeDiscoveryHost) -> None:
-        """Run one peer discovery plugin. If it fails, log the error and retry; the other plugins keep running."""
+        """Run one discovery plugin, and restart it after a failure. The status shows the error until a run lasts."""
         while True:
+            recovery = asyncio.get_running_loop().call_later(DISCOVER_AGAIN, self.discovery_errors.pop, name, None)
             try:
                 await discovery.run(beacon)
                 return
-            except KairosError as error:
-                reason = str(error)
             except Exception as error:
-                logger.exception("the discovery %s failed", name)
-                reason = f"the discovery {name} failed: {error!r}"
-            if self.discovery_errors.get(name) != reason:
-                logger.warning("%s", reason)
-            self.discovery_errors[name] = reason
+                is_bug = not isinstance(error, KairosError)
+                reason = f"the discovery {name} failed: {error!r}" if is_bug else str(error)
+                recovery.cancel()
+                if self.discovery_errors.get(name) != reason:
+                    logger.warning("%s", reason, exc_info=is_bug)
+                self.discovery_errors[name] = reason
             await asyncio.sleep(DISCOVER_AGAIN)
 
     async def _dial_seeds(self, seeds: tuple[Address, ...], sessions: Sessions) -> None:

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import json
 import os
+import select
+import socket
+import sys
 from collections.abc import Generator, Mapping
 from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse
@@ -24,6 +27,9 @@ ANSWER_TIMEOUT = 10.0
 
 SAVE_TIMEOUT = 30.0
 """Seconds to wait for the response to a write: the agent responds when the entry is saved."""
+
+SLOW_ANSWER = 3.0
+"""Seconds without a response after which a command on a terminal says that it is waiting."""
 
 CONNECT_TIMEOUT = 3.0
 """Seconds to connect. A higher value waits longer if a firewall drops the packets; a lower one fails on slow links."""
@@ -65,12 +71,22 @@ def left_error(mark: Path) -> LeftError:
 
 
 class ApiClient:
-    """A client of the agent's HTTP API. It uses the first endpoint from `find_endpoints` that answers."""
+    """Calls the HTTP API of a running agent or bridge. Methods take the segments of a path under /api/v1.
 
-    def __init__(self, api: str | None = None, environment: Mapping[str, str] = os.environ) -> None:
-        """`api` is the value of --api, if given. Raises ConfigError for an invalid endpoint."""
-        self._endpoints = find_endpoints(api, environment)
-        self._environment = environment
+        @click.command()
+        @api_option
+        def names(api: str | None) -> None:
+            for machine in ApiClient(api).get("machines"):
+                click.echo(printable(machine["name"]))
+
+    The client connects to `api`, else to $KAIROS_API, else to the first local socket or port that answers. Over TCP it
+    sends $KAIROS_API_TOKEN, or the local agent's token. A failed request raises ControlError, which `kairos` prints.
+    """
+
+    def __init__(self, api: str | None = None, environment: Mapping[str, str] | None = None) -> None:
+        """`api` is the value of --api, if given; `environment` replaces os.environ. Raises ConfigError."""
+        self._environment = os.environ if environment is None else environment
+        self._endpoints = find_endpoints(api, self._environment)
 
     def get(self, *segments: str) -> Any:
         """Send a GET request to the given path segments under /api/v1, and return the JSON. Raises ControlError."""
@@ -107,10 +123,17 @@ class ApiClient:
     def changes(self, bucket: str | None = None) -> Generator[dict[str, Any], None, None]:
         """Yield each change of the ledger, `{"bucket", "key", "value"}`, until closed. Raises ControlError."""
         path = _path(("events",)) + (f"?bucket={quote(bucket, safe='')}" if bucket else "")
+        return self._events("GET", path)
+
+    def events(self, value: Any, *segments: str) -> Generator[dict[str, Any], None, None]:
+        """Send a JSON value in a POST request, and yield the server-sent events until closed. Raises ControlError."""
+        return self._events("POST", _path(segments), json.dumps(value).encode())
+
+    def _events(self, method: str, path: str, body: bytes | None = None) -> Generator[dict[str, Any], None, None]:
         connection, endpoint = self._open(EVENTS_TIMEOUT)
         with closing(connection):
             try:
-                response = self._send(connection, endpoint, "GET", path)
+                response = self._send(connection, endpoint, method, path, body)
                 self._expect_success(response, endpoint)
                 for line in response:
                     if line.startswith(b"data: "):
@@ -172,6 +195,8 @@ class ApiClient:
         token = self._token(endpoint)
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         connection.request(method, path, body, headers)
+        if sys.stderr.isatty():
+            _report_slow_answer(connection.sock, endpoint)
         return connection.getresponse()
 
     def _token(self, endpoint: Endpoint) -> str | None:
@@ -197,6 +222,15 @@ class ApiClient:
         raise (NotFoundError if response.status == 404 else ControlError)(
             " ".join(part if part.endswith("?") else f"{part}." for part in parts)
         )
+
+
+def _report_slow_answer(sock: socket.socket, endpoint: Endpoint) -> None:
+    """Print a message if the agent has not begun to answer within SLOW_ANSWER seconds. The timeout stays the same."""
+    remaining = (sock.gettimeout() or 0.0) - SLOW_ANSWER
+    if remaining > 0 and not select.select([sock], [], [], SLOW_ANSWER)[0]:
+        sys.stderr.write(f"Waiting for the agent at {endpoint} to answer\n")
+        if not select.select([sock], [], [], remaining)[0]:
+            raise TimeoutError("timed out")
 
 
 def _json(body: bytes, endpoint: Endpoint) -> Any:

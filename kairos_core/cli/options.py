@@ -17,13 +17,6 @@ PLACES = "/etc/kairos, /usr/local/cloud-config and /oem"
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 
-api_option = click.option(
-    "--api",
-    metavar="ENDPOINT",
-    help="Where the agent listens: unix:///PATH or http://HOST:PORT. "
-    "Default: $KAIROS_API or $EDGEVPN_API, else /run/kairos/api.sock, else 127.0.0.1:8080.",
-)
-
 watch_option = click.option("--watch", "-w", is_flag=True, help="Keep showing changes until Ctrl-C.")
 
 state_option = click.option(
@@ -33,6 +26,16 @@ state_option = click.option(
     show_default=True,
     help="Directory of this node's identity and ledger.",
 )
+
+
+def api_option(command: _F) -> _F:
+    """Add `--api ENDPOINT` to a click command. The command gets the parameter `api`, and passes it to `ApiClient`."""
+    return click.option(
+        "--api",
+        metavar="ENDPOINT",
+        help="Where the agent listens: unix:///PATH or http://HOST:PORT. "
+        "Default: $KAIROS_API or $EDGEVPN_API, else /run/kairos/api.sock, else 127.0.0.1:8080.",
+    )(command)
 
 
 class _FormatOption(click.Option):

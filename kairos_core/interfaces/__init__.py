@@ -97,8 +97,8 @@ class Discovery(RelayedAddressSource, ExternalAddressSource, ABC):
     async def run(self, beacon: DiscoveryHost) -> None:
         """Announce this node and search for peers until cancelled, then withdraw the announcement.
 
-        `beacon` is the discovery host. Raises NetworkError if it cannot start; the node reports the error and continues
-        without this discovery.
+        `beacon` is the discovery host. Raises NetworkError if it cannot start; the node reports the error, and calls
+        this method again after five seconds.
         """
 
     def examine(self) -> Sequence[Finding]:

@@ -18,8 +18,8 @@ class Notifier:
     It removes the socket address from the environment, so that child processes cannot send notifications.
     """
 
-    def __init__(self, environment: MutableMapping[str, str] = os.environ) -> None:
-        self._address = environment.pop(SOCKET_VARIABLE, "")
+    def __init__(self, environment: MutableMapping[str, str] | None = None) -> None:
+        self._address = (os.environ if environment is None else environment).pop(SOCKET_VARIABLE, "")
 
     def ready(self, status: str) -> None:
         """Report that the service is ready, with a sentence about its state."""

@@ -202,3 +202,12 @@ def test_the_client_passes_on_the_agents_error_message_unchanged(agent: ServedNo
     agent.control.refusal = ControlError("the bucket 'role' is closed. Ask its author.")
     with pytest.raises(ControlError, match=r"^the bucket 'role' is closed\. Ask its author\.$"):
         ApiClient(agent.unix, {}).put(json.loads("1"), "ledger", "role", "k")
+
+
+def test_a_command_on_a_terminal_reports_that_it_waits_for_a_slow_agent(monkeypatch, capsys) -> None:
+    monkeypatch.setattr(client_module, "SLOW_ANSWER", 0.01)
+    monkeypatch.setattr(client_module, "ANSWER_TIMEOUT", 0.05)
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(HungAgentError):
+        ApiClient(f"127.0.0.1:{silent.getsockname()[1]}", {}).get("status")
+    assert capsys.readouterr().err.startswith("Waiting for the agent at http://127.0.0.1:")
