@@ -23,12 +23,18 @@ def nearest_names(text: str, names: Iterable[str]) -> list[str]:
     return sorted(name for name, score in scores.items() if score == best)
 
 
+def name_suggestion(text: str, names: Iterable[str]) -> str:
+    """Return a question that suggests the names most similar to `text`, or "" if no name is similar."""
+    nearest = nearest_names(text, names)
+    return f"Did you mean {_listed(nearest, ' or ')}?" if nearest else ""
+
+
 def unknown_name_message(text: str, names: Iterable[str]) -> str:
     """Return the error message for the unknown name `text`. It suggests the nearest of `names`, or lists them."""
     known = {name for name in names if name}
     message = f"no machine is named {text[:MAX_COMPARED]!a}"
-    if nearest := nearest_names(text, known):
-        return f"{message}. Did you mean {_listed(nearest, ' or ')}?"
+    if suggestion := name_suggestion(text, known):
+        return f"{message}. {suggestion}"
     return f"{message}. Known machines: {_listed(sorted(known), ', ')}" if known else message
 
 

@@ -11,6 +11,7 @@ import click
 from kairos_core.api.client import ApiClient, NotFoundError
 from kairos_core.cli.options import api_option, complete_nodes
 from kairos_core.cli.output import printable
+from kairos_core.cli.progress import Progress
 from kairos_core.cli.rotate import RotationPlan, find_row, plan_rotation, rotate
 from kairos_core.cli.signing import Signer
 from kairos_core.cluster.node_name import kubernetes_name
@@ -21,8 +22,8 @@ from kairos_core.trust.signed_orders import REVOKE, revoked_at
 Subject = Mapping[str, Any]
 """A node, as `api.orders.SubjectShape` describes it."""
 
-REPORT_TIMEOUT, POLL_INTERVAL = 15.0, 0.2
-"""Seconds to wait for a master's removal report, and seconds between polls. The removal continues after a timeout."""
+REPORT_TIMEOUT = 15.0
+"""Seconds to wait for a master's removal report. The removal continues after a timeout."""
 
 LIMITS = """\
 Limits of a revocation:
@@ -131,12 +132,13 @@ def _announcement(subject: Subject, plan: RotationPlan | None) -> Iterator[str]:
 
 def _await_report(signer: Signer, subject: Subject) -> Mapping[str, Any]:
     """Wait for a master's final report on the node's removal. On timeout, return the latest (maybe empty) report."""
-    deadline = time.monotonic() + (REPORT_TIMEOUT if subject["node"] else 0.0)
+    progress = Progress(REPORT_TIMEOUT if subject["node"] else 0.0)
     while True:
         report = signer.subject(subject["peer"])["expulsion"] or {}
-        if report.get("done") or report.get("message") or time.monotonic() >= deadline:
+        if report.get("done") or report.get("message") or progress.is_over:
             return report
-        time.sleep(POLL_INTERVAL)
+        progress.report(f"Waiting for a master to delete the node {subject['node']}")
+        progress.pause()
 
 
 def _outcome(subject: Subject, report: Mapping[str, Any]) -> Iterator[str]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import secrets
-import time
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -13,8 +12,10 @@ import click
 from kairos_core.api.client import ApiClient
 from kairos_core.cli.options import api_option
 from kairos_core.cli.output import printable
+from kairos_core.cli.progress import Progress
 from kairos_core.cli.signing import Signer
 from kairos_core.errors import ControlError
+from kairos_core.machine_names import name_suggestion
 from kairos_core.model import PeerId
 from kairos_core.trust.secret_versions import SecretVersionSigner, can_seal_to
 
@@ -124,14 +125,15 @@ def rotate(signer: Signer, plan: RotationPlan) -> None:
 
 def await_secret(client: ApiClient, rows: Sequence[Row]) -> list[Row]:
     """Wait until the given machines have the current network secret; return those that did not get it in time."""
-    deadline = time.monotonic() + CONFIRMATION_TIME
+    progress = Progress(CONFIRMATION_TIME)
     while True:
         state = client.get("members")
         proven = {row["peer"] for row in state["members"] if row["has_secret"]}
         late = [row for row in rows if row["peer"] not in proven]
-        if not late or state["is_waiting"] or time.monotonic() > deadline:
+        if not late or state["is_waiting"] or progress.is_over:
             return late
-        time.sleep(0.2)
+        progress.report(f"Waiting for {len(late)} of {len(rows)} machines to confirm the network secret")
+        progress.pause()
 
 
 def find_row(rows: Iterable[Row], name: str, where: str) -> Row:
@@ -143,9 +145,9 @@ def find_row(rows: Iterable[Row], name: str, where: str) -> Row:
         peers = ", ".join(str(_peer(row)) for row in found)
         raise ControlError(f"{len(found)} machines are named {name!r}: {peers}. Select one by its peer id")
     if not found:
-        raise ControlError(
-            f"no machine called {name!r} {where}. Give its full peer id; to print it, run on that machine: kairos uuid"
-        )
+        suggestion = name_suggestion(name, (row["name"] for row in known))
+        advice = "Give its full peer id; to print it, run on that machine: kairos uuid"
+        raise ControlError(f"no machine called {name!r} {where}. {suggestion or advice}")
     return found[0]
 
 

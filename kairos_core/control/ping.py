@@ -14,7 +14,7 @@ from kairos_core.health.peer_paths import DIRECT, RELAYED
 from kairos_core.health.summary import Situation
 from kairos_core.model import PeerId
 
-DIRECT_TIMEOUT, HELPER_TIMEOUT = 1.0, 2.0
+DIRECT_TIMEOUT, HELPER_TIMEOUT = 1.0, 1.5
 """Seconds to wait for a direct answer, and then for an answer through other members."""
 
 

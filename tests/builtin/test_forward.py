@@ -296,8 +296,8 @@ def test_target_lookup_prefers_addresses_and_peer_ids_over_machine_names():
         ([NODE, NAMESAKE], f"2 machines have this name.*{NAMESAKE.peer}"),
         ([replace(NODE, alive=False)], "does not answer"),
         ([replace(NODE, is_in_vpn=False)], "no VPN address"),
-        ([replace(NODE, name="a.b\x1b[2J\n")], r"Choose one of 'a\.b\\x1b\[2J\\n'$"),
-        ([replace(NODE, name="x")] * 300, "one of ('x', ){8}…$"),
+        ([replace(NODE, name="a.b\x1b[2J\n")], r"Known machines: a\.b\\x1b\[2J\\n$"),
+        ([replace(NODE, name="node-1"), replace(NAMESAKE, name="db")], r"Did you mean node-1\?$"),
     ],
 )
 def test_the_error_explains_why_a_machine_cannot_be_a_forward_target(members, message):

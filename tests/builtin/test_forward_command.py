@@ -40,8 +40,8 @@ def test_invalid_arguments_get_one_error_with_a_suggested_fix(words: str, code: 
     assert message in result.stderr
 
 
-def test_a_missing_token_or_busy_port_is_reported_before_joining_the_network() -> None:
-    assert "forward needs the network token" in run("db:1", token="").stderr
+def test_a_missing_token_or_busy_port_is_reported_before_joining_the_network(tmp_path: Path) -> None:
+    assert "forward needs the network token" in run("db:1", "--api", f"{tmp_path}/api.sock", token="").stderr
     with socket.create_server(("127.0.0.1", 0)) as taken:
         assert "Address already in use. Choose a free port" in run(f"db:{taken.getsockname()[1]}").stderr
 

@@ -65,7 +65,7 @@ async def test_a_machine_behind_nat_routes_through_a_node_that_allows_exit_traff
     await seen_as(shop.ipv4)
     await prints(gate, "is not an exit node", "kairos", "vpn", "exit", "shop")
     await prints(gate, "is this machine", "kairos", "vpn", "exit", "gate")
-    await prints(shop, r"no node is named '\x1b'", "kairos", "vpn", "exit", "\x1b")
+    await prints(shop, r"no machine is named '\x1b'", "kairos", "vpn", "exit", "\x1b")
     await prints(shop, "available exit nodes: 'gate'", "kairos", "vpn", "exit")
     await prints(shop, "exit node is 'gate'", "kairos", "vpn", "exit", "gate")
     await seen_as(gate.ipv4)

@@ -55,9 +55,10 @@ async def test_a_rootless_port_forward_survives_a_closed_port_or_power_cut_on_it
     forward = await laptop.start(*command, "node:5432", "--wait=0", env=token)
     await says(forward, "Forwarding 127.0.0.1:5432 to node:5432")
     assert "Uid:\t65534" in Path(f"/proc/{await forward.pid()}/status").read_text()
-    unknown = await laptop.run(*command, "nod:5433", "--wait=10", env=token, check=False, timeout=90)
+    unknown = await laptop.run(*command, "nod:5433", env=token, check=False, timeout=90)
     assert unknown.code == 1
-    assert "no machine has this name. Choose one of 'node'" in unknown.stderr
+    assert "Waiting for nod:5433: no machine is named 'nod'. Did you mean node?" in unknown.stderr
+    assert "add --wait 5m" in unknown.stderr
 
     private = await node.start(sys.executable, "-c", SERVER, "127.0.0.1", log="private")
     await says(private, "listening")
@@ -84,6 +85,28 @@ async def test_a_rootless_port_forward_survives_a_closed_port_or_power_cut_on_it
     print(forward.last_lines())
     assert "Traceback" not in forward.log.read_text()
     await until(agents, lambda seen: len(seen[0]["machines"]) == 1, 30, "the forward has left")
+
+
+async def test_forward_needs_no_token_while_a_rootless_bridge_runs(lab: Lab) -> None:
+    node, laptop, network = await lab.add("node"), await lab.add("laptop"), Network.new(1)
+    agents, session = await launch([node], network, role="none"), {"XDG_RUNTIME_DIR": "/run/user"}
+    kairos = (*AS_NOBODY, sys.base_prefix, "kairos")
+    await laptop.run("install", "-d", "-m700", "-o65534", "/run/user")
+    bridge = await laptop.start(*kairos, "bridge", "--dht=false", env=session | {"KAIROS_TOKEN": network.token})
+    await until(agents, lambda seen: seen[0]["me"]["address"] and len(seen[0]["machines"]) == 2, 90, "a bridge")
+    await says(await node.start(sys.executable, "-c", SERVER, ""), "listening")
+
+    for run, stop in enumerate((signal.SIGKILL, signal.SIGINT)):  # the bridge releases the port after each run
+        forward = await laptop.start(*kairos, "forward", "node:5432", env=session, log=f"forward-{run}")
+        await says(forward, "Forwarding 127.0.0.1:5432 to node:5432")
+        await laptop.run(sys.executable, "-c", CLIENT)
+        busy = await laptop.run(*kairos, "forward", "node:5432", env=session, check=False)
+        assert "Address already in use" in busy.stderr
+        code = await forward.kill(stop)
+    assert code == 0
+    unknown = await laptop.run(*kairos, "forward", "nod:5432", env=session, check=False)
+    assert (unknown.code, "Did you mean node?" in unknown.stderr) == (1, True)
+    assert "Traceback" not in bridge.log.read_text()
 
 
 async def test_a_forwarded_connection_survives_secret_rotation_if_its_client_stays_a_member(lab: Lab) -> None:

@@ -55,7 +55,7 @@ async def test_a_rolling_restart_continues_after_a_crash_and_without_the_admin_m
     masters, [worker], laptop = await start_fleet(lab, 4, 2)
     everyone = [*masters, worker]
     names = [agent.name for agent in everyone]
-    assert "did you mean node-1?" in await kairos(laptop, "restart", "--engine", "node1", code=1)
+    assert "Did you mean node-1?" in await kairos(laptop, "restart", "--engine", "node1", code=1)
     assert "operator key" in await kairos(worker, "restart", "--engine", "--yes", *names, code=1)
 
     await kairos(laptop, "restart", "--engine", "--yes", "--no-wait", *names)

@@ -9,9 +9,11 @@ from kairos_core import Address, JobHost, PeerService, PortRanges, Register, Set
 
 if TYPE_CHECKING:
     import socket
+    from collections.abc import Sequence
 
     import click
 
+    from kairos_core import Route
     from kairos_core.builtin.forward.server import ForwardServer
 
 
@@ -46,6 +48,11 @@ class ForwardService(PeerService):
 @hookimpl
 def register_peer_service(register: Register[PeerService]) -> None:
     register("forward", ForwardService, settings=ForwardSettings, section="p2p")
+
+
+@hookimpl
+def register_routes(register: Register[Sequence[Route]]) -> None:
+    register("forward", lambda: import_module("kairos_core.builtin.forward.routes").ROUTES)
 
 
 @hookimpl

@@ -6,10 +6,20 @@ import asyncio
 import logging
 import socket
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import count
 
-from kairos_core import Address, Drop, JobHost, Member, PeerId, ProtocolError, Stream, TransportError
+from kairos_core import (
+    Address,
+    Drop,
+    JobHost,
+    Member,
+    PeerId,
+    ProtocolError,
+    Stream,
+    TransportError,
+    unknown_name_message,
+)
 from kairos_core.builtin.forward.channel import refuse
 from kairos_core.builtin.forward.multiplexer import MAX_CHANNELS, Multiplexer
 from kairos_core.builtin.forward.wire import DIAL, Frame, FrameKind, Reason, decode_frame, encode_control
@@ -39,6 +49,10 @@ _REFUSALS: dict[int, str] = {
 }
 
 
+class UnknownNameError(TransportError):
+    """The network has machines, but none of them has the requested name."""
+
+
 def find_machine(name: str, members: Sequence[Member]) -> PeerId:
     """Return the live machine with this name, VPN address or peer id. Raises TransportError with a suggested fix."""
     plain = name.lower().removesuffix(".kairos")
@@ -54,10 +68,8 @@ def find_machine(name: str, members: Sequence[Member]) -> PeerId:
         raise TransportError(_REFUSALS[Reason.NO_VPN])
     if named:
         raise TransportError("the target machine does not answer. Check its power, its network and its agent")
-    known = sorted(ascii(each.name) for each in members if each.is_in_vpn)
-    if known:
-        more = ", …" if len(known) > MAX_LISTED else ""
-        raise TransportError(f"no machine has this name. Choose one of {', '.join(known[:MAX_LISTED])}{more}")
+    if known := [each.name for each in members if each.is_in_vpn]:
+        raise UnknownNameError(unknown_name_message(name, known))
     raise TransportError(
         "no machine was found in the network that this token belongs to. Check the token, or name a node with --peer"
     )
@@ -69,11 +81,12 @@ class ForwardClient:
     The first machine that answers is used permanently: any member could claim its name while it is offline.
     """
 
-    def __init__(self, remote: Address, host: JobHost) -> None:
-        self._remote, self._host = remote, host
+    def __init__(self, remote: Address, host: JobHost, *, warn: Callable[[str], None] = logger.warning) -> None:
+        self._remote, self._host, self._report_warning = remote, host, warn
+        self.is_name_unknown = False  # at the last attempt to reach the peer
         self._peer: PeerId | None = None
         self._multiplexer: Multiplexer | None = None
-        self._last_error = "the machine does not answer"
+        self.last_error = "the machine does not answer"
         self._warned = ("", 0.0)
 
     async def reach(self, timeout: float | None) -> Stream:
@@ -85,7 +98,7 @@ class ForwardClient:
                     await asyncio.sleep(pause)
                     pause = min(1.3 * pause, LONGEST_PAUSE)
         except TimeoutError:
-            raise TransportError(f"cannot forward to {self._remote}: {self._last_error}") from None
+            raise TransportError(f"cannot forward to {self._remote}: {self.last_error}") from None
         return stream
 
     async def run(self, stream: Stream, listener: socket.socket) -> None:
@@ -96,19 +109,23 @@ class ForwardClient:
                 await self._forward_over(stream)
                 await asyncio.sleep(FIRST_PAUSE)
                 stream = await self.reach(None)
-                logger.warning("%s is reachable again", self._remote)
+                self._report_warning(f"{self._remote} is reachable again")
 
     async def _try_dial(self) -> Stream | None:
         try:
             async with asyncio.timeout(DIAL_TIMEOUT):
-                stream = await self._host.open_stream(self._find_peer(), "forward")
+                peer = self._find_peer()
+                if self.is_name_unknown:  # the machine has joined since the last attempt
+                    self.is_name_unknown, self.last_error = False, "the machine does not answer"
+                stream = await self._host.open_stream(peer, "forward")
                 try:
                     await _read_answer(stream)
                 except BaseException:
                     await stream.close()
                     raise
         except (TransportError, ProtocolError, TimeoutError) as error:
-            self._last_error = str(error) or "the machine does not answer"
+            self.last_error = str(error) or "the machine does not answer"
+            self.is_name_unknown = isinstance(error, UnknownNameError)
             return None
         self._peer = stream.peer
         return stream
@@ -128,8 +145,8 @@ class ForwardClient:
         try:
             await self._multiplexer.run(self._on_control_frame)
         except (TransportError, ProtocolError) as error:
-            self._last_error = f"{error}. Trying again"
-            self._warn(self._last_error)
+            self.last_error = f"{error}. Trying again"
+            self._warn(self.last_error)
         finally:
             self._multiplexer = None
             await stream.close()
@@ -148,7 +165,7 @@ class ForwardClient:
     def _open(self, number: int, connection: socket.socket) -> None:
         multiplexer = self._multiplexer
         if multiplexer is None or len(multiplexer.channels) >= MAX_CHANNELS or number in multiplexer.channels:
-            self._warn(self._last_error if multiplexer is None else _REFUSALS[Reason.BUSY])
+            self._warn(self.last_error if multiplexer is None else _REFUSALS[Reason.BUSY])
             refuse(connection)
             return
         multiplexer.enqueue(encode_control(FrameKind.OPEN, number, self._remote.port))
@@ -164,7 +181,7 @@ class ForwardClient:
         last, warned_at = self._warned
         if reason != last or time.monotonic() - warned_at > WARN_AGAIN:
             self._warned = (reason, time.monotonic())
-            logger.warning("cannot forward to %s: %s", self._remote, reason)
+            self._report_warning(f"cannot forward to {self._remote}: {reason}")
 
 
 async def _read_answer(stream: Stream) -> None:

@@ -2,15 +2,27 @@
 
 from __future__ import annotations
 
-import socket
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
-from kairos_core import Address, ConfigError, JobHost, RootlessMember, joining_options
-from kairos_core.builtin.forward.client import ForwardClient
+from kairos_core import (
+    Address,
+    ApiClient,
+    ControlError,
+    Progress,
+    RootlessMember,
+    TransportError,
+    api_option,
+    joining_options,
+    printable,
+    wait_option,
+)
 from kairos_core.builtin.forward.manifest import ForwardingPod
+from kairos_core.builtin.forward.session import ForwardRequest, Report, listen_on, run_forward
 
 
 def _remote(_context: click.Context, _parameter: click.Parameter, text: str) -> Address:
@@ -31,13 +43,8 @@ def _local(_context: click.Context, _parameter: click.Parameter, text: str | Non
 @click.argument("remote", metavar="NODE:PORT", callback=_remote)
 @click.option("--listen", metavar="[HOST:]PORT", callback=_local, help="Where to listen.  [default: 127.0.0.1:PORT]")
 @joining_options
-@click.option(
-    "--wait",
-    type=click.FloatRange(0),
-    default=30.0,
-    show_default=True,
-    help="Seconds to wait for the node; 0: no limit.",
-)
+@wait_option("30s", "How long to wait for the node; 0: no limit.")
+@api_option
 @click.option(
     "--state",
     type=click.Path(path_type=Path, file_okay=False),
@@ -48,34 +55,54 @@ def _local(_context: click.Context, _parameter: click.Parameter, text: str | Non
 @click.option("--name", help="With --manifest: the name of the Service.  [default: NODE]")
 @click.option("--log-level", default="warning", show_default=True)
 def forward(remote: Address, listen: Address | None, **given: Any) -> None:
-    """Forward a local TCP port to a node, without root."""
+    """Forward a local TCP port to a node, without root.
+
+    Without --token and --config, the bridge or agent that runs on this machine carries the connections.
+    """
     if not given["manifest"] and (given["image"] or given["name"]):
         raise click.UsageError("--image and --name apply only to a manifest. Add --manifest, or leave them out")
     listen = listen or Address("127.0.0.1", remote.port)
-    member = RootlessMember("forward", given)
     if given["manifest"]:
-        name = given["name"] or remote.host.removesuffix(".kairos")
-        pod = ForwardingPod(name, given["image"] or "", remote, listen.port)
-        click.echo(pod.manifest(member.cloud_config()), nl=False)
+        config, name = (
+            RootlessMember("forward", given).cloud_config(),
+            given["name"] or remote.host.removesuffix(".kairos"),
+        )
+        click.echo(ForwardingPod(name, given["image"] or "", remote, listen.port).manifest(config), nl=False)
         return
+    has_wait = click.get_current_context().get_parameter_source("wait") is not ParameterSource.DEFAULT
+    request = ForwardRequest(remote=remote, listen=listen, wait=given["wait"], waits_for_name=has_wait)
+    report = partial(_print_event, Progress())
+    if given["api"] or not (given["token"] or given["paths"]):
+        _forward_through_agent(ApiClient(given["api"]), request, report)
+        return
+    member = RootlessMember("forward", given)
+    with listen_on(listen) as listener:
+        member.run(lambda host: run_forward(request, listener, host, report), given["state"])
 
-    async def run(host: JobHost) -> None:
-        client = ForwardClient(remote, host)
-        stream = await client.reach(given["wait"] or None)
-        click.echo(f"Forwarding {Address(*listener.getsockname()[:2])} to {remote}. Press Ctrl-C to stop.")
-        await client.run(stream, listener)
 
-    with _listen(listen) as listener:
-        member.run(run, given["state"])
-
-
-def _listen(address: Address) -> socket.socket:
-    """Open the local port. Raises ConfigError."""
-    family = socket.AF_INET6 if address.is_ipv6 else socket.AF_INET
+def _forward_through_agent(client: ApiClient, request: ForwardRequest, report: Report) -> None:
+    """Let the running bridge or agent forward the port until Ctrl-C. Raises KairosError."""
+    body = {"remote": str(request.remote), "listen": str(request.listen), "wait": request.wait}
+    has_started = False
     try:
-        listener = socket.create_server((address.host, address.port), family=family, backlog=socket.SOMAXCONN)
-    except (OSError, TypeError) as error:  # TypeError: a host name that cannot be encoded
-        why = str(getattr(error, "strerror", error)).partition(" (while")[0]
-        raise ConfigError(f"cannot listen on {address}: {why}. Choose a free port above 1023 with --listen") from None
-    listener.setblocking(False)
-    return listener
+        for event in client.events({**body, "waits_for_name": request.waits_for_name}, "forwards"):
+            has_started = True
+            if event["kind"] == "error":
+                raise TransportError(event["message"])
+            report(event["kind"], event["message"])
+    except KeyboardInterrupt:
+        return
+    except ControlError as error:
+        if has_started:
+            raise
+        raise ControlError(
+            "forward needs the network token (--token, KAIROS_TOKEN or --config), or a running `kairos bridge`: "
+            f"{error}"
+        ) from error.__cause__
+
+
+def _print_event(progress: Progress, kind: str, message: str) -> None:
+    if kind == "waiting":
+        progress.report(message)
+    else:
+        click.echo(printable(message), err=kind != "forwarding")

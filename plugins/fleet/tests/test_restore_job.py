@@ -114,7 +114,7 @@ def test_a_restore_prefers_a_spare_node_and_then_a_worker_at_the_same_site() -> 
 
 @pytest.mark.parametrize(
     ("count", "named", "reason"),
-    [(5, [], "needs 4 online workers"), (3, ["master"], "is a master already"), (3, ["x"], "no node is called 'x'")],
+    [(5, [], "needs 4 online workers"), (3, ["master"], "is a master already"), (3, ["x"], "no machine is named 'x'")],
 )
 def test_adding_masters_is_refused_without_enough_suitable_workers(count: int, named: list[str], reason: str) -> None:
     with pytest.raises(ControlError, match=reason):

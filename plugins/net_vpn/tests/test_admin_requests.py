@@ -254,7 +254,7 @@ async def test_kairos_bridge_reports_why_a_node_failed_a_guest_request(
     bridge: AdminRequests, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for via, reason in (
-        ("nobody", "no live node"),
+        ("nobody", "no machine is named"),
         ("stays", "rejected the request: the name"),
         ("old", "older Kairos"),
     ):

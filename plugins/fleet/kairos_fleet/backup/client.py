@@ -14,7 +14,17 @@ from typing import Any
 
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from kairos_core import ApiClient, ControlError, Identity, PeerId, ProtocolError, Snapshot, read_operator_keys, unseal
+from kairos_core import (
+    ApiClient,
+    ControlError,
+    Identity,
+    PeerId,
+    Progress,
+    ProtocolError,
+    Snapshot,
+    read_operator_keys,
+    unseal,
+)
 from kairos_fleet.backup import archive
 from kairos_fleet.backup.record import KEY_CONTEXT, Listed, Record, request_to_sign
 from kairos_fleet.blobs.store import Blob
@@ -76,15 +86,18 @@ class BackupClient:
         operator = self._client.get("orders")["operator"]
         keys = [key for key in read_operator_keys() if str(key.peer_id) == operator] if operator else []
         signature = keys[0].sign(request_to_sign(answer["scope"], after)).hex() if keys else ""
-        return self.find(self._wait({"after": after, "signature": signature}, "backups"))
+        return self.find(self._wait({"after": after, "signature": signature}, "backups", doing="take the backup"))
 
     def check_copies(self, record: Record) -> list[tuple[str, str]]:
         """Verify each copy of a backup. Return each storing machine's name with its error, or "" for a good copy."""
-        return [(name, problem) for name, problem in self._wait({}, "backups", record.id, "verify")]
+        return [
+            (name, problem)
+            for name, problem in self._wait({}, "backups", record.id, "verify", doing="verify the copies")
+        ]
 
     def download(self, record: Record, path: Path) -> None:
         """Save a backup as a file, which appears only if it matches the hash that its master has signed."""
-        self._wait({}, "backups", record.id, "fetch")
+        self._wait({}, "backups", record.id, "fetch", doing="fetch the backup")
         draft, digest = path.with_name(f".{path.name}.{secrets.token_hex(4)}"), hashlib.sha256()
         try:
             with disk_errors(f"write {path}"):
@@ -143,10 +156,10 @@ class BackupClient:
         with suppress(ControlError):  # a file can be opened without an agent
             yield Identity(bytes.fromhex(self._client.get("backup-key")["seed"]))
 
-    def _wait(self, body: dict[str, Any], *segments: str) -> Any:
-        body = {**body, "operation": secrets.token_hex(8)}
+    def _wait(self, body: dict[str, Any], *segments: str, doing: str) -> Any:
+        body, progress = {**body, "operation": secrets.token_hex(8)}, Progress()
         while not (answer := self._client.post(body, *segments))["done"]:
-            pass  # the agent waits some seconds before it answers
+            progress.report(f"Waiting for the machines to {doing}")  # the agent waits some seconds before it answers
         return answer["result"]
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from kairos_core import ControlError
+from kairos_core import ControlError, unknown_name_message
 from kairos_fleet.restore.requests import Progress
 
 
@@ -55,9 +55,10 @@ class Cluster:
         """Return the machine with this name or peer id. An online one is preferred. Raises ControlError."""
         found = [machine for machine in self.machines if name in (machine.name, machine.peer)]
         found = [machine for machine in found if machine.alive] or found
-        if len(found) != 1:
-            why = f"{len(found)} nodes are called {name!r}; use a peer id" if found else f"no node is called {name!r}"
-            raise ControlError(f"cannot select the node: {why}. See: kairos role list")
+        if not found:
+            raise ControlError(unknown_name_message(name, (machine.name for machine in self.machines)))
+        if len(found) > 1:
+            raise ControlError(f"{len(found)} machines are named {name!r}. Use a peer id from: kairos role list")
         return found[0]
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -12,7 +11,7 @@ from typing import Any, TypeVar
 
 import click
 
-from kairos_core import ApiClient, ControlError, PeerId, Signer
+from kairos_core import ApiClient, ControlError, PeerId, Signer, unknown_name_message
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.order import Mode, Order, key_of, prefix, read_orders
 from kairos_fleet.rollout.planning import Machine, plan_batches
@@ -104,10 +103,7 @@ class RolloutClient:
                 f"several machines are called {name}. Use one of: {', '.join(m.peer.short for m in found)}"
             )
         if not found:
-            similar = difflib.get_close_matches(name, [each.name for each in machines], 1)
-            raise FleetError(
-                f"there is no machine {name!a}{f'; did you mean {similar[0]}?' if similar else '. See: kairos status'}"
-            )
+            raise FleetError(unknown_name_message(name, (each.name for each in machines)))
         return found[0]
 
     def summaries(self) -> list[Summary]:

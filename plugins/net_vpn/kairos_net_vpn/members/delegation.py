@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from itertools import islice
 from typing import Any
 
-from kairos_core import NetworkError, NetworkHost, PeerId
+from kairos_core import NetworkError, NetworkHost, PeerId, unknown_name_message
 
 REQUESTS_TOPIC, ANSWERS_TOPIC = "vpn-requests", "vpn-answers"
 
@@ -47,7 +47,10 @@ class Delegation:
         alive = (link.peer for link in self._host.links() if link.alive)
         found = [peer for peer in alive if text in (str(peer), peer.short, entries.get(peer, {}).get("name"))]
         if not found:
-            raise NetworkError(f"no live node is named {text!r}. Use a peer id instead; see: kairos status")
+            names = {peer: str(entry.get("name", "")) for peer, entry in entries.items()}
+            if any(text in (str(peer), peer.short, name) for peer, name in names.items()):
+                raise NetworkError(f"the machine {text!r} does not answer. See: kairos status")
+            raise NetworkError(unknown_name_message(text, names.values()))
         if len(found) > 1:
             raise NetworkError(f"{len(found)} nodes are named {text!r}. Use a peer id instead; see: kairos status")
         return found[0]

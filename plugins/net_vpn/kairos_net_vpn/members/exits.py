@@ -23,6 +23,7 @@ from kairos_core import (
     Severity,
     VpnSettings,
     netlink,
+    unknown_name_message,
 )
 from kairos_core.overlay.entries import VPN_TOPIC, parse_entry
 from kairos_core.overlay.topology import RoutePolicy
@@ -200,7 +201,7 @@ class Exits:
             or [peer for peer in names if names[peer] == name]
         )
         if not found:
-            raise NetworkError(f"no node is named {name[:80]!a}. To list the exit nodes, run: kairos vpn exit")
+            raise NetworkError(unknown_name_message(name, names.values()))
         if len(found) > 1:
             raise NetworkError(f"{len(found)} nodes are named {name[:80]!a}. Use the address from: kairos vpn peers")
         return found[0]
