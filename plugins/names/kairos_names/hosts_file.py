@@ -17,7 +17,10 @@ _ENCODING = "latin-1"  # maps every byte to a character and back
 
 
 class HostsFile:
-    """Edits /etc/hosts below the directory `root`. The first Kairos process to write it holds a lock until released."""
+    """Edits /etc/hosts below the directory `root`.
+
+    The first Kairos process that writes the file takes a lock, and holds the lock until it calls `release`.
+    """
 
     def __init__(self, root: Path) -> None:
         self.path, self._lock_path = root / "etc/hosts", root / "run/kairos-names.lock"
@@ -35,7 +38,10 @@ class HostsFile:
             raise NetworkError(f"cannot write the machines' host names into {self.path}: {error.strerror}") from None
 
     def clear(self) -> bool:
-        """Remove Kairos' lines from the hosts file unless it is locked. Return True on removal. Raises NetworkError."""
+        """Remove Kairos' lines from the hosts file, unless another process holds the lock.
+
+        Returns True if lines were removed. Raises NetworkError.
+        """
         try:
             is_ours = self.path.exists() and MARK.encode() in self.path.read_bytes() and self._acquire()
             return is_ours and self._rewrite(())

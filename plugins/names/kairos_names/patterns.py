@@ -36,7 +36,7 @@ class Patterns:
 
     @property
     def faults(self) -> list[str]:
-        """One warning for each DNS record whose regular expression is ignored."""
+        """Return a warning for each DNS record whose regular expression is ignored."""
         found = [f"the pattern {text!a} {why}" for text, why in self._compiled.items() if isinstance(why, str)]
         too_many = f"only the first {MAX_PATTERNS} of {self._count} patterns are used"
         return [too_many, *found] if self._count > MAX_PATTERNS else found

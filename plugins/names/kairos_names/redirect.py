@@ -29,7 +29,10 @@ class PortRedirect:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Restore the table whenever another program changes it. Delete it at the end of the block."""
+        """Keep the nftables table that redirects DNS queries loaded while the context is open.
+
+        The table is restored whenever another program changes it, and is deleted on exit.
+        """
         await remove_tables()  # of an agent that was killed
         async with self._kernel.running():
             try:
@@ -38,7 +41,10 @@ class PortRedirect:
                 await self._load({})
 
     async def update(self, interface: str, server: Address | None) -> None:
-        """Redirect port 53 to `server`, unless that is None or the port has a listener. Raises NetworkError."""
+        """Redirect DNS port 53 to `server`.
+
+        Removes the redirect instead if `server` is None or a program already listens on port 53. Raises NetworkError.
+        """
         if server is None or is_port_served(self._root, IPv4Address(server.host)):
             await self._load({})
             return
@@ -80,7 +86,10 @@ def is_port_served(root: Path, address: IPv4Address) -> bool:
 
 
 async def remove_tables() -> list[str]:
-    """Delete all redirects, and return the names of their tables. Another running agent restores its own."""
+    """Delete all nftables tables that redirect DNS port 53, and return their names.
+
+    If another agent is running, that agent restores its own table.
+    """
     tables: list[str] = []
     with suppress(KairosError):  # without nft, no table was created
         listed = await run_nft("list tables")

@@ -31,7 +31,10 @@ _LABEL = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")  # RFC 1123, 2.1
 
 @dataclass(slots=True)
 class Zone:
-    """Maps DNS names (without .kairos) to addresses, machines first. `faults` has a warning for each ignored name."""
+    """A DNS zone: maps names (without .kairos) to IP addresses.
+
+    The names of machines are listed first. `faults` has a warning for each ignored name.
+    """
 
     names: dict[str, tuple[str, ...]] = field(default_factory=dict)
     faults: list[str] = field(default_factory=list)

@@ -29,7 +29,10 @@ def named_interface(settings: KubeVipSettings, carrier: str | None, default: str
 
 
 def claim_of(settings: KubeVipSettings, named: str | None) -> dict[str, str]:
-    """Return the values that this node publishes: the elastic IP and, for a DaemonSet that uses ARP, the interface."""
+    """Return the kube-vip settings that this node publishes in the ledger.
+
+    These are the elastic IP and, if kube-vip runs as a DaemonSet and uses ARP, the interface name.
+    """
     claim = {"eip": ",".join(str(ip) for ip in settings.addresses)}
     return claim if settings.static_pod or settings.is_routed else claim | {"interface": named or ""}
 
@@ -41,7 +44,7 @@ def disagreements(claims: Mapping[PeerId, Mapping[str, Any]], own: PeerId) -> It
         theirs = {key: str(claim[key])[:_LONGEST] for key in ("eip", "interface") if key in claim}
         if peer != own and theirs.get("eip") != mine.get("eip"):
             message = f"node {peer.short} has kubevip.eip {theirs.get('eip')!r}, this one {mine.get('eip')!r}"
-            yield Finding("elastic IP", Severity.WRONG, message, "make kubevip.eip equal on all nodes")
+            yield Finding("elastic IP", Severity.WRONG, message, "set the same kubevip.eip on all nodes")
         elif peer != own and {"interface"} <= theirs.keys() & mine.keys() and theirs["interface"] != mine["interface"]:
             there, here = (repr(each["interface"] or "the default route's") for each in (theirs, mine))
             message = f"kube-vip needs interface {there} on node {peer.short} but {here} here; a DaemonSet allows one"

@@ -54,9 +54,9 @@ def _read(url: str) -> bytes:
             while chunk := response.read(1 << 16):
                 data += chunk
                 if len(data) > MAX_SIZE:
-                    raise NetworkError(f"the manifest at {url} has more than {MAX_SIZE >> 20} MB. {_ADVICE}")
+                    raise NetworkError(f"the manifest at {url} is larger than {MAX_SIZE >> 20} MB. {_ADVICE}")
                 if time.monotonic() > deadline:
-                    raise TimeoutError(f"the download was not finished after {TIMEOUT:.0f} s")
+                    raise TimeoutError(f"the download did not finish within {TIMEOUT:.0f} s")
     except urllib.error.HTTPError as error:
         error.close()  # it holds the connection
         raise NetworkError(f"cannot fetch the manifest {url}: {error}. {_ADVICE}") from None

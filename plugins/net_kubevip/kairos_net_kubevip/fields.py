@@ -150,7 +150,7 @@ def environment_of(config: Mapping[str, Any]) -> dict[str, str]:
 
 
 def lease_of(variables: Mapping[str, str]) -> dict[str, str]:
-    """Return kube-vip's three leader election timings. A missing timing gets a default that fits the others.
+    """Return kube-vip's leaseDuration, renewDeadline and retryPeriod, with compatible defaults for unset values.
 
     Raises ConfigError for timings that client-go rejects (tools/leaderelection, NewLeaderElector).
     """

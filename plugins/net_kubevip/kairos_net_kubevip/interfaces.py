@@ -11,7 +11,9 @@ Interface = IPv4Interface | IPv6Interface
 
 
 def carrier_of(eip: Ip, configured: str = "") -> tuple[str, Interface] | tuple[None, None]:
-    """Return the interface that carries the elastic IP and this machine's address on it, or (None, None) if unknown.
+    """Return the network interface for the elastic IP, and this machine's own address on that interface.
+
+    Returns (None, None) if no interface is found.
 
     The order of preference is: the configured interface, the LAN interface whose subnet contains the elastic IP, and
     the LAN interface of the default route. Raises NetworkError if the configured interface is missing or has no

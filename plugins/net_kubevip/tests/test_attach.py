@@ -125,7 +125,7 @@ class TestOnALan:
             lan[0].do(lambda: attach(host, eip=EIP))
         assert host.published("kubevip") == {}
 
-    def test_an_elastic_ip_held_by_our_own_cluster_is_not_a_conflict(self, lan, host, other) -> None:
+    def test_an_elastic_ip_already_used_by_this_cluster_is_not_a_conflict(self, lan, host, other) -> None:
         lan[0].do(lambda: attach(host, eip=EIP))
         lan[1].ip("addr", "add", f"{EIP}/32", "dev", "eth0")  # kube-vip holds it, on the other master
         assert lan[0].do(lambda: attach(host, eip=EIP)).endpoint == EIP  # after a restart

@@ -65,5 +65,5 @@ async def test_a_download_that_is_not_a_manifest_is_rejected(body: bytes, tmp_pa
 
 async def test_an_oversized_manifest_is_rejected(tmp_path: Path) -> None:
     async with server(b"#" * (download.MAX_SIZE + 1)) as url:
-        with pytest.raises(NetworkError, match="more than 1 MB"):
+        with pytest.raises(NetworkError, match="larger than 1 MB"):
             await fetch_manifest(url, tmp_path)

@@ -16,7 +16,9 @@ GUEST, ROUTES = "guest", "routes"
 
 @contextmanager
 def approving(client: ApiClient, name: str, guest: dict[str, Any] | None) -> Iterator[None]:
-    """Approve a WireGuard guest's key, run the block, then revoke older keys of that name (all if `guest` is None).
+    """Approve a WireGuard guest's new key on entering the context, and revoke the guest's older keys on exit.
+
+    If `guest` is None, all keys of the guest `name` are revoked.
 
     Sets the guest's `allow` to the signed rules. Does nothing without an operator key. Raises KairosError.
     """

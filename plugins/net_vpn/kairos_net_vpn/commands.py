@@ -186,7 +186,10 @@ def remove_peer(name: str, via: str | None, api: str | None) -> None:
 
 
 def _with_address(rule: str, api: str | None) -> str:
-    """Replace a node name in a WireGuard guest's access rule with its IP, since another node could take the name."""
+    """Replace the node name in a WireGuard guest's access rule with the node's IP address.
+
+    A name is not safe in a rule, because another node could take that name.
+    """
     name, colon, ports = rule.partition(":")
     with suppress(ValueError):
         GuestAccess.parse([rule])

@@ -174,7 +174,10 @@ class VpnNetwork(Network):
 
 
 class _AttachedNode:
-    """The running VPN of this node: publishes its ledger entry, and derives peers and routes from other entries."""
+    """The running VPN of this node.
+
+    Publishes this node's ledger entry, and builds the peers and routes from the entries of other nodes.
+    """
 
     def __init__(  # noqa: PLR0913 - constructed only in _attach
         self,
@@ -242,7 +245,10 @@ class _AttachedNode:
                 self._host.publish(VPN_TOPIC, {"key": self._key, "last_port": self._port})
 
     def after_kernel_check(self) -> None:
-        """React to nftables tables that were loaded late, or that another program keeps changing."""
+        """Update the guest firewall and the exit node status after a check of the kernel's nftables tables.
+
+        A table may have been loaded late, or another program may keep changing it.
+        """
         self._guests.recheck()
         if self.exits.start_offering():
             self._publish()
@@ -289,7 +295,7 @@ class _AttachedNode:
             self._refresh()
 
     def _publish_seen(self) -> None:
-        """Publish the endpoints at which others reach this node from outside its LAN, if they have changed."""
+        """Publish this node's external (NAT) endpoints in the ledger if they have changed."""
         seen = self.outside.told(self._host.mapped(self._port), self._lan.hosts)
         if seen != self.outside.seen:
             self.outside.seen = seen

@@ -60,7 +60,7 @@ async def test_with_dhcp_a_taken_address_is_replaced_by_a_free_one(host: FakeNet
     assert host.leases(POOL)[address] == host.identity.peer_id
 
 
-async def test_without_dhcp_an_address_conflict_error_names_the_other_node(host: FakeNetworkHost) -> None:
+async def test_an_address_conflict_without_dhcp_reports_which_node_has_the_address(host: FakeNetworkHost) -> None:
     with pytest.raises(NetworkError) as error:
         await lease_address(host, VpnSettings(env={"ADDRESS": str(TAKEN), "DHCP": "false"}))
     assert str(host.leases(POOL)[TAKEN]) in str(error.value)

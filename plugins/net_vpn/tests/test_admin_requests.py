@@ -255,7 +255,7 @@ async def test_kairos_bridge_reports_why_a_node_failed_a_guest_request(
 ) -> None:
     for via, reason in (
         ("nobody", "no machine is named"),
-        ("stays", "rejected the request: the name"),
+        ("stays", "rejected the request: invalid guest name"),
         ("old", "older Kairos"),
     ):
         monkeypatch.setattr(delegation, "ANSWER_TIMEOUT", 0 if via == "old" else 60)

@@ -118,7 +118,7 @@ def test_each_peer_has_its_own_cache_of_validated_packet_headers(wire: Any) -> N
     assert admitted(bob.tunnel, bob.knows(carol).peer, good) == (None, {VpnDrop.SOURCE_MISMATCH: 1})
 
 
-def test_a_peers_cache_of_validated_packet_headers_has_a_size_limit(tunnel_with_peer: Any) -> None:
+def test_the_header_validation_cache_of_a_peer_has_a_size_limit(tunnel_with_peer: Any) -> None:
     tunnel, peer = tunnel_with_peer()
     for gso_size in range(1, 3 * MAX_ADMITTED_HEADERS):
         virtio = VNET_FIELDS.pack(NEEDS_CSUM, GSO_UDP_L4, 28, gso_size, 20, 6)

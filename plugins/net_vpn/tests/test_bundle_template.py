@@ -64,7 +64,7 @@ SIZES = st.lists(st.integers(0, 9), min_size=1, max_size=MAX_FRAMES)
 
 
 @given(SIZES, SIZES, st.integers(0, 400), st.integers(0, 255), st.data())
-def test_datagrams_matching_one_cached_layout_have_frames_at_the_same_offsets(
+def test_a_cached_layout_matches_only_datagrams_with_the_same_frame_offsets(
     sizes: list[int], others: list[int], at: int, value: int, data: st.DataObject
 ) -> None:
     frames = [FRAME + bytes(size) for size in sizes]

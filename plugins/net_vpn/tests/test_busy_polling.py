@@ -183,7 +183,7 @@ def test_busy_polling_is_not_used_between_rapid_packets_from_one_source() -> Non
     assert world.slept == 11
 
 
-def test_busy_polling_is_skipped_after_simultaneous_events_or_slow_packet_processing() -> None:
+def test_busy_polling_is_skipped_when_the_data_plane_is_under_load() -> None:
     world = World()
     polling = world.polling()
     in_(world, 1.0, TUN)
@@ -214,7 +214,7 @@ def test_busy_polling_receives_every_reply_in_a_series_of_slow_pings() -> None:
 @given(
     st.lists(st.tuples(st.sampled_from([TUN, UDP]), st.floats(1e-6, 2e-3), st.floats(1e-6, 140e-6)), max_size=300),
 )
-def test_busy_polling_misses_no_event_while_staying_within_its_time_budget(
+def test_busy_polling_misses_no_event_and_respects_its_time_limit(
     steps: list[tuple[int, float, float]],
 ) -> None:
     world = World()

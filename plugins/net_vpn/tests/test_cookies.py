@@ -126,7 +126,7 @@ def test_a_known_peer_still_gets_cookies_after_the_global_limit_is_reached() -> 
     assert refused.value.drop is VpnDrop.FLOODED
 
 
-def test_cookie_replies_to_a_known_peers_address_are_rate_limited() -> None:
+def test_cookie_replies_are_rate_limited_even_for_a_known_peer() -> None:
     checker = exhausted_checker()
     checker.peer_hosts = {HOST}
     replies = [checker.admit(MESSAGE, SOURCE, HOST, 10.0) for _ in range(int(cookies.PEER_REPLY_RATE))]
@@ -214,7 +214,7 @@ def test_most_of_a_large_flood_is_dropped_without_checking_mac1(wire: Any) -> No
     assert bob.tunnel.drops[VpnDrop.BAD_MAC] == 1
 
 
-def test_a_peer_connects_even_if_a_flood_exhausts_the_cookie_reply_limit(wire: Any) -> None:
+def test_a_peer_can_connect_while_a_flood_uses_up_the_cookie_replies(wire: Any) -> None:
     alice, bob, _ = wire.add(), wire.add(), wire.add()
     alice.meet(bob)
     bob.meet(alice, is_eager=False)

@@ -19,7 +19,7 @@ def test_an_endpoint_round_trips_through_its_text_form(text: str) -> None:
     assert BOTH.format(endpoint) == text
 
 
-def test_a_relayed_address_is_recognized_by_its_loopback_prefix() -> None:
+def test_a_special_loopback_prefix_marks_an_endpoint_as_relayed() -> None:
     for endpoints in (BOTH, ONLY_4):
         assert endpoints.is_detour(endpoints.parse("127.77.3.9:41234") or ())
         assert not endpoints.is_detour(endpoints.parse("127.0.0.1:41234") or ())

@@ -190,7 +190,7 @@ def test_a_cached_flow_accepts_a_late_packet_exactly_once(stream: Stream, monkey
         assert stream.other.tunnel.drops == drops
 
 
-def test_the_streaming_flag_is_set_only_after_reading_a_gso_packet(stream: Stream) -> None:
+def test_outbound_traffic_counts_as_a_stream_only_after_a_gso_packet(stream: Stream) -> None:
     stream.send(1)
     assert stream.outbound.is_streaming
     stream.outbound.read(stream.one.wire.now)  # nothing is left

@@ -35,7 +35,7 @@ def test_no_input_in_the_fuzzer_corpus_causes_a_failure(file: Path) -> None:
     surfaces.play(file.read_bytes())
 
 
-def test_the_fuzzer_corpus_exercises_both_packet_delivery_and_sending() -> None:
+def test_the_fuzzer_corpus_reaches_both_the_receive_and_send_code() -> None:
     """A harness that rejects every input would find no bugs."""
     reached: set[str] = set()
     for file in sorted((FUZZ / "corpus").iterdir()):

@@ -46,7 +46,7 @@ def tcp(packet: Any, payload: bytes) -> bytes:
 
 @pytest.mark.parametrize("size", range(1, 17))
 @pytest.mark.parametrize("count", [2, 64])
-def test_a_batch_of_datagrams_shorter_than_a_header_is_counted_as_drops(size: int, count: int) -> None:
+def test_each_datagram_shorter_than_a_header_is_counted_as_a_drop(size: int, count: int) -> None:
     victim = victims.Victim()
     wire = ALICE.indices[1].to_bytes(4, "little").ljust(size, b"\1")[:size] * count
     victim.receive(wire, size, ("203.0.113.1", 1))
@@ -56,7 +56,7 @@ def test_a_batch_of_datagrams_shorter_than_a_header_is_counted_as_drops(size: in
 
 
 @pytest.mark.parametrize("size", [1296, 1472, 9000, 20000, 32000])
-def test_datagrams_of_any_size_are_accepted(packet: Any, size: int) -> None:
+def test_valid_datagrams_of_any_size_are_accepted(packet: Any, size: int) -> None:
     victim = victims.Victim()
     frame = entry(NO_OFFLOADS + packet("10.1.0.1", "10.1.0.9", bytes(size - 64)))
     sealed = [ALICE.seal_true(1, Head(PACKETS), frame, 32700)[0] for _ in range(2)]

@@ -34,7 +34,7 @@ def test_an_incomplete_encrypted_chunk_counts_as_lost_only_when_reassembly_fails
     assert losses.take(2.0) == (1, 16), "the other group was lost"
 
 
-def test_the_sender_keeps_datagrams_for_retransmission_while_losses_are_recent() -> None:
+def test_the_sender_stores_datagrams_for_retransmission_after_recent_packet_loss() -> None:
     estimate = LossEstimate()
     assert not estimate.stores_sent
     estimate.note_request()
@@ -109,7 +109,7 @@ def test_lost_mtu_probes_are_not_counted_as_packet_loss() -> None:
     assert estimate.stores_sent
 
 
-def test_only_a_limited_number_of_losses_is_attributed_to_mtu_probes() -> None:
+def test_unanswered_mtu_probes_can_hide_only_a_few_real_losses() -> None:
     estimate = LossEstimate()
     for _ in range(10_000):
         estimate.note_probe()

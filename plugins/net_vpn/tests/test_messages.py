@@ -59,7 +59,7 @@ def test_the_error_for_a_version_mismatch_advises_restarting_the_agent() -> None
         messages.decode(messages.encode(Ask()).replace(b'"v":1', b'"v":2'))
 
 
-def test_the_repr_of_a_configuration_hides_its_keys() -> None:
+def test_the_repr_of_a_configure_message_hides_the_secret_keys() -> None:
     shown = repr(MESSAGES[0])
     assert "private_key" not in shown
     assert "psk" not in shown

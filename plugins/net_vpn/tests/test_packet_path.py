@@ -107,7 +107,7 @@ def test_the_data_plane_sends_an_immediate_reply_without_polling_again(paths: An
         assert one.receive() == [answer]
 
 
-def test_receiving_several_datagrams_at_once_triggers_no_tun_device_read(paths: Any, packet: Any) -> None:
+def test_the_tun_device_is_not_read_right_after_receiving_several_datagrams(paths: Any, packet: Any) -> None:
     one, other = paths
     other.inbound._read_at = one.node.wire.now
     one.send(*[packet(one.node.address, other.node.address)] * 3)
@@ -284,9 +284,7 @@ def test_garbage_datagrams_of_any_size_are_counted_as_drops(paths: Any) -> None:
     assert other.node.tunnel.drops.total() == 12
 
 
-def test_each_packet_is_delivered_once_despite_damaged_duplicated_and_reordered_datagrams(
-    paths: Any, packet: Any
-) -> None:
+def test_each_packet_is_delivered_once_despite_corruption_duplication_and_reordering(paths: Any, packet: Any) -> None:
     one, other = paths
     chance = random.Random(1)
     line = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -315,7 +313,7 @@ def test_each_packet_is_delivered_once_despite_damaged_duplicated_and_reordered_
 
 
 @pytest.mark.parametrize("size", [4, 10])
-def test_a_batch_of_datagrams_shorter_than_a_header_is_counted_as_drops(paths: Any, packet: Any, size: int) -> None:
+def test_each_datagram_shorter_than_a_header_is_counted_as_a_drop(paths: Any, packet: Any, size: int) -> None:
     """The kernel coalesces datagrams of any size. Anyone who has seen a session index could send such a batch."""
     one, other = paths
     index = other.node.knows(one.node).current.index.to_bytes(4, "little")

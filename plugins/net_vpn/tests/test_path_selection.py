@@ -240,7 +240,7 @@ def test_a_relay_refuses_to_forward_to_an_invalid_destination(mesh: Any) -> None
     assert carol.drops(VpnDrop.RELAY_REFUSED) == 3
 
 
-def test_nothing_is_relayed_to_a_standard_wireguard_peer(mesh: Any) -> None:
+def test_a_relay_refuses_to_forward_to_a_standard_wireguard_peer(mesh: Any) -> None:
     net = met(mesh)
     alice, bob, carol = net.hosts
     carol.node.meet(bob.node, records=False)

@@ -95,7 +95,7 @@ def test_replaying_an_old_handshake_to_a_restarted_node_cannot_redirect_traffic(
     assert receiver.say(sender) is not None
 
 
-def test_too_frequent_handshakes_from_one_peer_are_dropped(wire: Any) -> None:
+def test_handshakes_from_one_peer_are_rate_limited(wire: Any) -> None:
     alice, bob = wire.add(), wire.add()
     bob.meet(alice, is_eager=False)
     for _ in range(3):

@@ -166,7 +166,7 @@ def test_an_arbitrary_ledger_entry_becomes_a_peer_or_is_reported_as_malformed(va
 
 
 @given(st.lists(st.text(max_size=50), max_size=20))
-def test_arbitrary_published_hosts_yield_only_ip_endpoints_outside_the_vpn(hosts: list[str]) -> None:
+def test_a_published_host_inside_the_vpn_never_becomes_an_endpoint(hosts: list[str]) -> None:
     (bob,) = make_roster(view({BOB: entry(hosts=hosts)})).peers.values()
     assert not any(endpoint.startswith("10.1.0.") for endpoint in bob.endpoints)
 

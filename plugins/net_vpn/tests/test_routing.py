@@ -108,7 +108,7 @@ def test_a_route_moves_between_two_peers_regardless_of_update_order(wire: Any) -
     assert next_hop(alice, "192.168.5.7") is alice.knows(bob).peer
 
 
-def test_a_standby_subnet_router_may_send_but_receives_no_subnet_traffic(pair: Any, send: Any) -> None:
+def test_a_standby_router_can_send_subnet_traffic_but_receives_none(pair: Any, send: Any) -> None:
     alice, bob = pair
     alice.meet(bob, standby=prefixes("192.168.5.0/24"))
     assert send(bob, "192.168.5.7", alice.address) in alice.arrived

@@ -297,7 +297,7 @@ def damage(sent: list[bytes], source: random.Random) -> None:
         sent.insert(source.randrange(len(sent)), sent.pop(source.randrange(len(sent))))
 
 
-def test_datagrams_received_singly_in_any_order_yield_the_whole_payload() -> None:
+def test_a_gso_packet_is_reassembled_from_single_datagrams_in_any_order() -> None:
     sealer, opener = pair()
     frame = super_packet(4, vnet.TCP, random.Random(2).randbytes(60000), 1360)
     sent = seal(sealer, frame)

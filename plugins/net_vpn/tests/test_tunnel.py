@@ -286,7 +286,7 @@ def test_an_address_change_is_not_announced_to_peers_without_a_session(wire: Any
     assert wire.sent == []
 
 
-def test_sessions_are_renewed_without_loss_with_short_timers(wire: Any) -> None:
+def test_frequent_session_renewals_lose_no_packets(wire: Any) -> None:
     quick = Timing(rekey_after=2, reject_after=3, keepalive=0.2, rekey_timeout=0.1)
     alice, bob = wire.add(timing=quick), wire.add(timing=quick)
     alice.meet(bob)

@@ -104,7 +104,7 @@ class Interface:
                     ) from error
 
     def gateways(self) -> dict[Prefix, IPv4Address]:
-        """Return the gateway of each IPv4 route through this interface. Other software, such as flannel, adds these."""
+        """Return the gateway of each IPv4 route that other software, such as flannel, added to this interface."""
         routes = (r for r in netlink.routes() if r.interface == self._settings.name and r.destination.prefixlen)
         return {r.destination: r.gateway for r in routes if isinstance(r.gateway, IPv4Address)}
 
@@ -144,7 +144,10 @@ class Interface:
 
 
 def clamped(key: bytes) -> bytes:
-    """Set the fixed bits of a private key, as the kernel does (RFC 7748, 5). Otherwise all sessions would be reset."""
+    """Clamp a private key as the kernel does (RFC 7748, section 5).
+
+    Setting an unclamped key would reset all WireGuard sessions.
+    """
     return bytes((key[0] & 248, *key[1:31], key[31] & 127 | 64))
 
 

@@ -83,7 +83,7 @@ class AttachedNode:
 
     @property
     def made(self) -> str:
-        """An ID (boot ID and interface index) that distinguishes this interface from an earlier one of that name."""
+        """Return an ID that differs each time the interface is recreated: the boot ID and the interface index."""
         return f"{boot_id()}.{self._state.index}"
 
     @asynccontextmanager

@@ -39,7 +39,7 @@ def test_a_peer_survives_encoding_and_decoding(host: str) -> None:
     assert state.peers == {KEY: KernelPeer(KEY, PSK, Address(host, 4000), ALLOWED, 15)}
 
 
-def test_a_peer_split_over_two_messages_is_merged() -> None:
+def test_peer_data_split_across_two_netlink_messages_is_merged() -> None:
     more = ip_network("10.42.1.0/24")
     first = answer(PeerChange(KEY, psk=PSK, allowed=ALLOWED, keepalive=15), IFINDEX=7)
     state = read_state([first, answer(PeerChange(KEY, allowed=frozenset([more])))])

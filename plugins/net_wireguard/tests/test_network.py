@@ -242,7 +242,7 @@ async def test_a_vpn_address_pool_that_overlaps_a_local_network_is_refused(
     assert any("overlap" in finding.message for finding in wireguard.examine())
 
 
-async def test_the_dhcp_setting_decides_whether_a_taken_vpn_address_is_replaced(
+async def test_a_vpn_address_in_use_is_replaced_only_if_dhcp_is_enabled(
     ledger: SharedLedger, interfaces: Any, tmp_path: Path
 ) -> None:
     other(ledger, 5)

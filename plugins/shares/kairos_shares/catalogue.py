@@ -59,7 +59,10 @@ def is_namespace(cluster: str) -> bool:
 def read_shares(
     entries: Mapping[PeerId, Mapping[str, Any]], members: Sequence[Member], own: str, pool: IPv4Network
 ) -> list[Share]:
-    """Return the valid Services that other clusters share. `own` is this cluster. All masters get the same result."""
+    """Return the valid Services that other clusters share.
+
+    `own` is the name of this cluster. All masters get the same result.
+    """
     authors = [each for each in members if each.peer in entries and each.cluster != own and is_namespace(each.cluster)]
     # For each cluster, the author that sorts last wins. It may be a dead master, since its workers still serve.
     authors.sort(key=lambda each: (each.alive, entries[each.peer].get("current") is True, each.peer))

@@ -20,7 +20,10 @@ cluster `com` and shares `example` would receive their connections to example.co
 
 
 class Convergence:
-    """One reconciliation of shared Services. A failing Service is reported to `kairos doctor`; the others go on."""
+    """Runs one reconciliation of the shared Services.
+
+    If one Service fails, the failure is reported to `kairos doctor`, and the other Services are still processed.
+    """
 
     def __init__(self, cluster: ClusterObjects) -> None:
         self.exported: dict[str, list[list[Any]]] = {}
@@ -55,7 +58,7 @@ class Convergence:
             self.exported[key.name] = _listing(exposed)
 
     def _obstacle(self, service: Object) -> tuple[str, str] | None:
-        """Return why a Service cannot be shared, and the remedy."""
+        """Return the reason why a Service cannot be shared and a suggested fix, or None if it can be shared."""
         key, spec = Key.of(service), service["spec"]
         if key.name in self.exported:
             return "an older Service in another namespace is shared under this name", "Share it under another name"

@@ -35,7 +35,7 @@ class Key(NamedTuple):
 
 
 def is_ours(found: Object) -> bool:
-    """Return True if this plugin created the object. The plugin's owner label alone does not prove that.
+    """Return True if this plugin created a Kubernetes object. Checking only the owner label is not enough.
 
     Kubernetes copies the labels of a Service to the EndpointSlices that it creates for the Service's pods.
     """

@@ -61,7 +61,7 @@ class ShareSync:
         self._host.publish(TOPIC, {"services": services, "current": True} if is_needed else None)
 
     def _mark_outdated(self) -> None:
-        """Mark this node's list of shared Services as outdated, or delete the list if it is no longer a master.
+        """Mark this node's list of shared Services as outdated. If the node is no longer a master, delete the list.
 
         Keeping the entry lets shares survive a restart of the only master.
         """

@@ -39,7 +39,7 @@ def test_a_name_that_is_not_a_dns_label_is_ignored(name):
 
 
 @pytest.mark.parametrize("cluster", ["kube-system", "default", "svc", "shop"])
-def test_services_are_not_imported_from_the_own_cluster_or_a_reserved_cluster_name(cluster):
+def test_no_service_is_imported_from_this_cluster_or_one_with_a_reserved_name(cluster):
     assert read({"db": [PORT]}, node(1, cluster=cluster)) == []
 
 

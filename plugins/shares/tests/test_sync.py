@@ -113,7 +113,9 @@ async def test_sync_never_touches_objects_that_kairos_does_not_manage(home, shop
 
 
 @pytest.mark.parametrize(("name", "limit"), [("com", 32), ("io", 32), ("home", 0)])
-async def test_no_namespace_is_created_for_a_domain_like_name_or_over_the_limit(home, shop, monkeypatch, name, limit):
+async def test_a_cluster_named_like_a_domain_or_beyond_the_limit_gets_no_namespace(
+    home, shop, monkeypatch, name, limit
+):
     monkeypatch.setattr(sync, "RESYNC", 0)
     monkeypatch.setattr(convergence, "MAX_CLUSTERS", limit)
     home.me = shop.others[0] = replace(home.me, cluster=name)

@@ -113,7 +113,7 @@ class BusyPoll:
         return events
 
     def _was_single(self) -> bool:
-        """Return True if the last wait returned only one packet. A reply to that packet is then likely.
+        """Return True if the last wait for events returned only one packet, so that a reply is likely to follow.
 
         Called before the next wait: at the end of the last one it would have delayed that packet.
         """

@@ -75,7 +75,10 @@ class Handover:
 
 
 class ControlChannel:
-    """The data plane's control sockets, for its agent and for a restarted agent. Only `configuration()` blocks."""
+    """The sockets through which an agent controls the data plane, or takes it over after an agent restart.
+
+    Only the method `configuration` blocks.
+    """
 
     def __init__(self, connection: socket.socket, handover_socket: socket.socket | None) -> None:
         self.is_over = False
@@ -98,7 +101,10 @@ class ControlChannel:
         self._register(connection)
 
     def configuration(self) -> Configure | None:
-        """Wait for the Configure message; return None if the agent exits. Raises ValueError for other messages."""
+        """Wait for the agent's Configure message and return it.
+
+        Returns None if the agent exits. Raises ValueError if another message arrives first.
+        """
         lines: list[bytes] = []
         while not lines:
             self.poller.poll()
@@ -114,7 +120,10 @@ class ControlChannel:
         return configure
 
     def accept_claims(self, handover: Handover, linger: float) -> None:
-        """Allow a new agent to take over. The data plane waits `linger` seconds for one after its agent has exited."""
+        """Allow a new agent to take over this data plane.
+
+        After the old agent exits, the data plane waits `linger` seconds for a new agent.
+        """
         self._handover, self._linger = handover, linger
         if self._handover_socket is not None:
             self._register(self._handover_socket)
@@ -200,7 +209,10 @@ class ControlChannel:
     # -- the handover socket
 
     def _accept_claimant(self) -> None:
-        """Accept a handover connection from the same Unix user. It replaces an earlier one, which may be stuck."""
+        """Accept a connection from a new agent that wants to take over the data plane.
+
+        The agent must run as the same Unix user. An earlier handover connection is closed, because it may be stuck.
+        """
         assert self._handover_socket is not None
         try:
             claimant, _ = self._handover_socket.accept()
@@ -243,7 +255,10 @@ class ControlChannel:
             self._disconnect_claimant()
 
     def _end_for_claimant(self) -> None:
-        """Exit, so that the new agent can start its own data plane. Refuse while another agent is connected."""
+        """Stop this data plane, so that a new agent can start its own.
+
+        If the old agent is still connected, the new agent is disconnected instead.
+        """
         if self._agent is None:
             self.is_over = True
         else:

@@ -14,7 +14,10 @@ from kairos_net_vpn.records.timers import NEVER
 
 
 class Feedback:
-    """Sends loss reports and retransmit requests through `outbound`. `write` writes a frame to the TUN device."""
+    """Sends packet loss reports and retransmit requests to peers.
+
+    `outbound` sends these messages. The callback `write` writes a frame to the TUN device.
+    """
 
     def __init__(self, tunnel: Tunnel, outbound: OutboundPipeline, write: Callable[[memoryview], None]) -> None:
         self._tunnel, self._outbound, self._write = tunnel, outbound, write

@@ -140,7 +140,10 @@ class InboundPipeline:
             self._tunnel.flows.cache_template(flow, template, length, frames)
 
     def _receive_on_flow(self, flow: InboundFlow, length: int, source: Endpoint, now: float) -> bool:
-        """Decrypt a GSO packet of a cached flow and write it to the TUN device. Return False for other data."""
+        """Decrypt a GSO packet using the flow cache, and write the packet to the TUN device.
+
+        Returns False if the received data does not match the cached flow.
+        """
         session, opener, peer, until, views, decrypt, traits, admitted = flow
         if now >= until:
             return False
@@ -197,7 +200,7 @@ class InboundPipeline:
             self.feedback.send(session, opener, now)
 
     def _receive_each(self, wire: ReceiveBuffer, source: Endpoint, now: float) -> None:
-        """Handle the datagrams of one receive call, which may belong to several sessions or be WireGuard messages."""
+        """Handle a batch of received datagrams that may mix several sessions and standard WireGuard messages."""
         whole = wire.count - (wire.tail < HEADER_SIZE)
         at = 0
         while at < wire.count:
@@ -218,7 +221,10 @@ class InboundPipeline:
             at = end
 
     def _receive_many(self, wire: ReceiveBuffer, source: Endpoint, now: float) -> None:
-        """Handle received datagrams: all at once if they form a GSO packet with cached headers, else one by one."""
+        """Handle a batch of received datagrams.
+
+        If they form a GSO packet whose headers are cached, they are decrypted together. Otherwise each is parsed.
+        """
         session = self._tunnel.peek_session(int.from_bytes(wire.octets[_INDEX], "little"), now)
         is_fragment = wire.count < wire.octets[_MEMBERS]
         opened = session.opener.open_by_known_template(wire) if session is not None and not is_fragment else None
@@ -334,7 +340,10 @@ class InboundPipeline:
     def _handle_control_frames(
         self, session: Session, frames: Sequence[bytes], size: int, source: Endpoint, now: float
     ) -> None:
-        """Handle received control frames, and add `size` bytes that are not counted yet to the traffic statistics."""
+        """Handle the control frames that a peer sent.
+
+        `size` is the number of received bytes that must still be added to the traffic statistics.
+        """
         if size:
             is_data = any(map(control_frames.is_data, frames))
             is_probe = not is_data and frames[0][:1] != _RETRANSMIT

@@ -240,7 +240,7 @@ class DataPlane:
         return Stats(peers, drops, used, self._tunnel.paths.reflexive_endpoints())
 
     def _path(self, peer: Peer) -> tuple[str | None, int | None]:
-        """Return the route to a peer and its MTU, for the fields `path` and `mtu` of the peer's statistics."""
+        """Return how a peer is reached (directly or through a relay) and the path MTU, for the peer's statistics."""
         if peer.relay is not None:
             return f"relay {base64.b64encode(peer.relay).decode()}", None
         if peer.endpoint is not None and self._endpoints.is_detour(peer.endpoint):

@@ -103,7 +103,7 @@ class Leave:
 
 @dataclass(frozen=True, slots=True)
 class Linger:
-    """Set how many seconds the data plane keeps running without an agent. Overrides `Timing.linger`."""
+    """Tells the data plane how many seconds to keep running without an agent. Overrides `Timing.linger`."""
 
     seconds: float
 

@@ -292,7 +292,10 @@ class OutboundPipeline:
         self._underlay.send(session.sealer.seal_single(CONTROL, encode_retransmit(requests)), session.peer.endpoint)
 
     def retransmit(self, session: Session, requests: Sequence[RetransmitRequest], now: float) -> None:
-        """Retransmit the datagrams that a peer requests, if they are still stored and within the peer's quota."""
+        """Resend the datagrams that a peer requests.
+
+        A datagram is skipped if it is no longer stored, or if the peer has reached its retransmission limit.
+        """
         loss = session.peer.loss
         loss.note_request()
         datagrams: list[memoryview] = []

@@ -249,7 +249,7 @@ class Tunnel:
         return session if session is not None and now < session.born + self._reject_after else None
 
     def inbound_flow_until(self, session: Session) -> float:
-        """Return when a session's entries in the inbound flow cache expire, which is when its keys are renewed."""
+        """Return the time at which a session's inbound flow cache entries expire: the time of the next key renewal."""
         return session.born + self._refresh_after
 
     def count_received(  # noqa: PLR0913 - the two flags are keyword-only
@@ -279,10 +279,10 @@ class Tunnel:
     def count_received_on_flow(
         self, peer: Peer, size: int, source: Endpoint, now: float, *, is_data: bool = True
     ) -> bool:
-        """Count authenticated datagrams from a peer's known endpoint. Use this fast path if no path check is pending.
+        """Count authenticated datagrams that came from a peer's current endpoint (fast path).
 
-        Returns False, and counts nothing, for others: those need `count_received`. The caller has checked that no rekey
-        is due.
+        Returns False, and counts nothing, if the source differs or a path check is pending: use `count_received` then.
+        The caller has checked that no rekey is due.
         """
         path = peer.path
         if source != peer.endpoint or path.check_at is not None:

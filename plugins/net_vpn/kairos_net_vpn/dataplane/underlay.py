@@ -38,7 +38,10 @@ _DROPS = {
 
 
 class Underlay:
-    """Sends and receives UDP datagrams. `gso` and `gro` are True if one system call can send or receive a batch."""
+    """Sends and receives UDP datagrams on the physical network.
+
+    `gso` is True if one system call can send a batch of datagrams, and `gro` if one can receive a batch.
+    """
 
     def __init__(self, udp: socket.socket, allowed: Offloads, drops: Counter[VpnDrop]) -> None:
         self._udp = udp
@@ -49,7 +52,7 @@ class Underlay:
             _set(udp, UDP_GRO, 0)
 
     def receive(self, buffers: list[memoryview]) -> tuple[int, int, Endpoint] | None:
-        """Receive datagrams into buffers; return their total size, the size of each, and their source.
+        """Receive a batch of datagrams into `buffers`. Return the total size, the datagram size and the source address.
 
         Returns None if no datagram is queued.
         """
@@ -76,7 +79,9 @@ class Underlay:
             self._drops[_DROPS.get(error.errno or 0, VpnDrop.UNREACHABLE)] += 1
 
     def _send_indirect(self, datagrams: Sequence[bytes | memoryview], endpoint: Endpoint | None) -> int:
-        """Send datagrams of one size (the last may be shorter) to an endpoint that is not a socket address.
+        """Send datagrams to an endpoint that has no socket address, such as a peer behind a relay.
+
+        All datagrams have the same size, except that the last may be shorter.
 
         Returns how many bytes were sent. This class has no such endpoints: it counts the datagrams as unreachable.
         """
@@ -99,7 +104,10 @@ class Underlay:
             _let_fragment(self._udp)
 
     def send_record(self, wire: memoryview, size: int, endpoint: Endpoint | None) -> int:
-        """Send a buffer of datagrams with `size` bytes each (the last may be shorter); return the bytes sent."""
+        """Send the datagrams in a buffer, and return the number of bytes sent.
+
+        Each datagram has `size` bytes, except that the last may be shorter.
+        """
         if type(endpoint) is not tuple:
             return self._send_indirect(split((wire,), size), endpoint)
         length, (control, most, limit) = len(wire), _segments(size)

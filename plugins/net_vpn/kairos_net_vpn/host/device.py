@@ -64,7 +64,7 @@ class TunDevice:
 
     @property
     def made(self) -> str:
-        """The boot ID and interface index, which distinguish this device from an earlier one with the same name."""
+        """Return an ID that differs each time the TUN device is recreated: the boot ID and the interface index."""
         return f"{boot_id()}.{self._index}"
 
     def ensure(self) -> int:
@@ -107,7 +107,7 @@ class TunDevice:
                     fcntl.ioctl(self._descriptor, _TUNSETPERSIST, int(persistent))
 
     def _configure(self) -> None:
-        """Declare the device's desired state. Raises OSError if the device does not get its IPv4 address."""
+        """Set the TUN device's MTU and IP addresses. Raises OSError if the device does not get its IPv4 address."""
         addresses = (self.address, self.ipv6) if self.ipv6 else (self.address,)
         link = DesiredLink(name=self.name, index=self._index, mtu=self._mtu, addresses=addresses)
         # Otherwise the kernel adds a link-local address and sends IPv6 router solicitations through the tunnel.

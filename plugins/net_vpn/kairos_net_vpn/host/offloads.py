@@ -8,7 +8,9 @@ from pathlib import Path
 
 @dataclass(frozen=True, slots=True)
 class Offloads:
-    """Flags that show which kernel offloads are in use, or (in a Configure message) allowed. Each is tested at startup.
+    """Flags that show which kernel offloads are in use.
+
+    In a Configure message, the flags show which offloads are allowed. Each offload is tested at startup.
 
     A missing offload only costs speed: the data plane then segments, merges or sends packets itself. Only tests need to
     disable one.

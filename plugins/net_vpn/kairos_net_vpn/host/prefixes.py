@@ -38,7 +38,10 @@ class Inside:
         return destination in self.addresses or self._forwarded.find(destination) is True
 
     def holds(self, address: bytes) -> bool:
-        """Return True if a binary IP address is in a VPN subnet, so that its datagrams came through the tunnel."""
+        """Return True if an IP address (in binary form) is inside a VPN subnet.
+
+        A datagram from such an address has come through the tunnel.
+        """
         return self._nodes.find(address) is True
 
     def sources(self, prefixes: Iterable[Prefix]) -> Prefixes[bool]:

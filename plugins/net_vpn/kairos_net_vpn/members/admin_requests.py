@@ -127,7 +127,9 @@ class AdminRequests:
 
     def _check(self, name: str, fields: Mapping[str, Any], own: Mapping[str, Guest]) -> None:
         if not NAME.fullmatch(name):
-            raise NetworkError(f"the name {name!r} must have up to 63 lower-case letters, digits, dots and hyphens")
+            raise NetworkError(
+                f"invalid guest name {name!r}: use up to 63 lower-case letters, digits, dots and hyphens"
+            )
         unknown = sorted(fields.keys() - _FIELDS)
         if unknown:
             raise NetworkError(
@@ -152,7 +154,11 @@ class AdminRequests:
         return address
 
     def _parse(self, fields: Mapping[str, Any], address: IPv4Address, before: Guest | None) -> Guest:
-        """Parse a request to add a WireGuard guest. Without `allow`, its access rules stay, or are the defaults."""
+        """Parse a request to add a WireGuard guest.
+
+        If the request has no `allow` field, an existing guest keeps its access rules, and a new guest gets the
+        defaults.
+        """
         try:
             key = base64.b64decode(str(fields.get("key", "")), validate=True)
         except binascii.Error:
@@ -165,7 +171,7 @@ class AdminRequests:
             raise NetworkError(str(error)) from None
 
     def _check_key(self, name: str, key: bytes) -> None:
-        """Reject a WireGuard guest's public key if a node or another guest uses it, or another node has removed it."""
+        """Raise NetworkError if a WireGuard guest's public key is already in use or was removed by another node."""
         me = self._host.identity.peer_id
         for node, entry in self._host.published(VPN_TOPIC).items():
             if entry.get("key") == key:
@@ -193,13 +199,19 @@ class AdminRequests:
         return {"name": name}
 
     def _find_on_offline_node(self, name: str) -> bytes | None:
-        """Find a WireGuard guest that a now offline node has added. Return the ID to publish for removing the guest."""
+        """Return the ID of the named WireGuard guest if the node that added the guest is offline, or else None.
+
+        Publishing this ID in the ledger removes the guest.
+        """
         alive = {link.peer for link in self._host.links() if link.alive}
         others = ((node, admitted[name]) for node, admitted in self._admitted().items() if name in admitted)
         return next((node.public_key + peer.key for node, peer in others if node not in alive), None)
 
     def _publish(self, own: Mapping[str, Guest], removed: bytes | None = None) -> None:
-        """Publish this node's WireGuard guests in the ledger, and the guests of other nodes that it has removed."""
+        """Publish this node's WireGuard guests in the ledger.
+
+        The entry also lists the guests of other nodes that this node has removed.
+        """
         before = self._host.published(GUESTS_TOPIC).get(self._host.identity.peer_id, {})
         gone = [*([removed] if removed else []), *before.get("dismissed", ())][: guests.MAX_DISMISSED]
         value = {

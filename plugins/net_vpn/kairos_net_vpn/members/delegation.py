@@ -1,4 +1,4 @@
-"""Lets `kairos bridge` ask a node to add or remove a WireGuard guest device. The change outlasts that command.
+"""Lets `kairos bridge` ask a node to add or remove a WireGuard guest. The change remains after the bridge exits.
 
 The bridge publishes `{"to": PEER, "id": TEXT, "request": {…}}`. The node executes the request once and publishes `{ID:
 error}`, where an empty error means success. Then both entries are deleted. Neither contains a secret.
@@ -31,7 +31,10 @@ Request = Mapping[str, Any]
 
 
 class Delegation:
-    """Asks a node, from `kairos bridge`, to add or remove a WireGuard guest. The node then calls `carry_out`."""
+    """Sends requests to add or remove a WireGuard guest from a bridge to a node.
+
+    The node executes each request with the callback `carry_out`.
+    """
 
     def __init__(self, host: NetworkHost, carry_out: Callable[[Request], Awaitable[object]]) -> None:
         self._host, self._carry_out, self._me = host, carry_out, host.identity.peer_id
@@ -56,7 +59,10 @@ class Delegation:
         return found[0]
 
     async def ask(self, node: PeerId, request: Request, is_done: Callable[[], bool]) -> None:
-        """Ask a node to change a WireGuard guest. Wait for its reply and for `is_done()`. Raises NetworkError."""
+        """Ask a node to add or remove a WireGuard guest, and wait for the node's reply.
+
+        Also waits until `is_done()` returns True. Raises NetworkError.
+        """
         name = secrets.token_hex(_ID_LENGTH // 2)
         async with self._lock:
             self._host.publish(REQUESTS_TOPIC, {"to": str(node), "id": name, "request": request})

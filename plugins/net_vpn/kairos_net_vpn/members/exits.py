@@ -48,7 +48,10 @@ def remove_leftovers(state_directory: Path) -> None:
 
 
 class Exits:
-    """Makes this node act as an exit node, or use one. `is_offered` is True while it masquerades for other nodes."""
+    """Configures this node to be an exit node, or to send its internet traffic through another exit node.
+
+    `is_offered` is True while this node masquerades traffic for other nodes.
+    """
 
     def __init__(
         self, host: NetworkHost, settings: VpnSettings, node: ThisNode, *, kernel: KernelReconciler | None = None
@@ -62,7 +65,10 @@ class Exits:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Start the configured exit node role, and load the saved choice of exit node. Restore routing at the end."""
+        """Apply the exit node settings while the context is open, and restore the routing on exit.
+
+        This node becomes an exit node if it is configured as one. The saved choice of exit node is loaded.
+        """
         with suppress(OSError, ValueError):
             self._chosen = PeerId.parse(str(self._file.readlink()))
         try:

@@ -20,7 +20,7 @@ class OutsideEndpoints:
     """The endpoints that this node has published."""
 
     def told(self, mapped: Address | None, own_hosts: Collection[str]) -> tuple[str, ...]:
-        """Return the NAT endpoints to publish. This node's own addresses are omitted.
+        """Return this node's external (NAT) endpoints to publish in the ledger, without its local addresses.
 
         A port forwarded by the router (`mapped`) comes first: only it is the same for all peers with any kind of NAT,
         and peers read only the first few endpoints.

@@ -17,7 +17,7 @@ from kairos_net_vpn.wireguard.spec import Timing
 
 @dataclass(frozen=True, slots=True)
 class DataPlaneState:
-    """The data plane's peers, and its last statistics, which are `age` seconds old."""
+    """The data plane's peer list and latest statistics. `age` is the age of the statistics in seconds."""
 
     peers: Mapping[bytes, SetPeer]
     stats: Stats | None

@@ -51,7 +51,10 @@ def make_roster(view: RosterView) -> Roster:
 
 
 def _on_demand(own_key: bytes, local_keys: Iterable[bytes]) -> list[bytes]:
-    """Return the LAN peers that get a tunnel only when needed: all but the few next to this node when sorted by key."""
+    """Return the LAN peers to which a tunnel is opened only when there is traffic.
+
+    These are all LAN peers except this node's few nearest neighbours in the order of public keys.
+    """
     ring = sorted(local_keys, key=lambda key: (key < own_key, key))
     return ring[NEIGHBORS:-NEIGHBORS]
 

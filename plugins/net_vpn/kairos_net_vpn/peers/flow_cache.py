@@ -41,7 +41,10 @@ FlowKey: TypeAlias = tuple[int, tuple[bytes | int, ...]]
 
 
 class HostFlow(NamedTuple):
-    """The cached session for packets to one host. `until` is its expiry time: the key renewal or the session's end."""
+    """A flow cache entry with the session for packets to one host.
+
+    The entry expires at `until`: when the keys are renewed or the session ends.
+    """
 
     session: Session
     peer: Peer
@@ -49,7 +52,9 @@ class HostFlow(NamedTuple):
 
 
 class OutboundFlow(NamedTuple):
-    """The cached session and datagram layout for a flow's GSO packets. Each encrypted chunk has `members` datagrams.
+    """A flow cache entry with the session and datagram layout for outgoing GSO packets.
+
+    `members` is the number of datagrams in each encrypted chunk.
 
     Valid until `until`, as long as the peer's sizes of datagrams and groups do not change.
     """
@@ -63,7 +68,9 @@ class OutboundFlow(NamedTuple):
 
 
 class InboundFlow(NamedTuple):
-    """A flow cache entry for received GSO packets that are encrypted in one piece and share first 8 bytes and length.
+    """A flow cache entry for received GSO packets that were encrypted as a single chunk.
+
+    Matching packets have the same length and the same first 8 bytes.
 
     A frame whose header fields `traits` equal `admitted` needs no further check.
     """
@@ -78,13 +85,15 @@ class InboundFlow(NamedTuple):
     admitted: tuple[bytes | int, ...]
 
     def admits(self, session: Session, frame: memoryview) -> bool:
-        """Return True if a frame needs no validation, because this session already had one with the same headers."""
+        """Return True if a frame with the same headers already passed validation in this session."""
         return session is self.session and self.traits.unpack_from(frame) == self.admitted
 
 
 class BundleFlow(NamedTuple):
-    """A flow cache entry for received datagrams that contain several small packets. It matches a datagram by its first
-    8 bytes, and only if the datagram was the first of the sender's system call."""
+    """A flow cache entry for received datagrams that contain several small packets.
+
+    A datagram is matched by its first 8 bytes. Only the first datagram of each batch that the peer sends can match.
+    """
 
     session: Session
     opener: Opener
@@ -127,7 +136,10 @@ class FlowCache:
             self.outbound[key] = flow
 
     def cache_bundles(self, wire: ReceiveBuffer, session: Session, until: float) -> None:
-        """Cache the session of a received datagram of small packets, if it was first in the sender's system call."""
+        """Add a flow cache entry for a received datagram that contains several small packets.
+
+        Only the first datagram of each batch that the peer sends is cached.
+        """
         peer, (kind, _, _, group) = session.peer, wire.octets[4:WORD]
         if session is peer.current and not group:
             if len(self.bundles) >= MAX_FLOWS:
@@ -138,7 +150,10 @@ class FlowCache:
     def cache_template(
         self, flow: BundleFlow, template: BundleTemplate, length: int, frames: Sequence[memoryview]
     ) -> None:
-        """Cache the positions of the frames in a valid datagram, if a datagram of that length was seen before."""
+        """Cache where each frame starts and ends in a valid datagram.
+
+        The positions are cached only if a datagram of the same length was seen before.
+        """
         templates = flow.templates
         if length in templates:
             is_simple = not (flow.peer.has_subnets or self.has_routes)
@@ -183,5 +198,5 @@ def is_plain(frame: memoryview) -> bool:
 
 
 def flow_key(octets: memoryview, length: int) -> FlowKey:
-    """Return the flow cache key of a GSO packet of `length` bytes. Its buffer must have at least 43 bytes."""
+    """Return the flow cache key of a GSO packet of `length` bytes. `octets` must have at least 43 bytes."""
     return length, (UDP_FLOW_FIELDS if octets[1] == GSO_UDP_L4 else TCP_FLOW_FIELDS).unpack_from(octets)

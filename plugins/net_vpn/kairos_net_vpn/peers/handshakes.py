@@ -167,7 +167,10 @@ class Handshakes:
         return not self._cookie_checker.has_reply_for(self._host_of(source), now)
 
     def _update_peer_hosts(self, now: float) -> None:
-        """Refresh the list of peer addresses that get cookie replies, at most once per PEER_HOSTS_LIFETIME."""
+        """Refresh the list of known peer addresses, which have their own rate limit for cookie replies.
+
+        The list is refreshed at most once per PEER_HOSTS_LIFETIME.
+        """
         if now >= self._hosts_expire_at:
             self._hosts_expire_at = now + PEER_HOSTS_LIFETIME
             places = (place for peer in self._table for place in (peer.endpoint, *peer.candidates) if place)
@@ -286,7 +289,7 @@ class Handshakes:
         peer.last_handshake = now
 
     def send_queued(self, peer: Peer, now: float) -> None:
-        """Send the packet that was queued during the handshake. Without one, the initiator sends a keepalive."""
+        """Send the packet that was queued during the handshake. If none was queued, the initiator sends a keepalive."""
         session, packet = peer.current, peer.queued_packet
         if session is None or peer.endpoint is None:
             return

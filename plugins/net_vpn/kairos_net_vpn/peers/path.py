@@ -27,7 +27,7 @@ class Via(NamedTuple):
 
 
 class SentPing(NamedTuple):
-    """A PING that we sent: its destination, the path MTU that it probes (0: none), and the time."""
+    """A PING that this node sent. `size` is the path MTU that the PING tests, or 0 if it is not an MTU probe."""
 
     endpoint: tuple[Any, ...]
     size: int

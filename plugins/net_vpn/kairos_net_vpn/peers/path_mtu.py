@@ -93,7 +93,7 @@ class PathMtuSearch:
 
 
 def _between(low: int, high: int) -> tuple[int, ...]:
-    """Return up to PROBES_PER_ROUND evenly spaced sizes between two sizes."""
+    """Return up to PROBES_PER_ROUND probe sizes, evenly spaced between `low` and `high`."""
     return tuple(
         dict.fromkeys(
             low + (high - low) * i // (PROBES_PER_ROUND + 1) for i in range(1, PROBES_PER_ROUND + 1) if high - low > i

@@ -159,7 +159,7 @@ class PathSelection:
             peer.wake = min(peer.wake, peer.path.mtu.due)
 
     def relays(self, peer: Peer, turn: int, now: float) -> list[Endpoint]:
-        """Return a few relayed paths to a peer. Increase the number `turn` to get other relays."""
+        """Return a few paths to a peer through relays. Each higher value of `turn` selects the next relays."""
         able = sorted(other.remote.public for other in self._table if other is not peer and self.can_relay(other, now))
         first = turn * MAX_RELAYS % len(able) if able else 0
         chosen = (able[first:] + able[:first])[:MAX_RELAYS]
@@ -297,7 +297,7 @@ class PathSelection:
         path.check_at = now + min(MAX_CHECK_INTERVAL, max(backoff, 2 * (path.rtt or 0.0)))
 
     def _probe(self, peer: Peer, now: float) -> None:
-        """Send PINGs to the direct endpoints of a peer, to find a better one than that in use."""
+        """Send PINGs to a peer's direct endpoints, to find a better endpoint than the current one."""
         path, is_relayed = peer.path, self._is_relayed(peer.endpoint)
         for endpoint in self._direct_endpoints(peer):
             self._ping(peer, endpoint, now)

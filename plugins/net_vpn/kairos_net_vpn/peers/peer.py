@@ -184,7 +184,7 @@ class Peer:
 
     @property
     def awaits_answer(self) -> bool:
-        """Whether the peer has not yet answered data or a handshake. Keepalives and probes require no answer."""
+        """True if this node is waiting for the peer to answer data or a handshake (not a keepalive or probe)."""
         return self.awaits_answer_since is not None or self.trying_since != NEVER
 
     def sessions(self) -> tuple[Session, ...]:
@@ -224,7 +224,10 @@ class Peer:
 
     @property
     def check_at(self) -> float:
-        """The time of the next connectivity check. The first check is CHECK_AFTER seconds after unanswered data."""
+        """Return the time of the next check that the peer is reachable.
+
+        The first check is due when sent data has had no answer for CHECK_AFTER seconds.
+        """
         if self.path.check_at is not None:
             return self.path.check_at
         return (
@@ -295,28 +298,30 @@ class Session:
 
     @property
     def sealer(self) -> Sealer:
-        """The object that encrypts data for a Kairos peer. It is created on first use."""
+        """Return the session's `Sealer`, which encrypts data for a Kairos peer. It is created on first use."""
         if self._sealer is None:
             self._sealer = Sealer(self._keys.send, self.remote_index, chacha=self.peer.chacha)
         return self._sealer
 
     @property
     def opener(self) -> Opener:
-        """The object that decrypts data from a Kairos peer. It is created on first use."""
+        """Return the session's `Opener`, which decrypts data from a Kairos peer. It is created on first use."""
         if self._opener is None:
             self._opener = Opener(self._keys.receive, self.peer.drops, self.peer.buffers)
         return self._opener
 
     @property
     def is_spent(self) -> bool:
-        """Whether the session has used up its nonce counters, and therefore cannot send any more data."""
+        """True if the session has used all its nonce counters, and therefore cannot send any more data."""
         counter = self._sealer.counter if self._sealer is not None else 0
         return self.sent >= spec.REJECT_AFTER_MESSAGES or counter >= MAX_COUNTER
 
     @property
     def is_nearly_spent(self) -> bool:
-        """Whether the session has used over half of its nonce counters. Its packets then bypass the flow cache, because
-        the cache does not check `is_spent`."""
+        """True if the session has used more than half of its nonce counters.
+
+        The session's packets then bypass the flow cache, because the cache does not check `is_spent`.
+        """
         counter = self._sealer.counter if self._sealer is not None else 0
         return self.sent >= spec.REKEY_AFTER_MESSAGES // 2 or counter >= MAX_COUNTER // 2
 

@@ -184,7 +184,7 @@ class Table:
 def _replace(
     holders: dict[Prefix, Peer], peer: Peer, before: tuple[Prefix, ...], after: tuple[Prefix, ...]
 ) -> Prefixes[Peer] | None:
-    """Replace the prefixes of a peer. Return the new lookup table, or None if no peer has a prefix."""
+    """Replace the subnets that are routed to a peer. Return the new lookup table, or None if it would be empty."""
     for prefix in before:
         if holders.get(prefix) is peer:
             del holders[prefix]

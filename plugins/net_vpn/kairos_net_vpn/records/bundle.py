@@ -55,7 +55,7 @@ MAX_MERGED = 64
 
 
 def bundle(runs: Iterable[FlowRun], room: int) -> Iterator[bytes]:
-    """Pack frames into datagram payloads of at most `room` bytes. A larger frame gets a payload of its own.
+    """Pack frames into datagram payloads of at most `room` bytes. A frame larger than `room` is packed alone.
 
     The packets of a run are merged into GSO packets. That loses their IPv4 identification, which has no meaning in a
     packet that may not be fragmented (RFC 6864).
@@ -121,7 +121,7 @@ def unbundle(plain: memoryview, frames: list[memoryview]) -> None:
 
 
 def find_runs(frames: Iterable[memoryview]) -> list[FlowRun]:
-    """Return one list of frames per UDP flow. The lists are ordered by the position of their first frame."""
+    """Group frames by UDP flow, and return the groups in the order in which their first frames appear."""
     runs: list[FlowRun] = []
     open_runs: dict[tuple[bytes, ...], FlowRun] = {}
     for frame in frames:

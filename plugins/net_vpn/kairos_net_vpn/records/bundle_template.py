@@ -25,7 +25,9 @@ _MIN_FRAME = struct.calcsize("<" + _ENTRY_FIELDS) - 2
 
 
 class BundleTemplate(NamedTuple):
-    """The cached arguments for decrypting a datagram. `decrypt(*arguments)` writes the plaintext to `plain`.
+    """The cached arguments for decrypting a datagram of small packets.
+
+    `decrypt(*arguments)` writes the plaintext to `plain`.
 
     If the header fields `traits` then equal `admitted`, the datagram contains `frames` and needs no admission check.
     """
@@ -42,7 +44,7 @@ _NO_FIELDS = struct.Struct("")
 
 
 def prepare(datagram: memoryview, to: memoryview, decrypt: Decrypt) -> BundleTemplate:
-    """Return the cached arguments for decrypting a datagram into the buffer `to`, without frame positions yet."""
+    """Return a template for decrypting a datagram into the buffer `to`. `with_frames` adds the frame positions."""
     plain = to[: len(datagram) - HEADER_SIZE - TAG]
     arguments = datagram[4:HEADER_SIZE], datagram[HEADER_SIZE:], None, plain
     return BundleTemplate(plain, decrypt, arguments, _NO_FIELDS, (), ())

@@ -65,8 +65,10 @@ WHOLE = slice(None)
 
 
 class Overlay(NamedTuple):
-    """The buffer positions, in 8-byte words, at which datagram headers overwrite ciphertext, and at which that
-    ciphertext is saved. A header has two words (halves). An encrypted chunk's first header overwrites nothing."""
+    """The buffer positions at which datagram headers overwrite ciphertext, and where that ciphertext is saved.
+
+    Positions count 8-byte words. A header has two words (halves). An encrypted chunk's first header overwrites nothing.
+    """
 
     first_halves: slice
     second_halves: slice
@@ -75,13 +77,19 @@ class Overlay(NamedTuple):
 
 
 def can_overlay(size: int, members: int) -> bool:
-    """Return True if datagram headers can be written in place over ciphertext. `members` is the datagram count."""
+    """Return True if ciphertext can be split into datagrams in place, by writing the headers over it.
+
+    `members` is the number of datagrams. The overwritten bytes are saved; see `Overlay`.
+    """
     return members == 1 or (not size % WORD and HEADER_SIZE * members <= size)
 
 
 @lru_cache(maxsize=1024)
 def overlay(start: int, size: int, members: int) -> Overlay:
-    """Return the header positions for datagrams that start at byte `start` (a multiple of 8). See `can_overlay`."""
+    """Return the buffer positions of the headers of consecutive datagrams.
+
+    The first datagram begins at byte `start`, which must be a multiple of 8. See `can_overlay`.
+    """
     begin, stride = start // WORD, size // WORD
     end, others = begin + stride * members, members - 1
     return Overlay(
@@ -105,7 +113,11 @@ def restore_covered(words: memoryview, places: Overlay) -> None:
 
 
 class ReceiveBuffer(Buffer):
-    """The data of one receive call: `count` datagrams of `size` bytes (the last: `tail`), in total `length` bytes."""
+    """Holds the datagrams that one system call received.
+
+    There are `count` datagrams with a total of `length` bytes. The last has `tail` bytes, and each other has `size`
+    bytes.
+    """
 
     __slots__ = ("_headers", "count", "length", "size", "tail")
 
@@ -122,7 +134,7 @@ class ReceiveBuffer(Buffer):
         return copied
 
     def set(self, length: int, size: int) -> None:
-        """Record the total bytes of the last receive call, and the size of its datagrams. Both are at least 1."""
+        """Store the total length and the datagram size of the batch just received. Both must be at least 1 byte."""
         self.length, self.size = length, size
         self.count = count = -(-length // size)
         self.tail = length - (count - 1) * size
@@ -130,7 +142,10 @@ class ReceiveBuffer(Buffer):
 
     @property
     def headers(self) -> bytearray:
-        """A copy of all datagram headers, built on first use. The last datagram is skipped if its header is cut off."""
+        """Return a copy of the headers of all datagrams in this buffer.
+
+        The copy is built on first use. The last datagram is skipped if its header is truncated.
+        """
         if self._headers is None:
             self._headers = self._gather(self.count - (self.tail < HEADER_SIZE))
         return self._headers

@@ -1,4 +1,6 @@
-"""Why the VPN dropped a packet, a datagram or a message. `kairos status -v` shows the counters with the prefix `vpn_`.
+"""Lists the reasons for which the VPN drops a packet, a datagram or a message.
+
+`kairos status -v` shows a counter for each reason, with the prefix `vpn_`.
 
 The data plane is a separate process and imports only small modules of `kairos_core`. So it starts in 0.1 s with 27
 MB; with the whole core it would need twice the time and 34 MB.

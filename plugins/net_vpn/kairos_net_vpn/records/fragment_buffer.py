@@ -23,7 +23,9 @@ OPENED_SIZE = 4 * MAX_GROUP
 
 
 class BufferPool:
-    """A pool of reassembly buffers, one per encrypted chunk. A released buffer stays readable until the next `take`.
+    """A pool of reusable buffers for reassembling encrypted chunks.
+
+    Each chunk uses one buffer. A released buffer stays readable until the next call of `take`.
 
     Plaintext that is delivered immediately is decrypted into `opened`, and is valid until the next receive call.
     """
@@ -79,7 +81,10 @@ class FragmentBuffer:
     )
 
     def __init__(self, name: bytes, members: int, counter: int, group: int, buffer: Buffer) -> None:
-        """Start reassembling an encrypted chunk. `group` is the chunk's number, and `name` is its first header."""
+        """Start reassembling an encrypted chunk.
+
+        `group` is the chunk's number. `name` is the header of the chunk's first datagram.
+        """
         self.name, self.members = name, members
         self._arrived = 0
         """Bit i is set when datagram i of the group has arrived."""
@@ -107,12 +112,12 @@ class FragmentBuffer:
 
     @property
     def is_front(self) -> bool:
-        """Whether the datagrams received so far are the beginning of the encrypted chunk, without any gap."""
+        """True if the datagrams received so far form the start of the encrypted chunk, with no gaps."""
         return not self._arrived & self._arrived + 1
 
     @property
     def is_awaited(self) -> bool:
-        """Whether a retransmission was requested and may still arrive."""
+        """True if the missing datagrams of this encrypted chunk were requested again and may still arrive."""
         return self.requests > 0 and not self.is_hopeless
 
     def has_any(self, first: int, count: int) -> bool:
@@ -154,12 +159,18 @@ class FragmentBuffer:
         self._arrived |= ((1 << count) - 1) << first
 
     def can_add(self, piece: Fragment) -> bool:
-        """Return True if all datagrams of a fragment are new, have the expected size, and have a known position."""
+        """Return True if a received fragment can be added to this reassembly buffer.
+
+        All datagrams of the fragment must be new, have the expected size, and have a known position.
+        """
         span = (2 << piece.received[-1]) - (1 << piece.received[0])
         return not self._arrived & span and self.size in (0, piece.size) and not self._tail
 
     def add_fragment(self, piece: Fragment, wire: ReceiveBuffer) -> None:
-        """Add the datagrams of one receive call. They must have passed `can_add` and match the cached headers."""
+        """Copy a received fragment into this reassembly buffer.
+
+        The fragment must have passed `can_add`, and must match the cached headers.
+        """
         octets, size, received = self.buffer.octets, piece.size, piece.received
         first, end = received[0], received[-1] + 1
         has = (1 << end) - (1 << first)

@@ -42,7 +42,10 @@ class TemplateViews(NamedTuple):
 
 
 class HeaderTemplate:
-    """The cached datagram headers of an encrypted GSO packet. The packet has `datagrams` datagrams of `size` bytes."""
+    """The cached datagram headers of an encrypted GSO packet.
+
+    `datagrams` is the number of datagrams, and `size` is their size in bytes.
+    """
 
     __slots__ = (
         "_expected",
@@ -84,7 +87,10 @@ class HeaderTemplate:
         """The number of the record that matched last."""
 
     def matches(self, words: memoryview) -> bool:
-        """Return True if a buffer's first datagrams match this template, and store their counter in `number`."""
+        """Return True if the first datagrams in a buffer have the cached headers.
+
+        On a match, the nonce counter of the datagrams is stored in `self.number`.
+        """
         second = words[_SECOND].tobytes()
         if (
             words[self.first_halves].tobytes() != self._expected
@@ -96,7 +102,7 @@ class HeaderTemplate:
         return True
 
     def views(self, wire: ReceiveBuffer, frame: memoryview) -> TemplateViews:
-        """Return memory views of a received GSO packet that was encrypted in one piece. `frame` gets the plaintext."""
+        """Return the memoryviews needed to decrypt a received single-chunk GSO packet into `frame`."""
         octets, words, (begin, place) = wire.octets, wire.words, self.places[0]
         return TemplateViews(
             self,
@@ -146,7 +152,7 @@ class HeaderTemplate:
         return Fragment(self._first_half + second, int.from_bytes(second[2:], "little"), received, datagrams, size)
 
     def restore(self, words: memoryview) -> None:
-        """Write the headers of the last matched datagrams back into the receive buffer, over the ciphertext."""
+        """Restore the datagram headers in the receive buffer, after ciphertext was moved over them for decryption."""
         second = self._stride + self.number.to_bytes(6, "little")
         words[self.first_halves] = memoryview(self._expected).cast("Q")
         words[self._second_halves] = memoryview(second * self.datagrams).cast("Q")
@@ -170,7 +176,9 @@ class HeaderTemplates:
         return latest if latest is not None and latest.datagrams == datagrams else self._known.get(datagrams)
 
     def learn(self, run: GroupRun) -> None:
-        """Cache the headers of received datagrams, if they are a complete message at the start of the receive buffer.
+        """Cache the datagram headers of a received GSO packet.
+
+        Does nothing unless the packet is complete and begins at the start of the receive buffer.
 
         The size of its datagrams must be a multiple of 8.
         """

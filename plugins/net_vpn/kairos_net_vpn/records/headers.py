@@ -25,7 +25,10 @@ _COLUMN = [bytes([value]) * MAX_DATAGRAMS for value in range(256)]
 
 @lru_cache(maxsize=4096)
 def _columns(members: int, count: int, group: int) -> tuple[bytes, bytes, bytes, int]:
-    """Return the header fields that vary among `count` datagrams, and where the last encrypted chunk starts."""
+    """Return the header fields that differ between consecutive datagrams.
+
+    Also returns the index of the datagram with which the last encrypted chunk starts.
+    """
     last = (count - 1) // members * members
     sizes = bytes([members]) * last + bytes([count - last]) * (count - last)
     groups = bytes((group + i // members) & 0xFF for i in range(count))

@@ -1,4 +1,6 @@
-"""Describes how a GSO packet is split into encrypted datagrams, with all header fields except the counter. No I/O.
+"""Describes how a GSO packet is split into encrypted datagrams. No I/O.
+
+A layout contains all header fields except the nonce counter.
 
 Most GSO packets of a stream have one size, and so one layout; `peers/flow_cache.py` caches it. The receiver caches a
 `HeaderTemplate` instead.
@@ -25,7 +27,7 @@ class GroupSizes(NamedTuple):
 
 
 class GroupLayout(NamedTuple):
-    """The send buffer offsets, and the first 8 bytes of each header, for a GSO packet encrypted in one piece.
+    """The layout of a single-chunk GSO packet in the send buffer: offsets, and the first 8 bytes of each header.
 
     `first_half` belongs to the first header, `first_halves` to the others. The record ends with the ciphertext.
     """

@@ -50,7 +50,10 @@ class LossCounter:
         """The earliest time of the next report."""
 
     def note(self, counter: int, groups: int, datagrams: int) -> None:
-        """Count received data. `groups` is the number of encrypted chunks, and `counter` is the last chunk's nonce."""
+        """Count received datagrams and encrypted chunks for the next loss report.
+
+        `groups` is the number of chunks, and `counter` is the nonce counter of the last chunk.
+        """
         if counter > self.highest:  # noqa: PLR1730 - max() takes three times as long, for each packet
             self.highest = counter
         self.opened += groups

@@ -42,7 +42,7 @@ def clamp(frame: memoryview, mtu: int) -> None:
 
 
 def fit_one_send(frame: memoryview) -> None:
-    """Lower the MSS option of a TCP SYN in place, so that the largest resulting GSO packet fits one send call.
+    """Lower the MSS of a TCP SYN in place, so that one system call can send any GSO packet of the connection.
 
     Other frames do not change.
     """
@@ -52,7 +52,7 @@ def fit_one_send(frame: memoryview) -> None:
 
 @lru_cache(maxsize=256)
 def _fitting(mss: int, ip_header: int) -> int:
-    """Return the largest MSS, at most `mss`, that keeps a GSO packet of full segments within MAX_ONE_SEND bytes.
+    """Reduce `mss` until a GSO packet of full TCP segments fits into MAX_ONE_SEND bytes, and return the result.
 
     Returns `mss` if no nearby value fits, which is always the case below 970 bytes.
     """

@@ -74,7 +74,10 @@ class Opener:
         return self._requests.choose(self.reassembler, self.losses, now)
 
     def first_awaited(self, now: float) -> int | None:
-        """Return the counter of the oldest incomplete encrypted chunk that delays later GSO packets, or None."""
+        """Return the counter of the oldest encrypted chunk that still awaits retransmission, or None.
+
+        Later GSO packets are delayed until this chunk is complete or its deadline passes.
+        """
         return self._requests.first_awaited(self.waiting.values(), now) if self.waiting else None
 
     def check_requests_at(self, now: float) -> float | None:
@@ -105,7 +108,7 @@ class Opener:
             at += used
 
     def open_by_template(self, views: TemplateViews, decrypt: Decrypt, to: Buffer | None = None) -> memoryview | None:
-        """Decrypt a GSO packet that was encrypted in one piece, using cached headers. The packet must match `views`.
+        """Decrypt a single-chunk GSO packet whose headers match the cached headers in `views` (fast path).
 
         Decrypts into `to` if given. Returns None, and changes nothing, if a header differs from the template, the
         counter is not the highest so far, or authentication fails; then `open` must parse the datagrams. Four times as
@@ -177,7 +180,10 @@ class Opener:
         return self._out[:length], template
 
     def _open_slices(self, wire: ReceiveBuffer, template: HeaderTemplate, end: int) -> bool:
-        """Decrypt the chunks of a GSO packet in reverse order. Return False for a replay. Raises InvalidTag."""
+        """Decrypt the chunks of a GSO packet, starting with the last chunk.
+
+        Returns False if a chunk is a replay. Raises InvalidTag.
+        """
         octets, out, is_fresh = wire.octets, self._out, self._window.is_fresh
         if not all(is_fresh(template.number + group) for group in range(template.groups)):
             return False
@@ -254,7 +260,7 @@ class Opener:
         return (self._chacha if kind & CHACHA else self._aes).decrypt_into
 
     def open_by_bundle_template(self, wire: ReceiveBuffer, template: BundleTemplate) -> bool:
-        """Decrypt a datagram of small packets, using cached packet positions. Return False if it is rejected."""
+        """Decrypt a datagram of several small packets, using a cached layout. Return False if it is rejected."""
         window = self._window
         counter = _SECOND_HALF.unpack_from(wire.octets)[0] >> 16
         is_next = counter == window.highest + 1
@@ -291,7 +297,10 @@ class Opener:
         return frames
 
     def _open(self, run: GroupRun, frames: list[memoryview]) -> None:
-        """Decrypt consecutive encrypted chunks, and append their frames. Raises Refused; earlier frames stay valid."""
+        """Decrypt consecutive encrypted chunks, and append the decrypted frames to `frames`.
+
+        Raises Refused. Frames that were appended before the error stay valid.
+        """
         kind, out = run.head.kind & KIND, self._out
         last_size = run.last_ciphertext_size
         if last_size < TAG:
@@ -313,7 +322,7 @@ class Opener:
             raise Refused(VpnDrop.MALFORMED)
 
     def _open_super(self, run: GroupRun, last_size: int, frames: list[memoryview]) -> None:
-        """Decrypt the chunks of a GSO packet in reverse order, and append the frame. Raises Refused (malformed)."""
+        """Decrypt a GSO packet, starting with its last chunk, and append it to `frames`. Raises Refused (malformed)."""
         stride, plain, end = run.head.stride, run.ciphertext_size - TAG, run.groups
         has_gaps = end > 1 and stride > plain  # a gap would expose old plaintext of another peer
         if has_gaps or (end - 1) * stride + run.ciphertext_size > 2 * MAX_GROUP:
@@ -328,7 +337,7 @@ class Opener:
             self._templates.learn(run)
 
     def _open_accepted(self, run: GroupRun, last_size: int, frames: list[memoryview]) -> None:
-        """Decrypt a GSO packet in which some chunks are invalid. Each series of valid chunks becomes a GSO packet.
+        """Decrypt the valid chunks of a damaged GSO packet. Consecutive valid chunks form a smaller GSO packet.
 
         A rejected group has overwritten the headers of the next group, so that one is decrypted again. Earlier groups
         will overwrite the start of the following frame, so that frame is copied. Raises Refused.
@@ -348,7 +357,9 @@ class Opener:
             frames.append(self._finish(run, (0, end), last_size if end == run.groups else plain))
 
     def _finish(self, run: GroupRun, part: tuple[int, int], last_size: int) -> memoryview:
-        """Mark a GSO packet's chunks from `first` to `end` (exclusive) as received, and return them as one frame.
+        """Mark a range of decrypted chunks as received, and return their plaintext as one frame.
+
+        `part` is the range of chunk numbers; its end is exclusive.
 
         Corrects the headers if the groups are not a complete GSO packet. Raises Refused (malformed).
         """
@@ -374,7 +385,10 @@ class Opener:
         self._decrypt(run, i, at)
 
     def _decrypt(self, run: GroupRun, i: int, at: int) -> None:
-        """Decrypt chunk number `i` to offset `at`. If this raises Refused (unseal), the output must be discarded."""
+        """Decrypt chunk number `i` into the output buffer at offset `at`, without a replay check.
+
+        Raises Refused (unseal); the caller must then discard the output.
+        """
         sealed = run.sealed(i)
         nonce, out = run.nonce + i * run.nonce_step, self._out[at : at + len(sealed) - TAG]
         try:

@@ -35,7 +35,7 @@ instead of `replayed`."""
 
 
 class Span(NamedTuple):
-    """A range of received datagrams, from `first` up to but excluding `end`. The last one has `tail` bytes."""
+    """A range of received datagrams: indexes `first` to `end` (exclusive). `tail` is the last datagram's size."""
 
     first: int
     end: int
@@ -56,7 +56,9 @@ class Header(NamedTuple):
 
 
 class GroupRun(NamedTuple):
-    """Consecutive complete encrypted chunks that are decrypted together. `datagrams` is their datagram count.
+    """A series of complete encrypted chunks that are decrypted together.
+
+    `datagrams` is the total number of datagrams in the chunks.
 
     They lie from byte `start` to `end` in `buffer`. Group i begins `i * step` bytes behind group 0; the last group may
     be shorter. Its nonce is the 12 bytes of `headers` from `nonce + i * nonce_step` on, its counter is `counter + i`.
@@ -160,7 +162,7 @@ class Reassembler:
         return self._store_members(wire, at, head, span)
 
     def add_fragment(self, piece: Fragment, wire: ReceiveBuffer) -> FragmentBuffer | None:
-        """Store a received fragment of a GSO packet that was encrypted in one piece. Return its reassembly buffer.
+        """Store a received fragment of a single-chunk GSO packet, and return the packet's reassembly buffer.
 
         If the group is complete now (`is_over`), the caller must give its buffer back to the pool. Returns None, and
         stores nothing, for a replayed counter or a datagram that arrived before.
@@ -179,7 +181,7 @@ class Reassembler:
         return fragments
 
     def add_datagram(self, datagram: memoryview) -> FragmentBuffer | None:
-        """Add one datagram to a partly received GSO packet that was encrypted in one piece.
+        """Add one datagram to the reassembly buffer of a single-chunk GSO packet.
 
         Returns the fragment buffer, or None, as `add_fragment` does.
         """
@@ -197,7 +199,7 @@ class Reassembler:
         return fragments
 
     def _complete(self, fragments: FragmentBuffer) -> None:
-        """Remove a completed encrypted chunk from `waiting`. The calling code then owns the chunk's buffer."""
+        """Stop tracking an encrypted chunk whose datagrams have all arrived. The caller then owns its buffer."""
         del self.waiting[fragments.name]
         fragments.is_over = True
         if fragments.requests:
@@ -275,7 +277,10 @@ _LAST_SUPER = frozenset({SUPER | LAST, SUPER | LAST | CHACHA})
 
 
 def count_single(wire: ReceiveBuffer, at: int, end: int) -> int:
-    """Count the consecutive datagrams, from index `at`, that were sent together and hold only complete packets."""
+    """Count the consecutive datagrams that contain only whole, unsplit packets.
+
+    Counting starts at index `at`, and includes only datagrams that were sent in the same batch.
+    """
     start = at * wire.size
     if wire.octets[start + 4 : start + 7].tobytes() not in SINGLE_PACKETS:
         return 0
@@ -287,7 +292,10 @@ def count_single(wire: ReceiveBuffer, at: int, end: int) -> int:
 
 
 def end_of_session(wire: ReceiveBuffer, first: int, count: int) -> int:
-    """Return the position after the consecutive datagrams that belong to the same session as datagram `first`."""
+    """Return the index of the next datagram that belongs to a different session than datagram `first`.
+
+    Returns `count` if all remaining datagrams belong to the same session.
+    """
     if count - first == 1:
         return count
     headers, place, rest = wire.headers, HEADER_SIZE * first, count - first
@@ -327,7 +335,9 @@ def _count_members(wire: ReceiveBuffer, at: int, head: Header, end: int) -> int:
 
 
 def _count_in_order(wire: ReceiveBuffer, at: int, head: Header, end: int) -> int:
-    """Count the datagrams, from index `at`, that arrived in order and form complete chunks of the same message.
+    """Count the consecutive datagrams that form complete encrypted chunks of one message.
+
+    Counting starts at index `at`. The datagrams must have arrived in order.
 
     Usually these are all datagrams with the record's number, which one comparison shows. Else the groups before the
     first unexpected header count.

@@ -30,7 +30,10 @@ _COUNTER = itemgetter(0)
 
 
 class ReorderBuffer(list[HeldFrame]):
-    """A session's GSO packets that wait for an earlier one, sorted by counter. It is a list, for a fast empty check."""
+    """Holds a session's GSO packets, sorted by counter, until a missing earlier packet arrives.
+
+    This class extends `list`, so that checking whether it is empty is fast.
+    """
 
     __slots__ = ("_buffers",)
 
@@ -39,7 +42,11 @@ class ReorderBuffer(list[HeldFrame]):
         self._buffers = buffers
 
     def hold(self, frame: memoryview, counter: int, buffer: Buffer | None) -> None:
-        """Add a GSO packet to the reorder buffer, which then owns `buffer`. Without `buffer`, the frame is copied."""
+        """Add a GSO packet to the reorder buffer.
+
+        The reorder buffer takes ownership of `buffer`, which contains the packet. If that is None, the packet is
+        copied.
+        """
         if buffer is None:
             frame = memoryview(bytes(frame))
         insort(self, HeldFrame(counter, frame, buffer), key=_COUNTER)

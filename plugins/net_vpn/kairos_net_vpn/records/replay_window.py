@@ -25,7 +25,10 @@ class ReplayWindow:
         """Bit i is set if the counter `_first` - 1 - i was accepted."""
 
     def is_fresh(self, counter: int) -> bool:
-        """Return True if a counter is not a replay. Changes nothing, since the datagram is not authenticated yet."""
+        """Return True if a datagram with this counter would not be a replay.
+
+        The counter is not marked as received, because the datagram is not authenticated yet.
+        """
         if counter > self.highest:
             return True
         before = self._first - 1 - counter

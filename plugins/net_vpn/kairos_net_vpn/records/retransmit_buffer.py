@@ -18,7 +18,10 @@ B = TypeVar("B", bound=Buffer)
 
 
 class _SentRecord(Generic[B]):
-    """A sent GSO packet: its lookup key (`name`), its datagrams of `size` bytes, and the buffer that contains them."""
+    """A sent GSO packet that is kept for retransmission.
+
+    `name` is the lookup key. `wire` holds the datagrams, of `size` bytes each, and lies inside `buffer`.
+    """
 
     __slots__ = ("buffer", "name", "size", "wire")
 
@@ -44,7 +47,10 @@ class RetransmitBuffer(Generic[B]):
         self._at = 0
 
     def exchange(self, name: tuple[int, int], wire: memoryview, size: int, buffer: B) -> B:
-        """Store a sent GSO packet without copying it. Evict the oldest packet, and return its buffer for reuse."""
+        """Keep a sent GSO packet for retransmission without copying it, and return a free buffer in exchange.
+
+        The oldest stored packet is evicted, and its buffer is reused.
+        """
         record = self._forget_oldest()
         old = record.buffer
         record.name, record.wire, record.size, record.buffer = name, wire, size, buffer

@@ -159,7 +159,7 @@ class RetransmitRequests:
             self._due = 0.0
 
     def _close_lost(self, now: float) -> list[FragmentBuffer]:
-        """Close the retransmit requests that were lost or timed out, and return their incomplete encrypted chunks."""
+        """Close the retransmit requests that were lost or timed out. Return the chunks that still lack datagrams."""
         open_requests, lost = self._open, []
         self._due = NEVER
         while open_requests:
@@ -195,7 +195,10 @@ class RetransmitRequests:
         return None if first is None else first.counter
 
     def _find_first(self, waiting: Iterable[FragmentBuffer], now: float) -> tuple[FragmentBuffer | None, float]:
-        """Return the oldest incomplete encrypted chunk that delays later GSO packets, and the deadline for it."""
+        """Return the oldest encrypted chunk that still awaits retransmission, and the time at which waiting ends.
+
+        Later GSO packets are delayed while this chunk is awaited.
+        """
         first, since = None, now - self._reorder_timeout
         if self._min_rtt <= REORDER_TIMEOUT:
             for fragments in waiting:

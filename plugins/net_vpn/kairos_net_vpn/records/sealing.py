@@ -52,7 +52,7 @@ class Sealer:
         """The counter of the next group. The caller has checked that it is below MAX_COUNTER."""
 
     def seal_super(self, frame: memoryview, layout: RecordLayout, group: GroupLayout, to: SendBuffer) -> memoryview:
-        """Encrypt a GSO packet in one piece into the send buffer `to`, and return its datagrams."""
+        """Encrypt a GSO packet as a single chunk, and return the resulting datagrams in the send buffer `to`."""
         second = (layout.stride | self.counter << 16).to_bytes(WORD, "little")
         self.counter += 1
         views = (to.group is group and to.views) or to.find_views(group)
@@ -67,7 +67,7 @@ class Sealer:
         return wire
 
     def layout(self, frame: memoryview, size: int, members: int) -> RecordLayout:
-        """Compute how to split a GSO packet into encrypted chunks. `members` is the desired datagrams per chunk.
+        """Compute how to split a GSO packet into encrypted chunks of about `members` datagrams each.
 
         Raises Refused (malformed, oversized).
         """
@@ -135,7 +135,7 @@ class Sealer:
         return datagrams
 
     def seal_single(self, kind: int, plain: bytes) -> bytes:
-        """Encrypt a plaintext of any kind as a single datagram. The caller has checked that it fits."""
+        """Encrypt a message into one datagram. The caller must have checked that the message fits."""
         head = self._index + NONCE_FIELDS.pack(self._flags | kind, 1, 0, 0, 0, self.counter)[:12]
         self.counter += 1
         return head + self._cipher.encrypt(head[4:], plain, None)
@@ -187,7 +187,9 @@ def _choose_sizes(frame: memoryview, size: int, members: int) -> GroupSizes:
 
 @lru_cache(maxsize=256)
 def _sizes_for(header: int, unit: int, size: int, members: int) -> GroupSizes:
-    """Return the chunk sizes for a GSO packet. `header` is its header size; it can be split every `unit` bytes.
+    """Return the sizes of the encrypted chunks for a GSO packet.
+
+    `header` is the size of the packet's headers. The payload can be split only at multiples of `unit` bytes.
 
     A group gets more than `members` datagrams if one unit would not fit otherwise. Raises Refused (oversized).
     """
@@ -203,7 +205,7 @@ def _sizes_for(header: int, unit: int, size: int, members: int) -> GroupSizes:
 
 
 def _group_layout(firsts: memoryview, length: int, size: int) -> GroupLayout:
-    """Return the buffer layout for a frame of `length` bytes that is encrypted in one piece."""
+    """Return the send buffer layout for a frame of `length` bytes that is encrypted as a single chunk."""
     begin = HEADER_SIZE * len(firsts)
     sealed = slice(begin, begin + length + TAG)
     return GroupLayout(firsts[:1].tobytes(), firsts[1:], sealed, overlay(0, size, len(firsts)))

@@ -10,7 +10,10 @@ from kairos_net_vpn.records.layout import GroupLayout
 
 
 class SendViews(NamedTuple):
-    """Memory views into the send buffer, for a GSO packet that is encrypted in one piece. See GroupLayout, Overlay."""
+    """The memoryviews of the send buffer that are used to encrypt a single-chunk GSO packet.
+
+    See `GroupLayout` and `Overlay` for their positions.
+    """
 
     header: memoryview
     nonce: memoryview
@@ -23,7 +26,9 @@ class SendViews(NamedTuple):
 
 
 class SendBuffer(Buffer):
-    """A send buffer for a GSO packet encrypted in one piece. It caches its views, since layouts rarely change.
+    """The buffer into which a single-chunk GSO packet is encrypted for sending.
+
+    The buffer caches its memoryviews, because the layout rarely changes.
 
     A copy of a record with several groups fits too, unless its UDP packets fill less than half of each datagram.
     """

@@ -99,7 +99,9 @@ def check_offloads(frame: memoryview) -> None:
 
 
 def correct_headers(frame: memoryview, offset: int, *, is_last: bool) -> None:
-    """Rewrite the headers of a frame that holds only part of a GSO packet's payload, starting at byte `offset`.
+    """Correct the headers of a partly received GSO packet, so that they describe only the received payload.
+
+    That payload started at byte `offset` of the original payload.
 
     Writes length, IPv4 identification and checksum, TCP sequence number and flags, and the sum of the pseudo-header in
     place. A segment that fits one packet becomes an ordinary packet. Raises Refused (malformed).
@@ -141,7 +143,9 @@ def _correct_ip(frame: memoryview, packets_before: int) -> None:
 
 
 def _pseudo_sum(frame: memoryview, at: int, kind: int) -> int:
-    """Return the pseudo-header sum, which is the value of the checksum field before checksum offload completes it.
+    """Return the checksum of the TCP or UDP pseudo-header.
+
+    The checksum field holds this value until checksum offload completes it.
 
     Source: RFC 9293, 3.1; RFC 8200, 8.1.
     """

@@ -31,7 +31,7 @@ class PodRoutes(LocalPods):
 
     @property
     def fallback_ranges(self) -> frozenset[Prefix]:
-        """The current and former pod ranges that flannel also routes, so that Kairos' routes to them are optional."""
+        """Return the current and former pod CIDRs that flannel also routes. Kairos' routes to these are optional."""
         return self._ranges if self.pods.has_fallback else frozenset()
 
     def refresh(self, networks: Iterable[ConnectedNetwork]) -> bool:

@@ -37,7 +37,7 @@ class Process(ABC):
 
 
 class ChildProcess(Process):
-    """A process that this agent has started, in its own session (setsid(2)), with some of the agent's descriptors."""
+    """A child process of this agent. It runs in its own session (setsid(2)) and inherits the given descriptors."""
 
     def __init__(self, words: Sequence[str], descriptors: Sequence[int]) -> None:
         """Start the process. Raises OSError."""

@@ -91,7 +91,7 @@ class DataPlaneSupervisor:
 
     @property
     def can_detach(self) -> bool:
-        """Whether the next agent could take over the data plane."""
+        """True if the data plane can keep running after this agent exits, for the next agent to take over."""
         return self._handover_socket is not None
 
     @property
@@ -220,7 +220,10 @@ class DataPlaneSupervisor:
         self._reader = reader
 
     async def _adopt(self, running: RunningDataPlane) -> None:
-        """Connect to a running data plane. If it runs another Kairos version, restart it on the same TUN device."""
+        """Take over a running data plane.
+
+        If the data plane runs a different Kairos version, it is restarted on the same TUN device.
+        """
         self._process = AdoptedProcess(running.process)
         control = running.control
         self._reader, self._writer = await asyncio.open_connection(sock=control, limit=messages.MAX_LINE)
@@ -236,7 +239,10 @@ class DataPlaneSupervisor:
             self._kept_until = asyncio.get_running_loop().time() + PREVIOUS_PEERS_KEPT
 
     def _known_pods(self) -> tuple[SetPods, ...]:
-        """Return the message that sets the pod networks, if known. Otherwise the data plane keeps its old networks."""
+        """Return the SetPods message for the data plane, or an empty tuple if the pod networks are not known yet.
+
+        Without the message, the data plane keeps its old pod networks.
+        """
         return (self._pods,) if self._pods is not None else ()
 
     async def _expect_ready(self, reader: asyncio.StreamReader) -> None:

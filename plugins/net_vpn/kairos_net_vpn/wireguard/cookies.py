@@ -74,7 +74,7 @@ class CookieJar:
         return head + _mac(self._cookie, head)
 
     def receive_reply(self, reply: bytes, now: float) -> None:
-        """Decrypt and store the cookie in a reply to our last message. Raises Refused (unseal)."""
+        """Decrypt and store the cookie that a peer sent in reply to our last handshake. Raises Refused (unseal)."""
         _, _, nonce, sealed = _REPLY.unpack(reply)
         self._cookie, self._received_at = xchacha.open_sealed(self._key, nonce, sealed, self._last_mac1), now
 
@@ -100,7 +100,9 @@ class CookieChecker:
         return now < self._loaded_until
 
     def is_exhausted(self, message: bytes, now: float) -> bool:
-        """Return True if a handshake must be dropped: it has no cookie, and this overloaded node can send no more.
+        """Return True if a handshake without a cookie must be dropped, because the cookie reply limit is reached.
+
+        This happens only while this node is under load.
 
         Called first, together with `has_reply_for`. So most messages of a large flood cost no hash.
         """

@@ -134,7 +134,10 @@ class RemoteKeys:
     __slots__ = ("_mac1", "_network_psk", "psk", "public", "shared")
 
     def __init__(self, local: LocalKeys, public: bytes, psk: bytes | None = None) -> None:
-        """Precompute the values for a peer's key. Raises Refused (bad_key) if the key gives no shared secret."""
+        """Precompute the shared secret and the mac1 key for a peer's public key.
+
+        Raises Refused (bad_key) if the public key gives no shared secret.
+        """
         self.public = public
         self._network_psk = local.psk
         self.set_psk(psk)
@@ -214,7 +217,7 @@ def read_initiation(local: LocalKeys, message: bytes) -> Initiation:
 
 
 def authenticate(initiation: Initiation, remote: RemoteKeys) -> bytes:
-    """Return the timestamp of an initiation. Raises Refused (unseal) if it was not sent by this peer."""
+    """Verify that this peer sent a handshake initiation, and return its timestamp. Raises Refused (unseal)."""
     return initiation.state.decrypt_and_hash(initiation.state.mix_key(remote.shared), initiation.encrypted_timestamp)
 
 

@@ -72,15 +72,18 @@ class Timing:
 
     @property
     def jitter(self) -> float:
-        """The maximum random delay added to handshake retries, so that two nodes do not collide (paper: 333 ms)."""
+        """The maximum random delay of a handshake retry, so that two nodes do not retry at the same time.
+
+        The WireGuard paper uses 333 ms.
+        """
         return self.rekey_timeout / 15
 
     @property
     def silence(self) -> float:
-        """The seconds that a node waits for a reply to its data before it begins a new handshake."""
+        """The time in seconds after which unanswered data makes a node start a new handshake."""
         return self.keepalive + self.rekey_timeout
 
     @property
     def refresh_after(self) -> float:
-        """The session age after which the initiator begins a new handshake as soon as it receives data."""
+        """The session age in seconds after which received data makes the initiator start a new handshake."""
         return self.reject_after - self.keepalive - self.rekey_timeout

@@ -21,7 +21,9 @@ _SUBKEY = struct.Struct("<8I")
 
 
 def hchacha20(key: bytes, nonce: bytes) -> bytes:
-    """Return the subkey of a key (32 bytes) and the first 16 bytes of a nonce. Source: the draft, section 2.2.
+    """Derive the HChaCha20 subkey from a 32-byte key and the first 16 bytes of a nonce.
+
+    Source: the XChaCha draft, section 2.2.
 
     The subkey is eight words of ChaCha20's state after its rounds. A keystream block is that state plus the initial
     state, whose words at these eight places are known (constant and nonce). So one block of the library's ChaCha20 and

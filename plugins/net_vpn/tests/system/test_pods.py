@@ -157,7 +157,7 @@ def test_pod_traffic_uses_the_vpn_directly_without_flannel(routed: Any, wait: An
     assert not watched(two, one).lost()
 
 
-def test_a_node_contacts_pods_with_the_same_source_address_as_flannel(routed: Any, wait: Any) -> None:
+def test_node_to_pod_traffic_has_the_source_address_that_flannel_uses(routed: Any, wait: Any) -> None:
     one, two = routed
     assert source_of(one, two) == "10.42.1.0"
     assert not one.lab.ping(one.namespace, pod_of(two)).lost()

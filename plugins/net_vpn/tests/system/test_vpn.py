@@ -125,7 +125,7 @@ def test_a_killed_data_plane_is_restarted_within_five_seconds(three: Any, wait: 
         wait(lambda victim=victim: victim.drops("vpn_dataplane_died") == 1, 10, "counted")
 
 
-def test_an_agent_reuses_its_vpn_port_even_long_after_it_was_killed(three: Any, wait: Any) -> None:
+def test_an_agent_restarted_after_its_data_plane_exited_reuses_its_vpn_port(three: Any, wait: Any) -> None:
     alice, bob, _ = three
     bob.stop()
     bob.start(timing={"linger": 0.5})
