@@ -48,6 +48,7 @@ WITHOUT_JSON = {
     "prints text for people or shells": "help, completion, logs, engine logs, self test",
     "prints a cloud-config, which must be YAML": "create-config, init",
     "prints a kubeconfig": "get-kubeconfig",
+    "opens a browser": "dashboard",
     "makes a change, and prints only progress": """
         install, uninstall, deploy, join, revoke, rotate, restore, apply, restart, upgrade agent, upgrade kubernetes,
         role spare, cluster confirm, cluster grow, cluster move-master, operator adopt, operator recover,

@@ -193,6 +193,15 @@ async def test_a_machine_with_another_token_cannot_join(lab: Lab) -> None:
     await until(agents, lambda seen: all_see(2, seen), 10, "the two see each other and nobody else")
 
 
+async def test_the_agents_log_shows_the_names_of_other_machines_instead_of_their_peer_ids(lab: Lab) -> None:
+    (agent, other), _ = await cluster(lab, 2)
+    [status] = await until([other], lambda _: True, FORMED, "the status")
+    assert agent.process is not None
+    log = agent.process.log.read_text()
+    assert f"{other.name} is online" in log
+    assert status["me"]["peer"][-8:] not in log
+
+
 async def test_the_status_command_prints_the_agents_status(lab: Lab) -> None:
     [agent], _ = await cluster(lab, 1)
     printed = json.loads((await agent.machine.run("kairos", "status", "--json")).stdout)
