@@ -21,6 +21,7 @@ _EXPORTS = {
     "api.sessions": "sudo_or_own_uid",
     "api.sse": "EventStream encode_event",
     "cli.bridge": "joining_options",
+    "cli.kubeconfig": "fetch_kubeconfig",
     "cli.operator_key": "read_operator_keys",
     "cli.options": "api_option complete_nodes json_option watch_option",
     "cli.output": "format_columns print_json printable",

@@ -17,6 +17,7 @@ from kairos_core.api.sessions import sudo_or_own_uid as sudo_or_own_uid
 from kairos_core.api.sse import EventStream as EventStream
 from kairos_core.api.sse import encode_event as encode_event
 from kairos_core.cli.bridge import joining_options as joining_options
+from kairos_core.cli.kubeconfig import fetch_kubeconfig as fetch_kubeconfig
 from kairos_core.cli.operator_key import read_operator_keys as read_operator_keys
 from kairos_core.cli.options import api_option as api_option
 from kairos_core.cli.options import complete_nodes as complete_nodes

@@ -6,12 +6,14 @@ import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 import click
 
-from kairos_core.api.client import ApiClient, NotFoundError
+from kairos_core.api.client import AgentError, ApiClient, LeftError, NotFoundError
 from kairos_core.cli.options import api_option, checked_network, network_option
-from kairos_core.errors import ConfigError
+from kairos_core.cli.progress import Progress, duration_option
+from kairos_core.errors import ConfigError, ControlError
 
 _LOCAL_ONLY = (
     "This kubeconfig follows the live masters, and works on machines that run an agent or a bridge. "
@@ -31,6 +33,19 @@ _LOCAL_ONLY = (
 )
 @click.option("--context", metavar="NAME", help="With --merge: the name for the context, cluster and user.")
 @click.option("--replace", is_flag=True, help="With --merge: replace another cluster of that name.")
+@duration_option("--wait", help="Wait this long for the agent and a ready master (example: 5m).")
+@click.option("--user", metavar="NAME", help="Create a kubeconfig for a colleague, which `kairos access` can revoke.")
+@click.option("--role", type=click.Choice(["view", "edit", "admin"]), help="With --user: the role.  [default: view]")
+@duration_option("--ttl", help="With --user: how long the kubeconfig is valid.  [default: 30d]")
+@click.option(
+    "--namespace",
+    "-n",
+    "namespaces",
+    metavar="NAME",
+    multiple=True,
+    help="With --user: limit the role to this namespace; repeatable.",
+)
+@click.option("--server", metavar="URL", help="With --user: the address at which the user reaches the API server.")
 def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
     api: str | None,
     network_id: str | None,
@@ -39,32 +54,69 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
     context: str | None,
     replace: bool,
     direct: bool = False,
+    wait: float | None = None,
+    **user_options: Any,
 ) -> None:
     """Print the kubeconfig of the cluster."""
     if not merge and (file or context or replace):
         raise click.UsageError("--file, --context and --replace require --merge.")
+    if user_options.get("user") is not None:
+        if merge:
+            raise click.UsageError("--merge cannot be used with --user. To save the kubeconfig, add: > FILE")
+        _issue_for_user(api=api, network_id=network_id, wait=wait, **user_options)
+        return
+    if any(value not in (None, ()) for value in user_options.values()):
+        raise click.UsageError("--role, --ttl, --namespace and --server require --user.")
     client = ApiClient(api)
-    if network_id or (merge and not context):
-        actual = checked_network(client, network_id)
-        context = context or actual
-    kubeconfig = _fetch(client, {"direct": "true"} if direct else {})
+    kubeconfig = fetch_kubeconfig(client, direct=direct, network_id=network_id, wait=wait)
     if "server: https://127.0.0.1:" in kubeconfig and not direct:
         click.echo(_LOCAL_ONLY, err=True)
-    if merge and context:
+    if merge:
+        context = context or checked_network(client, None)
         target = merge_into(file or default_file(), kubeconfig, context, replace=replace)
         click.echo(f"the kubeconfig was merged into {target}; kubectl uses the context {context!r} now", err=True)
     else:
         click.echo(kubeconfig, nl=False)
 
 
-def _fetch(client: ApiClient, query: Mapping[str, str]) -> str:
+def _issue_for_user(**options: Any) -> None:
+    """Run the plugin command that prints a kubeconfig for a colleague."""
+    from kairos_core.cli.plugin_commands import find_plugin_command
+
+    if (offer := find_plugin_command("get-kubeconfig.user")) is None:
+        raise ControlError("--user needs the built-in plugin `access`, which did not load. See: kairos plugins list")
+    click.get_current_context().invoke(offer.create(), **options)
+
+
+def fetch_kubeconfig(
+    client: ApiClient, *, direct: bool = False, network_id: str | None = None, wait: float | None = None
+) -> str:
+    """Return the admin kubeconfig from the agent. With `direct`, its server is never the local load balancer.
+
+    Waits up to `wait` seconds for the agent and a ready master, and shows progress on standard error. Raises
+    ControlError if there is no kubeconfig by then, or if the agent is in a network other than `network_id`.
+    """
+    progress = None if wait is None else Progress(wait)
+    while True:
+        try:
+            if network_id:
+                checked_network(client, network_id)
+            return _fetch(client, {"direct": "true"} if direct else {}, progress)
+        except (AgentError, NotFoundError) as error:
+            if progress is None or progress.is_over or isinstance(error, LeftError):
+                raise
+            progress.report(f"Waiting for the kubeconfig: {error}")
+            progress.pause()
+
+
+def _fetch(client: ApiClient, query: Mapping[str, str], progress: Progress | None) -> str:
     """Fetch the kubeconfig from the agent. If the agent has none, ask the masters to share it. Raises ControlError."""
     try:
         return client.text("kubeconfig", query=query)
     except NotFoundError:
         from kairos_core.cli.kubeconfig_grant import fetch_granted
 
-        granted = fetch_granted(client, query)
+        granted = fetch_granted(client, query, progress)
         if granted is None:
             raise
         return granted

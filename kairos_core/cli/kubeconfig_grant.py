@@ -6,6 +6,7 @@ import time
 from collections.abc import Mapping
 
 from kairos_core.api.client import ApiClient, NotFoundError
+from kairos_core.cli.progress import Progress
 from kairos_core.cli.signing import Signer, read_book
 from kairos_core.trust.signed_orders import OPERATOR
 
@@ -16,7 +17,9 @@ SEALING_TIMEOUT, POLL_INTERVAL = 15.0, 0.1
 """Seconds to wait for a master to respond to a grant, and seconds between polls."""
 
 
-def fetch_granted(client: ApiClient, query: Mapping[str, str] | None = None) -> str | None:
+def fetch_granted(
+    client: ApiClient, query: Mapping[str, str] | None = None, progress: Progress | None = None
+) -> str | None:
     """Sign a permission for `kairos bridge` and fetch the kubeconfig. None if that cannot help. Raises ControlError."""
     status, book = client.get("status"), read_book(client)
     me = status["me"]
@@ -25,11 +28,12 @@ def fetch_granted(client: ApiClient, query: Mapping[str, str] | None = None) -> 
     signer = Signer.require(client, "get the kubeconfig through a bridge (root on a master needs no key)")
     signer.send(signer.sign(OPERATOR, me["peer"], {"until": int(time.time()) + GRANT_DURATION}))
     signer.confirm_undisputed()
-    deadline = time.monotonic() + SEALING_TIMEOUT
+    progress = progress or Progress(SEALING_TIMEOUT)
     while True:
         try:
             return client.text("kubeconfig", query=query)
-        except NotFoundError:
-            if time.monotonic() > deadline:
+        except NotFoundError as error:
+            if progress.is_over:
                 raise
+            progress.report(f"Waiting for the kubeconfig: {error}")
             time.sleep(POLL_INTERVAL)

@@ -23,12 +23,15 @@ Object: TypeAlias = Mapping[str, Any]
 MANAGED_BY = "app.kubernetes.io/managed-by"
 
 KINDS = {
+    "ClusterRoleBinding": ("rbac.authorization.k8s.io/v1", "clusterrolebindings"),
     "ConfigMap": ("v1", "configmaps"),
     "EndpointSlice": ("discovery.k8s.io/v1", "endpointslices"),
     "Namespace": ("v1", "namespaces"),
     "Node": ("v1", "nodes"),
     "Pod": ("v1", "pods"),
+    "RoleBinding": ("rbac.authorization.k8s.io/v1", "rolebindings"),
     "Service": ("v1", "services"),
+    "ServiceAccount": ("v1", "serviceaccounts"),
 }
 """The API version of each supported kind, and the name of its resource in paths."""
 
@@ -94,6 +97,18 @@ class ClusterObjects:
         unchanged = {key: present["metadata"][key] for key in ("uid", "resourceVersion")}
         await self._request("DELETE", path_of(kind, namespace, name), {"preconditions": unchanged})
         return True
+
+    async def request_token(self, namespace: str, name: str, seconds: int) -> tuple[str, str]:
+        """Return a new ServiceAccount token and its expiry time (RFC 3339). The server may shorten `seconds`."""
+        body = {
+            "apiVersion": "authentication.k8s.io/v1",
+            "kind": "TokenRequest",
+            "spec": {"expirationSeconds": seconds},
+        }
+        match await self._request("POST", f"{path_of('ServiceAccount', namespace, name)}/token", body):
+            case {"status": {"token": str(token), "expirationTimestamp": str(expires)}}:
+                return token, expires
+        raise EngineError(f"the API server has returned no token for the ServiceAccount {namespace}/{name}")
 
     def _owns(self, present: Object) -> bool:
         return bool(present["metadata"].get("labels", {}).get(MANAGED_BY) == self._owner)

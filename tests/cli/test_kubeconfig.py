@@ -9,7 +9,9 @@ import pytest
 import yaml
 from click.testing import CliRunner, Result
 
+from kairos_core.api.client import NotFoundError
 from kairos_core.cli.kubeconfig import default_file, get_kubeconfig
+from kairos_core.cli.progress import Progress
 from kairos_core.errors import ConfigError
 from kairos_testing.served import ServedNode, served_node
 
@@ -85,3 +87,18 @@ def test_the_kubeconfig_environment_variable_selects_the_default_file(
 def test_the_context_option_requires_the_merge_option(agent: ServedNode) -> None:
     result = get(agent, "--context", "x")
     assert (result.exit_code, "require --merge" in result.stderr) == (2, True)
+
+
+def test_the_wait_option_shows_progress_until_the_kubeconfig_exists(
+    agent: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    agent.control.config = None
+    monkeypatch.setattr("kairos_core.cli.progress.QUIET_TIME", 0)
+    monkeypatch.setattr(Progress, "pause", lambda _: setattr(agent.control, "config", KUBECONFIG))
+    result = get(agent, "--wait", "5m")
+    assert (result.stdout, result.stderr.startswith("Waiting for the kubeconfig: ")) == (KUBECONFIG, True)
+
+
+def test_the_wait_option_fails_with_the_reason_when_the_time_is_over(agent: ServedNode) -> None:
+    agent.control.config = None
+    assert isinstance(get(agent, "--wait", "0.1s").exception, NotFoundError)

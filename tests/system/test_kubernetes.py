@@ -6,7 +6,7 @@ import itertools
 import json
 import shutil
 import signal
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
@@ -28,6 +28,8 @@ TIMEOUT = 400.0
 KEY = {"KAIROS_OPERATOR_KEY": "/etc/kairos/operator.key"}
 NO_VPN = {"vpn": {"create": False, "use": False}}
 ELASTIC_IP = ipv4_of(200)
+REVOKED = "Forbidden|Unauthorized|must be logged in"
+"""kubectl's errors for a revoked token. The error is Forbidden while the API server still caches the token."""
 
 
 async def kairos(machine: Machine, *words: str) -> str:
@@ -47,6 +49,7 @@ class Cluster:
     workers: list[Agent]
     kubectl: Kubectl
     workload: Workload
+    add_computer: Callable[[str], Awaitable[Machine]]
 
     @property
     def agents(self):
@@ -95,8 +98,13 @@ async def cluster_of(
     """Form a cluster from the output of `kairos create-config`, and deploy the workload; `blocks` change that file."""
     distribution = distribution or await asyncio.to_thread(fetch_kubernetes)
     async with Lab(nodes, forks=forks, containers=True, systemd=systemd) as lab:
-        machines, laptop = list(lab.machines), await lab.add("laptop")
-        distribution.install_kubectl(laptop)
+
+        async def add_computer(name):
+            computer = await lab.add(name)
+            distribution.install_kubectl(computer)
+            return computer
+
+        machines, laptop = list(lab.machines), await add_computer("laptop")
         await asyncio.gather(*map(distribution.install, machines))
         p2p = yaml.safe_load(await kairos(laptop, "create-config", "--nodes", str(nodes)))["p2p"] | blocks.pop(
             "p2p", {}
@@ -116,7 +124,7 @@ async def cluster_of(
             await agents[0].machine.run("ip", "address", "add", f"{ELASTIC_IP}/32", "dev", "eth0")
         await until(agents, are_ready, TIMEOUT, "Kubernetes is ready")
         kubectl = Kubectl.with_kubeconfig(laptop, await eventually(lambda: kairos(laptop, "get-kubeconfig"), TIMEOUT))
-        cluster = Cluster(laptop, agents[:masters], agents[masters:], kubectl, Workload(kubectl))
+        cluster = Cluster(laptop, agents[:masters], agents[masters:], kubectl, Workload(kubectl), add_computer)
         await eventually(cluster.workload.deploy, TIMEOUT)
         await cluster.until_working()
         yield cluster
@@ -135,6 +143,7 @@ async def test_a_cluster_survives_restarts_a_power_cut_and_the_loss_of_machines(
     async with cluster_of(forks, 4) as cluster:
         [master], (first, second, third) = cluster.masters, cluster.workers
         await check_doctor_and_laptop(cluster)
+        await check_colleague_access(cluster, await cluster.add_computer("colleague"))
         await check_traffic_to_the_outside(cluster, first)
         await check_agent_restart(cluster, master, first)
         await check_power_cut(cluster, first)
@@ -154,6 +163,46 @@ async def check_doctor_and_laptop(cluster):
     assert sorted(await cluster.kubectl.nodes()) == sorted(agent.name for agent in cluster.agents)
     for agent in cluster.agents:
         await cluster.laptop.run("ping", "-n", "-c1", "-w20", (await agent.status())["me"]["address"])
+
+
+async def check_colleague_access(cluster, computer):
+    """A colleague without Kairos follows the printed advice, and has only the given role until it is revoked."""
+    admin = cluster.laptop
+
+    async def issue(options):
+        command = f"cd /run; kairos get-kubeconfig --user alice {options} >alice.yaml"
+        advice = (await admin.run("sh", "-c", command, env=KEY, timeout=TIMEOUT)).stderr
+        assert admin.path("/run/alice.yaml").stat().st_mode & 0o777 == 0o600
+        return Kubectl.with_kubeconfig(computer, admin.path("/run/alice.yaml").read_text()), advice
+
+    async def follow(advice):
+        [command] = [line for line in advice.splitlines() if line.startswith("  kairos ")]
+        await admin.run("sh", "-c", f"cd /run; {command}", env=KEY, timeout=TIMEOUT)
+
+    async def expect_refusal(kubectl, reason, *arguments):
+        with pytest.raises(LabError, match=reason):
+            await kubectl.run(*arguments)
+
+    viewer, advice = await issue("--role view --ttl 30d")
+    await follow(advice)
+    shutil.copy(admin.path("/run/alice.conf"), computer.path("/run/alice.conf"))
+    await computer.run("wg-quick", "up", "/run/alice.conf", timeout=TIMEOUT)
+    pod = (await eventually(lambda: viewer.get("pods"), TIMEOUT))["items"][0]["metadata"]["name"]
+    await cluster.kubectl.run("create", "secret", "generic", "private", "--from-literal=pin=1")
+    await expect_refusal(viewer, "Forbidden", "delete", "pod", pod)
+    await expect_refusal(viewer, "Forbidden", "get", "secret", "private")
+
+    editor, _ = await issue("--role edit --namespace default")
+    await eventually(lambda: editor.run("delete", "secret", "private"), 30)
+    await expect_refusal(viewer, REVOKED, "get", "pods")
+    [listed] = json.loads(await kairos(admin, "access", "list", "-o", "json"))
+    assert (listed["user"], listed["role"], listed["namespaces"]) == ("alice", "edit", ["default"])
+    await expect_refusal(editor, "forbidden", "create", "token", listed["service_account"], "-n", "kairos-access")
+
+    advice = await kairos(admin, "access", "revoke", "alice")
+    await expect_refusal(editor, REVOKED, "get", "pods")
+    await follow(advice)
+    await computer.run("wg-quick", "down", "/run/alice.conf", timeout=TIMEOUT)
 
 
 async def check_traffic_to_the_outside(cluster, node):

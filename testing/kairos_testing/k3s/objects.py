@@ -1,7 +1,7 @@
-"""Serves ConfigMaps, Services, EndpointSlices, Namespaces, Pods: create, read, list by label, merge patch, delete.
+"""Serves the Kubernetes objects that plugins use: create, read, list by label, merge patch, delete.
 
 As in Kubernetes, names are validated, namespaces must exist, a write that names an old version conflicts, and a Service
-gets its cluster IP and node ports. No controller acts on the objects.
+gets its cluster IP and node ports. No controller acts on the objects. ServiceAccounts get tokens, which grant nothing.
 
 Source: kubernetes.io, reference/using-api/api-concepts; RFC 7386 (JSON merge patch).
 """
@@ -12,6 +12,7 @@ import json
 import re
 import uuid
 from collections.abc import Mapping
+from datetime import UTC, datetime, timedelta
 from http import HTTPStatus
 from ipaddress import IPv4Address
 from itertools import count
@@ -22,12 +23,15 @@ from kairos_testing.k3s.api import ErrorAnswer
 from kairos_testing.k3s.store import Store
 
 _PATH = re.compile(
-    r"/(?:api|apis/discovery\.k8s\.io)/v1(?:/namespaces/([^/]+))?"
-    r"/(configmaps|endpointslices|namespaces|pods|services)(?:/([^/]+))?"
+    r"/(?:api|apis/(?:discovery|rbac\.authorization)\.k8s\.io)/v1(?:/namespaces/([^/]+))?"
+    r"/(clusterrolebindings|configmaps|endpointslices|namespaces|pods|rolebindings|serviceaccounts|services)"
+    r"(?:/([^/]+)(/token)?)?"
 )
 _NAMES = {"services": r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?", "namespaces": r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"}
 _SUBDOMAIN = r"[a-z0-9]([-.a-z0-9]{0,251}[a-z0-9])?"
 _BUILT_IN = ("default", "kube-system")
+_MAX_TOKEN_LIFETIME = 365 * 86400
+"""Seconds, as if the API server had the flag --service-account-max-token-expiration."""
 
 
 def answer(store: Store, method: str, target: str, body: Mapping[str, Any]) -> Any:
@@ -36,9 +40,12 @@ def answer(store: Store, method: str, target: str, body: Mapping[str, Any]) -> A
     match = _PATH.fullmatch(path)
     if match is None:
         raise ErrorAnswer(HTTPStatus.NOT_FOUND)
-    namespace, resource, name = match.groups("")
+    namespace, resource, name, is_token_request = match.groups("")
     with store.records() as records:
         objects = _Objects(records)
+        if is_token_request:
+            objects.act("GET", f"serviceaccounts/{namespace}/{name}", {})
+            return _token(body["spec"]["expirationSeconds"])
         if name:
             return objects.act(method, f"{resource}/{namespace}/{name}", body)
         if method == "POST":
@@ -67,7 +74,7 @@ class _Objects:
         key = f"{resource}/{namespace}/{name}"
         if not re.fullmatch(_NAMES.get(resource, _SUBDOMAIN), name):
             raise _failure(HTTPStatus.UNPROCESSABLE_ENTITY, f"metadata.name: {name!r} is invalid")
-        if resource != "namespaces" and not self._get(f"namespaces//{namespace}"):
+        if resource not in ("namespaces", "clusterrolebindings") and not self._get(f"namespaces//{namespace}"):
             raise _failure(HTTPStatus.NOT_FOUND, f'namespaces "{namespace}" not found')
         if self._get(key):
             raise _failure(HTTPStatus.CONFLICT, f'{resource} "{name}" already exists')
@@ -114,6 +121,12 @@ class _Objects:
             if spec["type"] in ("NodePort", "LoadBalancer"):
                 taken = {other.get("nodePort") for each in specs for other in each.get("ports", ())}
                 port.setdefault("nodePort", next(number for number in count(30000) if number not in taken))
+
+
+def _token(seconds: int) -> Any:
+    """Return the response to a TokenRequest for a token with the given lifetime."""
+    expires = datetime.now(UTC) + timedelta(seconds=min(seconds, _MAX_TOKEN_LIFETIME))
+    return {"status": {"token": uuid.uuid4().hex, "expirationTimestamp": f"{expires:%Y-%m-%dT%H:%M:%SZ}"}}
 
 
 def _patched(target: Any, patch: Any) -> Any:

@@ -1,0 +1,133 @@
+"""The commands `kairos access list` and `kairos access revoke`, and the option `--user` of `kairos get-kubeconfig`."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import stat
+import sys
+from contextlib import suppress
+from dataclasses import asdict
+from datetime import UTC, datetime, timedelta
+
+import click
+
+from kairos_core import (
+    ApiClient,
+    ControlError,
+    api_option,
+    fetch_kubeconfig,
+    format_columns,
+    json_option,
+    print_json,
+    printable,
+)
+from kairos_core.builtin.access import connection
+from kairos_core.builtin.access.accounts import Access, AccessRequest, Accounts
+
+DEFAULT_ROLE, DEFAULT_TTL = "view", 30 * 86400
+
+CLOCK_TOLERANCE = 300
+"""Seconds by which a token may expire earlier than requested without a warning, because clocks differ."""
+
+
+@click.group()
+def access() -> None:
+    """List and revoke the kubeconfigs of colleagues.
+
+    To create such a kubeconfig, run: kairos get-kubeconfig --user NAME
+    """
+
+
+@access.command("list")
+@api_option
+@json_option
+def list_access(api: str | None, as_json: bool) -> None:
+    """List the users who were given a kubeconfig."""
+    found = asyncio.run(Accounts(fetch_kubeconfig(ApiClient(api))).list())
+    if as_json:
+        print_json([{**asdict(each), "expired": _is_expired(each)} for each in found])
+    elif found:
+        click.echo(format_columns(("USER", "ROLE", "NAMESPACES", "EXPIRES"), [_row(each) for each in found]))
+    else:
+        click.echo("No user has a kubeconfig. To create one, run: kairos get-kubeconfig --user NAME")
+
+
+@access.command("revoke")
+@click.argument("name")
+@api_option
+@json_option
+def revoke_access(name: str, api: str | None, as_json: bool) -> None:
+    """Revoke the kubeconfig of the user NAME."""
+    client = ApiClient(api)
+    accounts = Accounts(fetch_kubeconfig(client))
+    if not asyncio.run(accounts.revoke(name)):
+        raise ControlError(f"no user is named {name!a}. See: kairos access list")
+    advice = connection.removal_advice(client, name)
+    if as_json:
+        print_json({"user": name, "revoked": True, "wireguard_guest": advice is not None})
+        return
+    click.echo(f"The kubeconfig of {name} is revoked.")
+    if advice:
+        click.echo(advice)
+
+
+@click.command()
+def issue_kubeconfig(  # noqa: PLR0913 - one parameter for each option of `kairos get-kubeconfig`
+    *,
+    api: str | None,
+    network_id: str | None,
+    wait: float | None,
+    user: str,
+    role: str | None,
+    ttl: float | None,
+    namespaces: tuple[str, ...],
+    server: str | None,
+) -> None:
+    """Print a new kubeconfig for a user. The user's previous kubeconfig is revoked."""
+    ttl = DEFAULT_TTL if ttl is None else ttl
+    request = AccessRequest(user=user, role=role or DEFAULT_ROLE, ttl=ttl, namespaces=tuple(dict.fromkeys(namespaces)))
+    if server is not None:
+        connection.check_server(server)
+    client = ApiClient(api)
+    accounts = Accounts(fetch_kubeconfig(client, network_id=network_id, wait=wait))
+    cluster = connection.cluster_entry(fetch_kubeconfig(client, direct=True), server)
+    cluster_name = client.get("status")["network_id"]
+    advice = connection.connection_advice(client, user, cluster["server"])
+    granted, token = asyncio.run(accounts.create(request))
+    _make_stdout_private()
+    click.echo(connection.format_kubeconfig(cluster_name, cluster, granted, token), nl=False)
+    click.echo(_summary(request, granted), err=True)
+    if asyncio.run(accounts.revoke(user, keep=granted.service_account)):
+        click.echo(f"The previous kubeconfig of {user} is revoked.", err=True)
+    click.echo(advice, err=True)
+
+
+def _make_stdout_private() -> None:
+    """Set the mode 0600 on standard output if it is a file. A shell creates files that other users can read."""
+    with suppress(OSError):
+        if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
+            os.fchmod(sys.stdout.fileno(), 0o600)
+
+
+def _summary(request: AccessRequest, granted: Access) -> str:
+    scope = f"in {', '.join(granted.namespaces)}" if granted.namespaces else "in all namespaces"
+    lines = [f"{granted.user} has the role {granted.role} {scope} until {printable(granted.expires)}."]
+    if _is_expired(granted, after=request.ttl - CLOCK_TOLERANCE):
+        lines.append("Warning: this is earlier than --ttl. The API server has --service-account-max-token-expiration.")
+    if granted.role == "edit" and not granted.namespaces:
+        lines.append(
+            f"Warning: with edit in all namespaces, {granted.user} can read every Secret and become an administrator. "
+            "To limit the role, add --namespace NAME."
+        )
+    return "\n".join(lines)
+
+
+def _is_expired(granted: Access, after: float = 0) -> bool:
+    """Return True if a user's access has expired now, or will have expired `after` seconds from now."""
+    return "" < granted.expires <= f"{datetime.now(UTC) + timedelta(seconds=after):%Y-%m-%dT%H:%M:%SZ}"
+
+
+def _row(granted: Access) -> tuple[str, ...]:
+    namespaces = ",".join(granted.namespaces) or ("all" if granted.role else "")
+    return granted.user, granted.role, namespaces, granted.expires + (" (expired)" if _is_expired(granted) else "")

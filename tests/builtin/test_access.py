@@ -1,0 +1,171 @@
+"""`kairos get-kubeconfig --user` and `kairos access`, against the fake API server.
+
+tests/system/test_kubernetes.py checks the permissions of the kubeconfigs on a real cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Iterator
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+from click.testing import CliRunner, Result
+
+from kairos_core import ClusterObjects, with_server
+from kairos_core.cli import kairos
+from kairos_core.trust.signed_orders import OrderBook
+from kairos_testing.k3s.in_process import api_server
+from kairos_testing.served import ServedNode, served_node
+
+VPN_ADDRESS = "10.1.0.7"
+
+
+@pytest.fixture
+def agent(tmp_path: Path) -> Iterator[ServedNode]:
+    with api_server(tmp_path) as kubeconfig, served_node(tmp_path) as node:
+        node.control.config, node.control.direct_config = kubeconfig, with_server(kubeconfig, VPN_ADDRESS)
+        yield node
+
+
+def run(agent: ServedNode, *arguments: str, code: int = 0) -> Result:
+    result = CliRunner().invoke(kairos, [*arguments, "--api", agent.unix], catch_exceptions=False)
+    assert result.exit_code == code, result.output
+    return result
+
+
+def issue(agent: ServedNode, user: str, *options: str, code: int = 0) -> Result:
+    return run(agent, "get-kubeconfig", f"--user={user}", *options, code=code)
+
+
+def listed(agent: ServedNode) -> Any:
+    return json.loads(run(agent, "access", "list", "-o", "json").stdout)
+
+
+def cluster_of(agent: ServedNode) -> ClusterObjects:
+    return ClusterObjects(agent.control.config or "", "kairos-access")
+
+
+def objects(agent: ServedNode, kind: str) -> Any:
+    return asyncio.run(cluster_of(agent).list(kind))
+
+
+def test_the_kubeconfig_of_a_user_has_a_token_and_no_admin_credentials(agent: ServedNode) -> None:
+    result = issue(agent, "alice")
+    config = yaml.safe_load(result.stdout)
+    [user], [cluster] = config["users"], config["clusters"]
+    assert (list(user["user"]), config["current-context"]) == (["token"], "alice@kairos")
+    assert cluster["cluster"]["server"].startswith(f"https://{VPN_ADDRESS}:")
+    assert user["user"]["token"] not in result.stderr + json.dumps(listed(agent))
+    assert "Warning" not in result.stderr
+
+
+def test_the_default_access_is_the_view_role_for_30_days(agent: ServedNode) -> None:
+    issue(agent, "alice")
+    [access] = listed(agent)
+    assert (access["role"], access["namespaces"], access["expired"]) == ("view", [], False)
+    assert (datetime.fromisoformat(access["expires"]) - datetime.now(UTC)).days == 29
+    assert run(agent, "access", "list").stdout.splitlines()[1].split() == ["alice", "view", "all", access["expires"]]
+
+
+def test_the_admin_role_is_cluster_admin_unless_a_namespace_is_given(agent: ServedNode) -> None:
+    issue(agent, "alice", "--role=admin")
+    config = yaml.safe_load(issue(agent, "bob", "--role=admin", "-n", "default").stdout)
+    assert [each["roleRef"]["name"] for each in objects(agent, "ClusterRoleBinding")] == ["cluster-admin"]
+    assert [each["roleRef"]["name"] for each in objects(agent, "RoleBinding")] == ["admin"]
+    assert config["contexts"][0]["context"]["namespace"] == "default"
+
+
+def test_a_new_kubeconfig_replaces_the_service_account_and_role_of_the_same_user(agent: ServedNode) -> None:
+    issue(agent, "alice", "--role=admin")
+    [old] = listed(agent)
+    assert "The previous kubeconfig of alice is revoked." in issue(agent, "alice", "-n", "default").stderr
+    [new] = listed(agent)
+    assert (new["role"], objects(agent, "ClusterRoleBinding")) == ("view", [])
+    assert new["service_account"] != old["service_account"], "a cached old token must not get the new role"
+
+
+def test_revoking_a_user_deletes_only_the_objects_of_that_user(agent: ServedNode) -> None:
+    issue(agent, "al", "-n", "default", "-n", "kube-system")
+    issue(agent, "al-ice")
+    assert json.loads(run(agent, "access", "revoke", "al", "-o", "json").stdout)["revoked"] is True
+    assert ([each["user"] for each in listed(agent)], objects(agent, "RoleBinding")) == (["al-ice"], [])
+    assert "no user is named 'al'" in run(agent, "access", "revoke", "al", code=1).stderr
+
+
+def test_the_access_list_marks_an_expired_kubeconfig(agent: ServedNode) -> None:
+    issue(agent, "alice")
+    [binding] = objects(agent, "ClusterRoleBinding")
+    binding["metadata"]["annotations"]["kairos.io/expires"] = "2020-01-01T00:00:00Z"
+    asyncio.run(cluster_of(agent).apply(binding))
+    assert "2020-01-01T00:00:00Z (expired)" in run(agent, "access", "list").stdout
+
+
+def test_a_warning_appears_if_the_api_server_shortens_the_token_lifetime(agent: ServedNode) -> None:
+    assert "earlier than --ttl" in issue(agent, "alice", "--ttl=1000d").stderr
+    assert (datetime.fromisoformat(listed(agent)[0]["expires"]) - datetime.now(UTC)).days == 364
+
+
+def test_a_warning_appears_for_the_edit_role_in_all_namespaces(agent: ServedNode) -> None:
+    assert "become an administrator" in issue(agent, "alice", "--role=edit").stderr
+
+
+@pytest.mark.parametrize(
+    ("option", "message"),
+    [
+        *((f"--user={name}", "not a valid user name") for name in ("", "A", "../a", "a,b=c", "a\n", "a..b", "a" * 51)),
+        ("--user=system:admin", "not a valid user name"),
+        ("--ttl=9m", "between 10m and 3650d"),
+        ("--ttl=0", "between 10m and 3650d"),
+        ("--namespace=missing", "does not exist"),
+        ("--namespace=", "does not exist"),
+        ("--namespace=kairos-access", "act as an administrator"),
+        ("--namespace=kube-system", "act as an administrator"),
+        *((f"--server={url}", "not the URL") for url in ("", "a:6443", "http://a", "https://a:x", "https://u:p@a")),
+    ],
+)
+def test_an_invalid_option_leaves_the_existing_access_unchanged(agent: ServedNode, option: str, message: str) -> None:
+    issue(agent, "alice")
+    before = listed(agent)
+    result = issue(agent, "alice", "--role=edit", option, code=1)
+    assert (result.stdout, message in result.stderr, listed(agent)) == ("", True, before)
+
+
+@pytest.mark.parametrize("option", ["--role=view", "--ttl=0", "--namespace=default", "--server=https://a"])
+def test_a_user_option_without_a_user_does_not_print_the_admin_kubeconfig(agent: ServedNode, option: str) -> None:
+    result = run(agent, "get-kubeconfig", option, code=2)
+    assert (result.stdout, "require --user" in result.stderr) == ("", True)
+
+
+def test_the_server_option_sets_the_address_and_a_tls_server_name(agent: ServedNode) -> None:
+    result = issue(agent, "alice", "--server=https://k8s.example:443")
+    cluster = yaml.safe_load(result.stdout)["clusters"][0]["cluster"]
+    assert (cluster["server"], cluster["tls-server-name"]) == ("https://k8s.example:443", "kubernetes")
+    assert "must be able to reach https://k8s.example:443" in result.stderr
+
+
+def test_the_advice_for_a_vpn_address_adds_a_wireguard_guest_only_once(agent: ServedNode) -> None:
+    me = agent.control.node.me
+    agent.control.buckets["vpn"] = {str(me.peer): {"address": VPN_ADDRESS}}
+    assert f"run on {me.name}:\n  kairos vpn peer add alice " in issue(agent, "alice").stderr
+    agent.control.change(me=replace(me, kind="operator"), networks={})
+    advice = issue(agent, "alice").stderr
+    assert ("`kairos bridge` as root" in advice, f"--via {me.name}\n" in advice) == (True, True)
+    agent.control.buckets["vpn-peers"] = {str(me.peer): {"restricted": {"alice": {}}}}
+    assert "peer add" not in issue(agent, "alice").stderr
+    assert f"kairos vpn peer remove alice --via {me.name}\n" in run(agent, "access", "revoke", "alice").stdout
+
+
+def test_the_advice_on_a_master_names_the_computer_that_has_the_operator_key(
+    agent: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    me = agent.control.node.me
+    agent.control.buckets["vpn"] = {str(me.peer): {"address": VPN_ADDRESS}}
+    monkeypatch.setattr(agent.control, "order_book", lambda: OrderBook(me.peer, bytes(32)))
+    advice = issue(agent, "alice").stderr
+    assert ("computer with the operator key" in advice, f"--via {me.name}\n" in advice) == (True, True)
