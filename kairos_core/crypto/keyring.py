@@ -82,11 +82,17 @@ class Keyring:
         return f"Keyring(network={self.network.hex()})"
 
     def secret(self, purpose: str) -> bytes:
-        """Derive a 32-byte secret for a purpose. Secret rotation does not change it, so revoked machines know it."""
+        """Derive a permanent 32-byte secret from the token, for the given purpose.
+
+        Secret rotation does not change the result, so revoked machines still know it.
+        """
         return hkdf(self._secret, b"", purpose)
 
     def current_secret(self, purpose: str) -> bytes:
-        """Derive a 32-byte secret that only current members know. It equals `secret` until the first rotation."""
+        """Derive a 32-byte secret that only the current members know.
+
+        Until the first secret rotation, the method `secret` gives the same result.
+        """
         return hkdf(self._current, b"", purpose)
 
     def switch(self, secret: bytes) -> None:
@@ -108,7 +114,10 @@ class Keyring:
         )
 
     def accepted(self, unix_now: float) -> tuple[NetworkKey, ...]:
-        """Return the accepted keys, best first: those of the current, next and previous period, then the fixed key."""
+        """Return the network keys that this node accepts now, with the preferred key first.
+
+        The order is: the keys of the current, next and previous epoch, then the fixed key for joining.
+        """
         now = self.epoch(unix_now)
         keys = self._accepted.get(now)
         if keys is None:  # needed for each datagram, and constant for an epoch
@@ -129,7 +138,10 @@ class Keyring:
         return NetworkKey(label, self._current, salt)
 
     def rendezvous(self, unix_now: float, *, join: bool = False) -> Rendezvous:
-        """Return the discovery names to announce and accept. If `join` is set, also announce the permanent name."""
+        """Return the rotating names by which members find each other: the names to announce, and those to accept.
+
+        If `join` is set, also announce the permanent name, which does not depend on the clock.
+        """
         now = int(unix_now) // self._dht.interval
         names = [self._name(str(max(0, n))) for n in (now, now + 1, now - 1)]
         clock_free = self._name(JOIN)

@@ -110,7 +110,10 @@ def is_exchange_key(public_key: bytes) -> bool:
 
 @cache
 def _throwaway_key() -> X25519PrivateKey:
-    """Create a throwaway key on first use, because creating it makes the crypto library load another 1.5 MB."""
+    """Return a dummy private key, which is used only to validate public keys.
+
+    The key is created on first use, because creating it makes the crypto library load another 1.5 MB.
+    """
     return X25519PrivateKey.from_private_bytes(bytes(range(32)))
 
 

@@ -92,7 +92,10 @@ class Terms:
 
     @property
     def expected(self) -> int | None:
-        """The number of nodes that the election waits for: `nodes`, or 2*quorum-1 if `nodes` contradicts the quorum."""
+        """The number of nodes that the election waits for.
+
+        This is the token's `nodes` field. If that field is missing or contradicts the quorum, it is 2*quorum-1.
+        """
         if self.quorum is None or (self.nodes is not None and self.nodes // 2 + 1 == self.quorum):
             return self.nodes
         return 2 * self.quorum - 1

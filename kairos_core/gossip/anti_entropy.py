@@ -116,7 +116,7 @@ class AntiEntropy:
         self._backoff.pop(peer, None)
 
     def compare(self, member: MemberState, digest: bytes, address: Address, now: float) -> None:
-        """Check the ledger digest in a peer's ACK, and start a comparison if lost packets left the ledgers unequal."""
+        """Start a comparison with a peer's ledger if its checksum (from an ACK) suggests that entries were lost."""
         if digest == self._ledger.digest:
             self._backoff.pop(member.peer, None)
             self._differed, self._is_new = None, False
@@ -203,7 +203,10 @@ class AntiEntropy:
             self._stream(current, tuple(held), lacking, now)
 
     def _yield_to(self, member: MemberState, now: float) -> None:
-        """Delay our ledger comparison while the peer runs one. If both have begun, the lower short ID continues."""
+        """Delay this node's ledger comparison while the peer runs its own comparison.
+
+        If both nodes have already begun, the node with the lower short ID continues.
+        """
         times, due = self._backoff.get(member.peer, (0, 0.0))
         self._backoff[member.peer] = (times, max(due, now + CELLS_TIMEOUT))
         if self._current is not None and self._current.member is member and member.tag < self._ours:

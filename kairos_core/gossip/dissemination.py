@@ -192,7 +192,10 @@ class Disseminator:
             self._send(kind(tuple(ids[at : at + _IDS])), address)
 
     def _targets(self, without: set[PeerId | None]) -> tuple[list[_Target], list[_Target]]:
-        """Return the peers that get a new entry, and those that get only its ID. Small networks use all peers."""
+        """Choose the peers that get a whole new entry, and the peers that get only the entry's ID.
+
+        In a small network, every peer is chosen.
+        """
         before, after = self._membership.neighbours()
         picked = {m.peer: m for m in (after, before) if m is not None and m.peer not in without}
         wanted = PUSH_FANOUT + ANNOUNCE_FANOUT - len(picked)

@@ -166,7 +166,10 @@ class FailureDetector:
             self._probe_later(member, now)
 
     def receive_reached(self, reached: Reached, now: float) -> None:
-        """Handle a REACHED: a member has answered our indirect probe. Raises ProtocolError (replayed)."""
+        """Handle a REACHED message, in which a peer reports that a member has answered our indirect probe.
+
+        Raises ProtocolError (replayed).
+        """
         member = self._table.by_tag(reached.tag)
         if member is None or member.probe is None or member.probe[0] != reached.nonce:
             raise ProtocolError(Drop.REPLAYED, "reached")
@@ -213,7 +216,7 @@ class FailureDetector:
         self._schedule(member)
 
     def _recheck_outdated(self, member: MemberState, update: MembershipUpdate, now: float) -> None:
-        """Probe a member that peers report as suspect or dead, if their report has an old incarnation number.
+        """Probe a member if a peer reports it as suspect or dead, but the report is outdated.
 
         The member has refuted the report, but may have died since. A node that received the refutation rejects the
         older update, and would otherwise detect the death only in its own round: after up to one second per member.
@@ -234,7 +237,10 @@ class FailureDetector:
         self._probe_later(member, now)
 
     def _probe_later(self, member: MemberState | None, now: float) -> None:
-        """Schedule a probe of a member whose state is uncertain. An update or ACK that arrives first cancels it."""
+        """Schedule a probe of a member that may be alive or dead.
+
+        The probe is cancelled if a membership update or an ACK arrives first.
+        """
         if member is not None and member.probe is None and member.next_probe == inf:
             member.next_probe = now + self._table.suspicion * (1.0 + self._random.random())
             self._schedule(member)
@@ -407,5 +413,8 @@ class FailureDetector:
 
 
 def _update_of(member: MemberState) -> MembershipUpdate | None:
-    """Return the update that tells a member that it is suspect or dead, so that it can object; otherwise None."""
+    """Return the update that tells a member that this node considers it suspect or dead; otherwise None.
+
+    The member can then reply that it is alive.
+    """
     return member.update if member.life in (Life.SUSPECT, Life.DEAD) else None

@@ -79,7 +79,10 @@ class MemberState:
     timeout_scale: float = 1.0  # above 1 while its answers come late; see `late_answers`
 
     def took(self, seconds: float) -> None:
-        """Record a probe's round-trip time. A slow answer counts less, because the peer may just have been busy."""
+        """Update the peer's round-trip time with a new measurement.
+
+        One slow answer raises the value only by a limited factor, because the peer may just have been busy.
+        """
         known = self.round_trip
         self.round_trip = seconds if known is None else min(seconds, known * MAX_ROUND_TRIP_GROWTH)
 
@@ -172,7 +175,10 @@ class Membership:
         return self._by_tag[self._ring[place]]
 
     def ahead(self, distance: int) -> MemberState:
-        """Return the live peer that follows this node in ID order, skipping `distance` peers. One must be alive."""
+        """Return the next live peer after this node in ID order, skipping `distance` peers.
+
+        At least one peer must be alive.
+        """
         return self.living((bisect_left(self._ring, self._ours) + distance) % len(self._ring))
 
     def neighbours(self) -> tuple[MemberState | None, MemberState | None]:
@@ -187,7 +193,7 @@ class Membership:
         return self.living(at - 1), self.living(at % len(self._ring))
 
     def census(self, nonce: int) -> bytes:
-        """Return a checksum of the live nodes' short IDs, including this node's. The nonce selects a sample of nodes.
+        """Return a checksum of the short IDs of a sample of the live nodes, which may include this node.
 
         The nonce's lowest three bits are the sample's depth; the other bits, with a 1 appended, are a factor. A tag is
         in the sample if tag x factor modulo 2^64 is below 2^(64 - depth). Takes 0.1 us per live node.
@@ -204,7 +210,7 @@ class Membership:
         return counted.to_bytes(TAG)
 
     def odd_one(self, nonce: int, census: bytes) -> MemberState | None:
-        """Compare a peer's checksum of live nodes with ours, and return the one member on which they differ.
+        """Find the one member that this node and a peer disagree about, from their checksums of live nodes.
 
         Returns None if there is no such member, or several. The chance that two differences look like the tag of a
         third member is the number of members in 2^64.

@@ -18,7 +18,10 @@ from kairos_core.model import Address
 
 
 def distances(turn: int, peers: int) -> tuple[int, ...]:
-    """Return the next member to probe and its fallbacks, as offsets (0 to `peers` - 1) in the sorted ring of peers."""
+    """Return the positions of the members to probe, starting with the member for this turn.
+
+    The others are fallbacks. Each position is an offset (0 to `peers` - 1) in the sorted ring of peers.
+    """
     number, at = divmod(turn, peers)
     order = _round(number, peers)
     return order[at:] + order[:at]
@@ -46,14 +49,20 @@ WITNESS_MISSES = 4
 def ask_for_help(
     member: MemberState, nonce: int, send: Callable[[Datagram, Address], None], drawn: Iterable[MemberState] = ()
 ) -> None:
-    """Ask other peers to probe a member for this node: the member's usual helper, and the random peers in `drawn`."""
+    """Ask other peers to probe a member on behalf of this node.
+
+    The request goes to the peer that usually reaches the member (`member.witness`), and to the random peers in `drawn`.
+    """
     for helper in dict.fromkeys((member.witness, *drawn)):
         if helper is not None and helper.alive and helper.address is not None:
             send(Probe(nonce, member.tag), helper.address)
 
 
 def review_witness(member: MemberState, table: Membership) -> None:
-    """Choose a peer to probe a new, unresponsive member on our behalf. Forget that helper if the member is dead."""
+    """Update which peer probes a member on behalf of this node.
+
+    A new member that does not answer gets such a helper. A dead member loses its helper.
+    """
     if member.life is Life.DEAD and member.misses % WITNESS_MISSES == 0:
         member.witness = None
     elif member.life is Life.UNKNOWN and member.witness is None and member.misses >= MISSES_BEFORE_GUESS:

@@ -51,7 +51,7 @@ class RelayedProber:
             self.test(member, direct)
 
     def test(self, member: MemberState, address: Address) -> None:
-        """Test whether a member that is now reached by relay answers a ping at the given direct address."""
+        """Ping a direct address of a member, to test whether the member still needs a relay."""
         if member.address is not None and member.address.is_detour and not address.is_detour:
             if member.search is None:  # kept until it is answered: a slow answer counts too
                 member.search = self._random.getrandbits(32)

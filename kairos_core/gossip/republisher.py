@@ -43,7 +43,10 @@ OriginalHash = int
 
 
 class Republisher:
-    """Chooses the offline authors' entries that this node republishes. Call `plan` once a minute."""
+    """Chooses which ledger entries this node republishes for nodes that are offline.
+
+    Call the method `plan` once a minute.
+    """
 
     def __init__(self, ledger: Ledger, me: PeerId) -> None:
         self._ledger, self._me = ledger, me
@@ -64,7 +67,7 @@ class Republisher:
         return tuple(hash(raw) for raw in originals_in(entry, self._ledger.held))
 
     def plan(self, living: Iterable[bytes], unix_now: float) -> dict[str, Any]:
-        """Return the changes to this node's republished entries (bucket `carried`), by key. None means delete.
+        """Return the writes and deletions (None) that update the entries this node republishes in the bucket `carried`.
 
         `living` are the tags of the live peers. Takes 5 us per original.
         """
@@ -104,7 +107,7 @@ class Republisher:
         return held is not None and held.id == entry.id and _is_young(entry, unix_now)
 
     def _republishers(self, unix_now: float) -> dict[OriginalHash, list[int]]:
-        """Return the short IDs of the nodes that republish each offline author's entry, including this node."""
+        """Map each republished ledger entry to the short IDs of the nodes that republish it, including this node."""
         republishers: dict[OriginalHash, list[int]] = {}
         tags: dict[PeerId, int] = {}
         for entry, hashes in self._batches.values():
@@ -133,7 +136,7 @@ class Republisher:
         return (bisect_left(ring, self._tag) - bisect_left(ring, self._position(entry))) % len(ring)
 
     def _first(self, tags: list[int], entry: Entry) -> int:
-        """If several nodes republish the same ledger entry, return the short ID of the one that must continue."""
+        """Choose which node keeps republishing a ledger entry when several nodes do. Return that node's short ID."""
         if len(tags) == 1:
             return tags[0]
         at = self._position(entry)

@@ -244,7 +244,10 @@ class Gossip:
             self._disseminator.announce([change.entry for change in merged], sender, now)
 
     def ban(self, peers: Collection[PeerId]) -> None:
-        """Forget revoked peers and refuse their traffic. Their ledger entries stay, so that ledger digests match."""
+        """Forget revoked peers and refuse their traffic.
+
+        Their ledger entries are kept, so that all nodes still compute the same ledger checksum.
+        """
         self._banned = {tag_of(peer, self.ledger.network): peer for peer in peers}
         for peer in peers:
             self._forget(peer)

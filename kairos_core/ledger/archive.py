@@ -46,11 +46,14 @@ class Archive:
         return self._entries.get((bucket, key))
 
     def keeps(self, entry: Entry) -> bool:
-        """Return True if the entry is persistent, or replaces or deletes an archived entry."""
+        """Return True if an entry belongs in the archive: it is persistent, or its key is already archived."""
         return (entry.bucket, entry.key) in self._entries or is_kept(entry)
 
     def is_news(self, entry: Entry, unix_now: float) -> bool:
-        """Return True if an entry would replace the archived version. Entries dated too far in the future never do."""
+        """Return True if the archive should store this entry, because it has no better version of it.
+
+        An archived version that is dated too far in the future always loses against a correctly dated entry.
+        """
         if not self.keeps(entry):
             return False
         current = self._entries.get((entry.bucket, entry.key))
@@ -86,7 +89,7 @@ class Archive:
         self._on_archived(entry, previous)
 
     def trim(self, unix_now: float) -> list[Entry]:
-        """Evict and return expired entries until the archive is within its limits. Unexpired entries do not count.
+        """Remove and return expired entries until the remaining expired entries fit the archive's limits.
 
         The `values` bucket is evicted first. Its deletions go first, oldest first: only a machine that was offline for
         longer could restore such a value. Then the newest values go, so that new data cannot displace existing data.

@@ -70,7 +70,10 @@ _POLICIES = {
 
 
 def policy_of(bucket: str) -> Policy:
-    """Return a bucket's policy. Plugin buckets (topics) have the policy `own`: each node writes only its own key."""
+    """Return the rules for writing and merging a bucket's entries.
+
+    Plugin buckets (topics) have the policy `own`: each node writes only its own key.
+    """
     return _POLICIES.get(bucket, Policy.OWN)
 
 
@@ -125,7 +128,9 @@ def written_at(entry: Entry) -> int:
 
 
 def standing(entry: Entry) -> tuple[Any, ...]:
-    """Return the sort key for two archived versions of an entry: original write time first, then `rank`.
+    """Return the sort key that decides which archived version of an entry wins.
+
+    The key compares the original write time first, then `rank`.
 
     With `rank` alone, renewing a value's signature would undo a deletion made in another network partition.
     """

@@ -67,13 +67,16 @@ class Change:
 
 
 class Follower(Protocol):
-    """A callback for each added (`stands=True`) or removed ledger entry. It must not raise or write to the ledger."""
+    """A callback that the ledger calls when an entry is added (`stands=True`) or removed.
+
+    The callback must not raise or write to the ledger.
+    """
 
     def __call__(self, entry: Entry, *, stands: bool) -> None: ...
 
 
 class Ledger:
-    """All entries that this node knows. Holds no clock: the wall time is an argument."""
+    """All ledger entries that this node knows. The class reads no clock; callers pass the current time."""
 
     def __init__(self, network: bytes, verifier: Verifier | None = None) -> None:
         self.network = network
@@ -109,7 +112,7 @@ class Ledger:
         return self._digest.to_bytes(SHORT_ID)
 
     def short_ids(self) -> Iterator[bytes]:
-        """Yield the short ID of every ledger entry, including entries that were declined for exceeding a quota."""
+        """Yield the short ID of every known entry, including entries that were not stored for lack of space."""
         return chain(self._by_short_id, self._declined)
 
     def knows(self, short_id: bytes) -> bool:
@@ -179,7 +182,7 @@ class Ledger:
         self.archive.place(entry, unix_now)
 
     def _archive_republished(self, republished: Entry, unix_now: float) -> None:
-        """Archive the entries that a member republishes for offline authors. Stop at the first invalid signature."""
+        """Archive the entries that a member has republished for offline nodes. Stop at the first invalid entry."""
         for raw in originals_in(republished, self.held):
             try:
                 original = self._verifier.decode(raw, self.network)
@@ -200,7 +203,7 @@ class Ledger:
         current = self._competitor(entry, unix_now)
         if not is_writer(entry.bucket, entry.key, entry.author) or entry.author != identity.peer_id:
             raise ValueError(
-                f"cannot write the ledger entry {entry.bucket}/{entry.key}: only the node that the key names may "
+                f"cannot write the ledger entry {entry.bucket}/{entry.key}: only the node whose ID is in the key may "
                 "write it"
             )
         original = self.archive.get(entry.bucket, entry.key)
@@ -223,7 +226,10 @@ class Ledger:
         return self._place(signed, unix_now)
 
     def _exceeded_local_limit(self, entry: Entry, current: Entry | None, original: Entry | None) -> str:
-        """Return the limit that a write by this node would exceed, or "". New values must leave some space free."""
+        """Return the name of the size limit that a write by this node would exceed, or "" if the entry fits.
+
+        The limits for new values are lower, so that some space stays free.
+        """
         demand, replaced = Demand.of(entry), Demand.of(current) if current else None
         is_again = original is not None and not original.is_deleted and original.value == entry.value
         if not is_again and (use := self.quota.refusal(demand, replaced)):
@@ -284,11 +290,17 @@ class Ledger:
         return not entry.is_deleted and (unix_now > entry.signed_at + entry.ttl / 4 or _is_ahead(entry, unix_now))
 
     def _has_room_again(self, entry: Entry) -> bool:
-        """Return True if the ledger has room to renew an archived entry. If not, other members republish the entry."""
+        """Return True if the ledger has room for this node to renew an archived entry.
+
+        If there is no room, other members republish the entry.
+        """
         return self.held(entry.bucket, entry.key) is not None or not self.quota.obstacle(Demand.of(entry))
 
     def _epoch(self, entry: Entry, hlc: int) -> int:
-        """Return an entry's `epoch` field: the write time, for shared values and deletions of persistent entries."""
+        """Return the value to store in an entry's `epoch` field.
+
+        For shared values and for deletions of persistent entries, this value is the time of the original write.
+        """
         is_dated = policy_of(entry.bucket) is Policy.LWW or (entry.is_deleted and self.archive.keeps(entry))
         return int(unix_time(hlc)) if is_dated and not entry.epoch else entry.epoch
 
@@ -313,7 +325,7 @@ class Ledger:
         return obstacle
 
     def _decline(self, entry: Entry) -> None:
-        """Remember the ID of an entry that exceeds a quota, and drop the outdated entry with the same key."""
+        """Store only the ID of an entry that exceeds a size limit, and remove the older version of that entry."""
         if (previous := self.held(entry.bucket, entry.key)) is not None:
             self._remove(previous)
         self._declined.add(entry)

@@ -32,7 +32,10 @@ class Stub:
 
 
 class OverQuota:
-    """Tracks entries declined for exceeding a quota. Calls `toggle(id, sign)` on each addition (1) or removal (-1)."""
+    """Remembers the ledger entries that were not stored because they exceed a size limit.
+
+    Calls `toggle(id, sign)` on each addition (1) or removal (-1).
+    """
 
     def __init__(self, toggle: Callable[[bytes, int], None]) -> None:
         self._toggle = toggle
@@ -70,7 +73,10 @@ class OverQuota:
             self._toggle(stub.short_id, -1)
 
     def trim(self, quota: Quota, unix_now: float) -> None:
-        """Forget declined entries that have expired or now fit the quota, so that the node can fetch them again."""
+        """Forget the rejected entries that have expired or would now fit.
+
+        The node can then fetch those that fit.
+        """
         over = [place for place, stub in self._stubs.items() if stub.expires_at <= unix_now]
         for place in over:
             self.remove(*place)

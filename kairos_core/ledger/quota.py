@@ -1,4 +1,4 @@
-"""The quotas of the ledger: its limits, the share of each author, and a reserve for the nodes' own entries.
+"""The ledger's size limits (quotas): in total and per author, with space reserved for the nodes' own entries.
 
 Users and API clients may write any number of values, while nodes need only a few entries to form or join a cluster. So
 values and republished entries may fill the ledger up to its limits, and all other entries have a reserve above them.
@@ -70,7 +70,10 @@ class Demand(NamedTuple):
 
     @classmethod
     def of(cls, entry: Entry) -> Demand:
-        """Return the quota that an entry uses. A malicious deletion that contains a value counts as a value."""
+        """Return the ledger space that an entry uses.
+
+        A malicious deletion that contains a value counts as a value.
+        """
         is_value = entry.bucket == VALUES
         is_trace = is_value and entry.is_deleted and not entry.value
         has_reserve = is_trace or not (is_value or entry.bucket == CARRIED)
@@ -80,7 +83,7 @@ class Demand(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Use:
-    """The current usage of one of the ledger's limits on stored values."""
+    """One size limit of the ledger, and how much of that limit is in use."""
 
     what: str
     used: float
@@ -131,7 +134,9 @@ class Quota:
             del self._shares[demand.author]
 
     def obstacle(self, demand: Demand, current: Demand | None = None) -> str:
-        """Return the limit that an entry exceeds, or "" if there is room. `current` is the entry that it replaces.
+        """Return the name of the size limit that an entry would exceed, or "" if the entry fits.
+
+        `current` is the entry that would be replaced.
 
         An entry that is no larger than the one it replaces always fits.
         """
@@ -164,14 +169,17 @@ class Quota:
         return taken + demand.size - (current.size if current and is_counted else 0) > AUTHOR_BYTES
 
     def refusal(self, demand: Demand, current: Demand | None = None) -> Use | None:
-        """Return the quota limit that stops this node from setting a value. A write that adds no data is allowed."""
+        """Return the size limit that prevents this node from writing a value, or None if the value fits.
+
+        A write that adds no data is always allowed.
+        """
         is_new = current is None or current.is_trace
         if not demand.is_value or demand.is_trace or not (is_new or (current and demand.size > current.size)):
             return None
         return next((use for use in self.uses(demand.author) if use.is_full and (is_new or use.unit)), None)
 
     def uses(self, author: PeerId) -> tuple[Use, ...]:
-        """Return the usage of each limit that applies when this node (`author`) sets new values."""
+        """Return the size limits for new values that `author` (this node) writes, each with its current usage."""
         share = self.share(author)
         size, own = self.size / _MIB, share.value_bytes / _MIB
         quota = max(AUTHOR_BYTES / _MIB, own + MAX_BYTES / 2 / _MIB - size)

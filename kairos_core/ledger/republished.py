@@ -34,12 +34,12 @@ def weight(original: Entry) -> int:
 
 
 def is_halved(name: str) -> bool:
-    """Return True if a batch with this name holds one half of an entry that was too large for one batch."""
+    """Return True if this batch name belongs to one half of an entry that was split because of its size."""
     return name.endswith((".1", ".2"))
 
 
 def halves(original: Entry) -> dict[str, Any]:
-    """Split an entry that is too large for one batch, and return the two halves by name."""
+    """Split an entry that is too large for one batch. Return a mapping from batch name to half."""
     raw, name = original.raw, original.id.hex()
     return {f"{name}.1": raw[:HALF], f"{name}.2": raw[HALF:]}
 

@@ -31,7 +31,10 @@ _MASK = (1 << 64) - 1
 
 
 class Sketch:
-    """A compact summary of a set of entry IDs, in CELLS cells. Only members know its hash key (`network`)."""
+    """A compact summary of a set of entry IDs, from which two nodes can compute how their ledgers differ.
+
+    The summary has CELLS cells. Only members know its hash key (`network`).
+    """
 
     def __init__(self, network: bytes) -> None:
         self._network = network
@@ -84,7 +87,9 @@ def _peel(cells: list[int], network: bytes) -> set[bytes] | None:
 
 @lru_cache(maxsize=1024)  # a renewed entry leaves the cells it was in; nodes of one process share entries
 def _map(short_id: bytes, network: bytes, size: int) -> tuple[int, tuple[int, ...]]:
-    """Return an ID combined with its checksum, and the sorted indexes (below `size`) of its cells in the sketch.
+    """Compute how an entry ID is stored in the summary (sketch): its value with a checksum, and its cells.
+
+    The cell indexes are sorted and below `size`.
 
     The steps of the paper's section 5.3, in floating point as IEEE 754 rounds it, the same everywhere.
     """

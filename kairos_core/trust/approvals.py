@@ -42,7 +42,10 @@ class Approvals:
         return order if order is not None and name and order.body.get("name") == name else None
 
     def _with_guests(self, entry: Mapping[str, Any]) -> dict[str, Any]:
-        """Remove unapproved WireGuard clients from a ledger entry. The `allow` field of an approval takes priority."""
+        """Return a ledger entry without the guests that have no signed approval.
+
+        If an approval has an `allow` field, that field replaces the guest's own.
+        """
         guests = {
             name: {**_with_routes(guest, order), **({"allow": order.body["allow"]} if "allow" in order.body else {})}
             for name, guest in read_guests(entry).items()

@@ -130,7 +130,7 @@ class EnrollmentProtocol:
         self._seal.use((self._key,))
 
     def offer(self, bundle: bytes) -> None:
-        """Set the bundle of encoded signed orders that this node serves to other machines."""
+        """Set the encoded signed orders that other machines can download from this node."""
         self._bundle, self._digest = bundle, _digest(bundle)
 
     def receive(self, data: bytes, source: Address, now: float, unix_now: float) -> bool:
@@ -153,7 +153,10 @@ class EnrollmentProtocol:
         self._send(_HEAD.pack(EnrollmentMessageType.NOTICE, self._cookie(address), self._digest, 0), address, now)
 
     def knock(self, me: PeerId, name: str, now: float) -> None:
-        """Send an enrollment request to each recently seen member. Each replies with a hash of its signed orders."""
+        """Ask each recently seen member to enroll this machine.
+
+        Each member replies with a hash of its signed orders.
+        """
         for address in self.doors(now):
             head = _HEAD.pack(EnrollmentMessageType.KNOCK, self._servers[address][0], self._digest, 0)
             self._send(head + me.public_key + name.encode()[:MAX_NAME], address, now)

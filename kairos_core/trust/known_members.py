@@ -41,7 +41,10 @@ class KnownMember:
 
 
 class KnownMembers:
-    """The members that this node remembers, including offline ones. `saved` restores the list from the last run."""
+    """The members that this node remembers, including offline members.
+
+    The argument `saved` is the list that the agent's previous run has saved.
+    """
 
     def __init__(self, holder: SecretRotation, ledger: Ledger, me: PeerId, saved: Any = None) -> None:
         self._rotation, self._ledger, self._me = holder, ledger, me

@@ -48,17 +48,21 @@ class OrderPublisher:
 
     @property
     def next_plan(self) -> float:
-        """The monotonic time at which this node must next publish a signed order that the ledger lacks."""
+        """The monotonic time at which this node must next publish a signed order that is missing from the ledger."""
         return min(self._due.values(), default=float("inf"))
 
     def give(self, raw: bytes) -> Order | None:
-        """Accept a signed order from the administrator; `plan()` later publishes it. Raises ProtocolError."""
+        """Store a signed order from the administrator, and schedule it for publishing. Raises ProtocolError."""
         order = self.book.take(raw)
         self._due[raw] = float("-inf")
         return order
 
     def plan(self, living: int, now: float, unix_now: float) -> dict[str, bytes | None]:
-        """Return the changes to make to the ledger's `orders` bucket (None deletes). `living` counts live peers."""
+        """Return the signed orders that this node must now write to, or delete (None) from, the ledger's `orders`
+        bucket.
+
+        `living` is the number of live peers.
+        """
         self.book.expire(unix_now)
         valid = dict.fromkeys(order.raw for order in self.book if not self.book.is_inherited(order))
         missing = (raw for raw in valid if not self._publishers(raw, unix_now))
@@ -100,7 +104,10 @@ class OrderPublisher:
                 self._due.pop(raw, None)
 
     def _is_exempt(self, entry: Entry, unix_now: float) -> bool:
-        """Return True if a full ledger must still accept this entry. Each signed order may have two such entries."""
+        """Return True if this entry holds a signed order that the ledger must accept even when it is full.
+
+        Each signed order may have two such entries.
+        """
         raw = _order_in(entry)
         if raw is None or entry.author == self._me:
             return raw is not None

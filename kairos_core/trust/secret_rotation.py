@@ -31,7 +31,11 @@ class SecretRotation:
     """Tracks the network secrets that a node has. Call `update` at startup and after new signed orders are saved."""
 
     def __init__(self, keyring: Keyring, book: OrderBook, terms: Terms, *identities: Identity) -> None:
-        """Set up rotation. `identities` are the decryption keys: the node's, and in `kairos bridge` the operator's."""
+        """Set up the rotation of the network secret.
+
+        `identities` are the private keys that can decrypt a new secret: the node's key and, in `kairos bridge`, the
+        operator key.
+        """
         self.book, self.lineage, self.is_waiting = book, SecretHistory(), False
         self.eras: tuple[str, ...] = ()
         """The IDs of the secret versions that form the current secret; empty until the first rotation or approval."""
@@ -65,7 +69,10 @@ class SecretRotation:
         }
 
     def proof(self, peer: PeerId, operator: PeerId | None = None) -> bytes:
-        """Return proof that a peer has the current network secret and trusts the key `operator` (default: ours)."""
+        """Return the code (HMAC) by which a peer proves that it has the current network secret.
+
+        The code also shows that the peer trusts the operator key `operator`, by default the key that this node trusts.
+        """
         subject = (operator or self.book.operator).public_key + peer.public_key
         return hmac.digest(self.keyring.current_secret("membership"), subject, "sha256")[:16]
 
@@ -77,7 +84,7 @@ class SecretRotation:
         return isinstance(proof, bytes) and hmac.compare_digest(proof, self.proof(introduction.author, operator))
 
     def counts(self, peer: PeerId, introduction: Entry | None) -> bool:
-        """Return True if a peer is a member: it proves that it has the current secret, or the secret was sent to it.
+        """Return True if a peer has proved that it has the current network secret, or is a recipient of that secret.
 
         A machine that was partitioned during a rotation may bring entries of identities that an attacker created with
         the old token; those meet neither condition. A member may still trust a former operator key.

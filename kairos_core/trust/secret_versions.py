@@ -77,7 +77,7 @@ class SecretVersion:
 
     @cached_property
     def bridges(self) -> frozenset[PeerId]:
-        """The `kairos bridge` peers that got this secret. They are temporary, so the next rotation may omit them."""
+        """The bridges that received this secret. Bridges are temporary, so the next rotation may omit them."""
         return frozenset(
             peer for seal in self.seals if seal.body.get("bridges") for peer in _peers(seal.body.get("to"))
         )
@@ -120,14 +120,20 @@ def read_secret_history(book: OrderBook) -> SecretHistory:
 
 
 def has_inherited_secret(book: OrderBook) -> bool:
-    """Return True if the current secret was made with a former operator key, so the current key cannot derive it."""
+    """Return True if the current network secret was created with a former operator key.
+
+    The current operator key cannot derive such a secret.
+    """
     return bool(book.former) and any(
         book.is_inherited(book.of(ERA)[version.id]) for version in read_secret_history(book).heads
     )
 
 
 def orders_to_adopt(book: OrderBook) -> list[Order]:
-    """Return the orders of a former operator key that the new key can sign again. Orders for secrets are excluded."""
+    """Return the orders that were signed with a former operator key and can be signed again with the new key.
+
+    Orders that distribute the network secret are excluded.
+    """
     return [order for order in book if book.is_inherited(order) and order.kind not in SECRET_VERSION_KINDS]
 
 

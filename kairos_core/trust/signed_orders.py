@@ -82,7 +82,7 @@ def decode_order(raw: bytes) -> Order:
 
 
 def secret_version_of(order: Order) -> str:
-    """Return the ID of the network secret version to which a signed order (ERA, SEAL or ADMIT) belongs."""
+    """Return the ID of the secret version that a signed order is about. The order's kind is ERA, SEAL or ADMIT."""
     return order.subject.partition(".")[0]
 
 
@@ -96,7 +96,7 @@ class OrderBook:
     """Stores a network's verified signed orders. The result does not depend on the sequence in which they arrive."""
 
     def __init__(self, operator: PeerId, network: bytes, former: Iterable[PeerId] = ()) -> None:
-        """Create an empty book. `former` lists the operator keys that this node trusted before `operator`."""
+        """Create an empty store of signed orders. `former` lists the operator keys trusted before `operator`."""
         self.operator, self.network = operator, network
         self.former = tuple(key for key in former if key != operator)
         self._inherited: set[bytes] = set()
@@ -118,7 +118,7 @@ class OrderBook:
         return self.of(kind).get(subject)
 
     def signed_values(self, prefix: str = "") -> dict[str, Any]:
-        """Return the signed values whose keys start with `prefix`, with the prefix removed."""
+        """Return the key-value pairs set by signed orders whose keys start with `prefix`. The prefix is removed."""
         found = (order for key, order in self.of(VALUE).items() if key.startswith(prefix) and "value" in order.body)
         return {order.subject.removeprefix(prefix): order.body["value"] for order in found}
 
@@ -127,7 +127,10 @@ class OrderBook:
         return order.raw in self._inherited
 
     def restore(self, raw: bytes) -> None:
-        """Load an order from disk, accepting former operator keys. Never pass a peer's data. Raises ProtocolError."""
+        """Load a signed order from this node's disk, even if a former operator key signed it. Raises ProtocolError.
+
+        Never call this method with data from a peer.
+        """
         if not any(self._is_signed(key, raw) for key in self.former):
             self.take(raw)
             return

@@ -94,7 +94,7 @@ def test_nodes_with_very_different_clocks_still_share_the_clock_independent_key(
     assert mine[-1].label == JOIN
 
 
-def test_all_discovery_names_except_the_one_for_joining_change_with_the_key_epoch() -> None:
+def test_discovery_names_change_every_epoch_but_the_name_for_joining_does_not() -> None:
     ring = keyring()
     now, later, far = ring.rendezvous(NOON), ring.rendezvous(NOON + 3600), ring.rendezvous(NOON + 10**7)
     assert set(now.announce) <= later.accept
@@ -126,7 +126,7 @@ def test_a_clock_at_or_before_1970_still_gives_keys(unix_now: float) -> None:
     assert len(keyring().rendezvous(unix_now).announce) == 1
 
 
-def test_a_key_epoch_ends_at_the_earlier_of_the_two_rotation_intervals() -> None:
+def test_an_epoch_ends_when_either_secret_of_the_token_rotates() -> None:
     token = new_token(random.Random(1).choice)
     uneven = replace(token, otp=replace(token.otp, dht=replace(token.otp.dht, interval=600)))
     assert Keyring(uneven).epoch_ends(NOON) == NOON + 600

@@ -154,7 +154,7 @@ def member(number: int) -> MemberState:
     return MemberState(peer, number.to_bytes(8), [Address(f"10.0.{number >> 8}.{number & 255}", 1)])
 
 
-def test_a_new_peer_is_told_about_extra_ledger_entries_for_only_one_second() -> None:
+def test_new_entries_are_announced_to_a_peer_for_one_second_after_it_joins() -> None:
     catchup, newcomer, author = JoinCatchup(), member(1), member(2)
     catchup.add(newcomer, 10.0)
     catchup.note(b"before it", {author.peer}, 10.0)

@@ -93,7 +93,7 @@ def seeing(us: bytes, alive: Iterable[int]) -> Membership:
 
 
 @given(st.sets(st.integers(2, 38)), st.integers(2, 38), st.integers(0, (1 << 32) - 1))
-def test_comparing_two_membership_summaries_reveals_the_one_differing_peer(
+def test_two_membership_checksums_identify_the_one_peer_they_disagree_about(
     alive: set[int], odd: int, nonce: int
 ) -> None:
     one, other = seeing(TAGS[0], alive | {0, 1}), seeing(TAGS[1], (alive | {0, 1}) ^ {odd})
@@ -105,7 +105,7 @@ def test_comparing_two_membership_summaries_reveals_the_one_differing_peer(
 
 
 @given(st.sets(st.integers(2, 38)), st.sets(st.integers(2, 38)), st.integers(0, 1 << 32))
-def test_repeated_summary_exchanges_find_every_disagreement_about_which_peers_are_alive(
+def test_repeated_checksum_comparisons_find_all_differences_between_two_member_lists(
     ours: set[int], theirs: set[int], seed: int
 ) -> None:
     one, other = seeing(TAGS[0], ours | {1}), seeing(TAGS[1], theirs | {0})

@@ -181,7 +181,7 @@ def test_starting_with_a_wrong_clock_does_not_change_the_write_times_of_values()
     assert reads(board, LATER + LEASE) == "south"
 
 
-def test_a_guests_address_lease_or_its_release_is_archived_after_expiry() -> None:
+def test_the_archive_keeps_a_guests_expired_lease_and_remembers_its_deletion() -> None:
     ledger, place = Ledger(NETWORK), ("leases", f"10.1.0.9/{ALICE.peer_id}")
     own = wrote(ledger, {"renewals": 0}, NOW, place=("leases", f"10.1.0.8/{ALICE.peer_id}"))
     held = wrote(ledger, {"renewals": 0, "guest": "phone"}, NOW, place=place)

@@ -58,7 +58,7 @@ def test_a_node_can_write_another_nodes_entry_only_in_a_shared_bucket() -> None:
     assert is_writer("values", "anything", bob)
 
 
-def test_the_first_node_to_claim_an_entry_key_wins_and_may_renew_it() -> None:
+def test_in_the_claims_bucket_the_first_writer_wins_and_may_renew_its_entry() -> None:
     def claim(who: Identity, since: int, hlc: int) -> Entry:
         return sign_entry(Entry("claims", "k", pack(None), who.peer_id, hlc, epoch=since), who, NETWORK)
 

@@ -72,7 +72,7 @@ def test_an_entry_from_the_far_future_is_rejected_without_moving_the_clock() -> 
     assert ledger.write(BOB, own("now", BOB), NOW).entry.signed_at < NOW + 1
 
 
-def test_entries_dated_after_a_clock_rollback_are_hidden_until_they_are_renewed() -> None:
+def test_after_the_clock_is_set_back_entries_are_hidden_until_renewed() -> None:
     ledger, peer = Ledger(NETWORK), Ledger(NETWORK)
     early = ledger.write(ALICE, own("written"), NOW + 86_400).entry
     assert ledger.get("peers", str(ALICE.peer_id), NOW) is None

@@ -57,7 +57,7 @@ def write(ledger: Ledger, bucket: str, key: str, content: object, now: float = N
     return ledger.write(ALICE, draft(ALICE.peer_id, bucket, key, content), now).entry
 
 
-def test_a_node_that_has_used_up_its_ledger_quota_can_still_publish_votes() -> None:
+def test_a_node_that_has_reached_its_ledger_size_limit_can_still_vote() -> None:
     mine, theirs = Ledger(NETWORK), Ledger(NETWORK)
     for number in range(quota.MAX_PER_AUTHOR):
         raw = value(ALICE, f"key {number}", number)
@@ -93,7 +93,7 @@ def test_one_author_cannot_fill_the_ledger() -> None:
 
 
 @pytest.mark.usefixtures("small")
-def test_deletions_that_contain_a_value_count_against_the_value_quota() -> None:
+def test_a_forged_deletion_that_carries_data_counts_against_the_size_limit() -> None:
     ledger = Ledger(NETWORK)
     for number in range(120):
         forged = Entry("values", f"key {number}", pack(LARGE), ALICE.peer_id, stamp(NOW), TOMBSTONE)
@@ -141,7 +141,7 @@ def test_creating_and_deleting_too_many_keys_in_a_day_is_refused(monkeypatch: py
 
 
 @pytest.mark.usefixtures("small")
-def test_full_ledgers_with_different_entries_have_equal_digests() -> None:
+def test_full_ledgers_have_equal_checksums_even_if_they_rejected_different_entries() -> None:
     raws = [value(ALICE, f"key {number}", LARGE) for number in range(80)]
     one, other = Ledger(NETWORK), Ledger(NETWORK)
     for ledger, order in ((one, raws), (other, raws[::-1])):
@@ -163,7 +163,7 @@ def test_full_ledgers_with_different_entries_have_equal_digests() -> None:
 
 
 @pytest.mark.usefixtures("small")
-def test_the_ledger_forgets_an_entry_refused_for_lack_of_space_when_it_expires() -> None:
+def test_an_entry_rejected_for_lack_of_space_is_forgotten_after_its_expiry() -> None:
     ledger = Ledger(NETWORK)
     for number in range(80):
         take(ledger, value(ALICE, f"key {number}", LARGE))
@@ -173,7 +173,7 @@ def test_the_ledger_forgets_an_entry_refused_for_lack_of_space_when_it_expires()
 
 
 @pytest.mark.usefixtures("small")
-def test_a_full_ledger_drops_an_old_entry_even_if_its_update_does_not_fit() -> None:
+def test_an_update_too_large_for_a_full_ledger_still_removes_the_old_version() -> None:
     ledger = filled()
     take(ledger, value(BOB, "small", 1))
     assert not take(ledger, value(BOB, "small", LARGE, NOW + 1), NOW + 1)
@@ -184,7 +184,7 @@ def test_a_full_ledger_drops_an_old_entry_even_if_its_update_does_not_fit() -> N
 
 
 @pytest.mark.usefixtures("small")
-def test_a_ledger_saved_without_quotas_is_loaded_completely_and_renewed() -> None:
+def test_a_saved_ledger_that_exceeds_the_size_limits_is_fully_loaded_and_renewed() -> None:
     ledger = Ledger(NETWORK)
     for number in range(120):
         assert take(ledger, value(ALICE, f"key {number}", LARGE), is_ours=True)
@@ -194,7 +194,7 @@ def test_a_ledger_saved_without_quotas_is_loaded_completely_and_renewed() -> Non
     assert ledger.renewals(ALICE.peer_id, later) == []
 
 
-def test_a_returning_node_renews_its_archived_values_up_to_its_quota(
+def test_a_node_back_online_renews_only_as_many_values_as_its_limit_allows(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     ledger = Ledger(NETWORK)

@@ -78,7 +78,7 @@ def test_decoding_a_random_sketch_gives_a_bounded_result_or_an_error(raw: bytes)
 
 
 @given(st.integers(0, 511), st.integers(0, 511))
-def test_a_reordered_set_sketch_never_gives_a_wrong_set_difference(one: int, other: int) -> None:
+def test_swapping_two_cells_of_a_sketch_never_gives_a_wrong_set_difference(one: int, other: int) -> None:
     cells = decode_cells(sketch_of({b"an id 01"}).encode(0, CELLS))
     cells[one], cells[other] = cells[other], cells[one]
     try:

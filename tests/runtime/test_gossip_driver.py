@@ -284,7 +284,7 @@ async def test_writing_an_unchanged_value_changes_nothing(world):
     assert peer.driver.publish("values", "k", [1]) is False
     assert peer.driver.publish("values", "absent", None) is False
     assert peer.driver.ledger.digest == digest
-    with pytest.raises(ValueError, match="only the node that the key names"):
+    with pytest.raises(ValueError, match="only the node whose ID is in the key"):
         peer.driver.publish("reports", "12D3KooWother", {})
 
 

@@ -50,17 +50,17 @@ def test_an_enrollment_transfer_resumes_after_a_lost_datagram() -> None:
     assert client.fetched == [BUNDLE]
 
 
-def test_even_the_shortest_gossip_probe_is_answered_with_a_secret_rotation_notice() -> None:
+def test_a_secret_rotation_notice_is_smaller_than_the_smallest_gossip_ping() -> None:
     tag = tag_of(PEER, bytes(16))
     assert len(encode_datagram(tag, Ping(0, 0, Membership(tag).census(0)))) + SEAL_OVERHEAD > NOTICE_SIZE
 
 
-def test_no_enrollment_starts_without_a_secret_rotation_or_across_networks() -> None:
+def test_enrollment_starts_only_after_a_secret_rotation_in_the_same_network() -> None:
     assert talk(Side(1), Side(2)) == 1
     assert talk(Side(1, BUNDLE[1:], network=1), Side(2, BUNDLE)) == 2
 
 
-def test_an_enrollment_request_with_the_cookie_of_another_address_gets_no_data() -> None:
+def test_an_enrollment_cookie_is_valid_only_from_the_address_that_received_it() -> None:
     client, member = Side(1), Side(2, BUNDLE)
     question = client.answer(member.answer(UNREADABLE, client), member)
     assert len(member.answer(question, Side(3))) == len(question) < len(member.answer(question, client))

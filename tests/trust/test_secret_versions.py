@@ -102,7 +102,7 @@ def test_a_secret_version_takes_effect_only_when_all_its_parts_have_arrived() ->
     assert len(a.rotation.lineage.recipients) == 201
 
 
-def test_two_concurrent_secret_rotations_exclude_every_machine_that_either_one_excludes() -> None:
+def test_a_machine_excluded_by_either_of_two_concurrent_secret_rotations_stays_excluded() -> None:
     a, b, x, y = map(Machine, "abxy")
     crossed = a.rotate(b, x) + b.rotate(a, y)
     assert a.hear(crossed) == b.hear(crossed) not in (x.hear(crossed), y.hear(crossed))
@@ -116,7 +116,7 @@ def test_two_concurrent_secret_rotations_exclude_every_machine_that_either_one_e
     assert not list(examine_eras(a.rotation, ()))
 
 
-def test_doctor_reports_a_revocation_without_a_secret_rotation() -> None:
+def test_doctor_reports_a_revoked_machine_until_the_secret_is_rotated() -> None:
     a, x = map(Machine, "ax")
     a.rotate(x)
     a.hear([sign_order(Order(REVOKE, str(x.peer), 1), OPERATOR, FIRST.network)])
@@ -125,7 +125,7 @@ def test_doctor_reports_a_revocation_without_a_secret_rotation() -> None:
     assert not list(examine_eras(a.rotation, ()))
 
 
-def test_the_secret_in_a_renewed_token_overrides_older_signed_orders() -> None:
+def test_the_secret_in_a_newer_token_takes_priority_over_older_signed_orders() -> None:
     a = Machine("a")
     older, newer = a.rotate(), a.rotate()
     new = Machine("new", secrets=a.signer.secrets())
@@ -165,7 +165,7 @@ def test_identities_without_the_current_secret_are_not_listed_as_members() -> No
     assert a.members == {a.peer, off.peer, new.peer}
 
 
-def test_kairos_bridge_learns_about_offline_machines_but_not_about_departed_ones() -> None:
+def test_a_bridge_lists_offline_machines_but_not_machines_that_left_the_network() -> None:
     a, away, left, bridge = map(Machine, ("a", "away", "left", "bridge"))
     a.meet(away, left)
     assert a.known.update() is None
@@ -178,7 +178,7 @@ def test_kairos_bridge_learns_about_offline_machines_but_not_about_departed_ones
     assert [each.name for each in bridge.known.members(())] == ["a", "away"]
 
 
-def test_a_machine_without_a_membership_proof_cannot_receive_a_rotated_secret() -> None:
+def test_a_machine_that_publishes_no_proof_of_the_secret_cannot_follow_a_rotation() -> None:
     a, b, old = map(Machine, ("a", "b", "old"))
     a.meet(b)
     a.read(old, PEERS, {"name": "old\x1b"})
@@ -194,7 +194,7 @@ def test_malformed_member_lists_and_enrollment_data_are_ignored(junk: Any) -> No
         decode_bundle(pack(junk))
 
 
-def test_machines_reinstalled_with_a_renewed_token_can_rotate_the_secret() -> None:
+def test_the_secret_can_be_rotated_after_machines_are_reinstalled_with_a_newer_token() -> None:
     new = Machine("new", secrets=(bytes(32),))
     assert new.hear([]) != new.hear(new.signer.rotate([new.peer], after=new.rotation.eras))
     assert not new.rotation.is_waiting

@@ -46,7 +46,7 @@ def test_a_signed_order_with_changed_bytes_is_rejected(at, others):
         book_of(raw[:at] + bytes([raw[at] ^ 1]) + others + raw[at + 1 :])
 
 
-def test_signed_grants_expire_but_signed_revocations_do_not():
+def test_an_order_that_grants_kubeconfig_access_expires_but_a_revocation_does_not():
     book = book_of(signed(OPERATOR, until=100), signed(REVOKE), signed(REVOKE, 2, until=100))
     book.expire(99)
     assert len(list(book)) == 2

@@ -114,7 +114,11 @@ class AddressList:
         self.records = dict(islice(self.records.items(), MAX_RECORDS - len(self.relays.pieces())))
 
     def name_relays(self, addresses: Iterable[str]) -> None:
-        """Replace the relay addresses in this list, unless `addresses` is empty. Their time is the newest entry's."""
+        """Replace the relay addresses in this list, unless `addresses` is empty.
+
+        The relay addresses get the timestamp of the list's newest entry, or a later one if needed to replace the old
+        addresses.
+        """
         self.relays = max(self.relays, RelayList.fitting(max(self._newest, self.relays.since + 1), addresses))
         self.add()
 
@@ -129,7 +133,10 @@ class AddressList:
         return sum(record.who not in (who, *aliases) for record in current)
 
     def write(self, nonce: bytes, chance: int) -> None:
-        """Encrypt and sign the address list, and store it in `item`. `nonce` (12 bytes) and `chance` are random."""
+        """Encrypt and sign the address list, and store the result in `item`.
+
+        `nonce` is 12 random bytes. `chance` is a random number that becomes part of the new version number.
+        """
         self.version = min((self.version // STEP + 1) * STEP + chance % STEP, MAX_VERSION)
         slots = [*map(_packed, self.records.values()), *(bytes(WHO) + piece for piece in self.relays.pieces())]
         text = b"".join(slots).ljust(MAX_RECORDS * _RECORD.size, b"\0")
@@ -139,7 +146,10 @@ class AddressList:
         self._written = dict(self.records), self.relays
 
     def _decrypt(self, item: Mapping[bytes, Value]) -> bytes | None:
-        """Decrypt a DHT item; return None if it was not written with the token. A forgery costs one signature check."""
+        """Decrypt a DHT item; return None if its writer did not have this network's token.
+
+        Rejecting a forged item costs one signature check.
+        """
         value, version, signature = item.get(b"v"), item.get(b"seq"), item.get(b"sig")
         if not (isinstance(value, bytes) and isinstance(version, int) and isinstance(signature, bytes)):
             return None

@@ -114,7 +114,10 @@ class DhtDriver:
 
     @property
     def _needs_bootstrap(self) -> bool:
-        """True if the bootstrap host names must be resolved. A lack of IPv6 DHT nodes causes only one DNS lookup."""
+        """Return True if this node must look up the DHT bootstrap hosts in DNS.
+
+        If only IPv6 DHT nodes are lacking, each host name is resolved only once.
+        """
         if not self._policy.is_public or self._contacts.count(is_ipv6=False) < FEW:
             return True
         return self._contacts.count(is_ipv6=True) < FEW and len(self._addresses) < len(self._bootstrap)

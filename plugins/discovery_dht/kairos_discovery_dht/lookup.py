@@ -81,10 +81,13 @@ class Lookup:
         *,
         needs_token: bool = False,
     ) -> None:
-        """`first` are the initial nodes; they are already known, so PER_NETWORK does not limit them. `entries` are the
-        bootstrap hosts among them, which never count as closest. `doubted` nodes did not reply last time: they are
-        queried, but block no other query and are awaited only briefly. With `needs_token`, a node that returns no write
-        token does not count as closest, since it stores nothing."""
+        """Create a lookup that starts from the DHT nodes in `first`.
+
+        The nodes in `first` are already known, so PER_NETWORK does not limit them. `entries` are the bootstrap hosts
+        among them, which never count as closest. `doubted` nodes did not reply last time: they are queried, but block
+        no other query and are awaited only briefly. With `needs_token`, a node that returns no write token does not
+        count as closest, since it stores nothing.
+        """
         self.target, self.asked, self.entries = target, 0, entries
         self.has_item = False
         """True once a node has returned the item. The lookup then stops waiting for late nodes, since the responsive

@@ -61,7 +61,10 @@ class AddressReports:
 
     @property
     def steady(self) -> Address | None:
-        """This node's external address if any peer can use it; None behind a symmetric NAT or if none is reported."""
+        """This node's external address, if that address is the same for all peers.
+
+        None behind a symmetric NAT, or if no host has reported an address.
+        """
         return self.address if self._kind in (Nat.SAME, Nat.UNKNOWN) and self._reports else None
 
     def finding(self, own_hosts: Container[str], port: int) -> Finding:

@@ -14,7 +14,11 @@ site share one external address, so a lower per-host limit slows down discovery 
 
 
 class DatagramLimiter:
-    """Limits datagrams per time window. `each` is the limit per host; `whole` caps the total and the tracked hosts."""
+    """Limits how many datagrams this node sends in each time window.
+
+    `each` is the limit per host. `whole` is the limit for all hosts together, and also limits the number of tracked
+    hosts.
+    """
 
     def __init__(self, each: int, whole: int) -> None:
         self._each, self._whole, self._until = each, whole, float("-inf")

@@ -72,7 +72,10 @@ class RecordPoller:
         return self._lookup.is_done(now)
 
     def end(self, now: float, random: Random) -> None:
-        """Finish the lookup and store the address list in the DHT. If no node stores it, use BEP 5 announcements."""
+        """Finish the lookup, and store the address list in the DHT.
+
+        If no DHT node can store the list, fall back to plain BitTorrent peer announcements (BEP 5).
+        """
         assert self._lookup is not None
         lookup, self._lookup = self._lookup, None
         closest, self._silent = lookup.closest(), lookup.silent()

@@ -26,7 +26,7 @@ class RelayList:
 
     @classmethod
     def fitting(cls, since: int, addresses: Iterable[str]) -> RelayList:
-        """Create a relay list from those addresses that are printable ASCII and fit into MAX_TEXT."""
+        """Create a relay list, omitting addresses that are not printable ASCII or exceed the size limit MAX_TEXT."""
         taken: list[str] = []
         for address in addresses:
             is_plain = address and all("!" <= character <= "~" for character in address)
@@ -40,6 +40,6 @@ class RelayList:
         return cls.fitting(int.from_bytes(data[:_SINCE]), data[_SINCE:].rstrip(b"\0").decode("latin-1").split(" "))
 
     def pieces(self) -> list[bytes]:
-        """Split the encoded relay addresses into chunks that fit the DHT address list. No relays give no chunks."""
+        """Encode the relay addresses as fixed-size chunks for the DHT address list; [] if there are no relays."""
         data = self.since.to_bytes(_SINCE) + " ".join(self.addresses).encode() if self.addresses else b""
         return [data[at : at + PIECE].ljust(PIECE, b"\0") for at in range(0, len(data), PIECE)]

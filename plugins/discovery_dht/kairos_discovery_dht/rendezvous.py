@@ -116,7 +116,11 @@ class Rendezvous:
 
     @property
     def entrance(self) -> Address | None:
-        """The address to publish in the DHT: the router's port mapping if the DHT sees the same IP, else `outside`."""
+        """The address that this node publishes in the DHT.
+
+        This is the router's port mapping if DHT nodes see the same IP address; otherwise it is the address that they
+        report.
+        """
         return self._preferred.entrance(self.mapped)
 
     @property
@@ -126,12 +130,15 @@ class Rendezvous:
 
     @property
     def mirrors(self) -> Sequence[Address]:
-        """The DHT nodes to ask for an external address, in the preferred IP version. Recent responders come first."""
+        """The DHT nodes that this node can ask for its external address.
+
+        Only nodes of the preferred IP version are listed, with the most recent reply first.
+        """
         return [address for address in self.contacts.latest if address.is_ipv6 is self._preferred.is_ipv6]
 
     @property
     def unanswered(self) -> int:
-        """The number of consecutive DHT lookups without a reply. The lower of the IPv4 and IPv6 counts is returned."""
+        """The number of consecutive DHT lookups that got no reply, over IPv4 or IPv6, whichever is lower."""
         used = (family for family in self._families if family.bootstrap or self.contacts.count(is_ipv6=family.is_ipv6))
         return min((family.unanswered for family in used), default=0)
 
@@ -146,7 +153,7 @@ class Rendezvous:
         return max((poller.page.relays for poller in self._pollers()), default=RelayList()).addresses
 
     def use(self, names: RendezvousNames, now: float) -> None:
-        """Set the rotating names under which peers publish addresses in the DHT. Discard the lists of older names."""
+        """Set the current names of the address lists in the DHT, and discard the lists that have older names."""
         self._announced = names.announce
         order = [*names.announce, *sorted(names.accept - {*names.announce})]
         for family in self._families:
@@ -162,7 +169,10 @@ class Rendezvous:
                 family.readings[name] = poller
 
     def enter(self, bootstrap: Sequence[Address], now: float) -> None:
-        """Set the DHT bootstrap addresses. If no IPv4 or no IPv6 DHT node was known, start those lookups at once."""
+        """Set the addresses of the DHT bootstrap nodes.
+
+        If an IP version had no known DHT node before, its lookups start immediately.
+        """
         for family in self._families:
             addresses = [address for address in bootstrap if address.is_ipv6 is family.is_ipv6]
             if addresses and not family.bootstrap and not self.contacts.count(is_ipv6=family.is_ipv6):

@@ -63,7 +63,7 @@ class Storage:
     """Stores DHT items and replies to KRPC queries. The callback `closest` returns the known nodes near a target ID."""
 
     def __init__(self, me: bytes, secret: bytes, closest: Callable[[bytes], Sequence[Contact]]) -> None:
-        """`secret` is the key for write tokens: random bytes, generated at each start."""
+        """Create an empty store. `secret` is the random key for DHT write tokens; it is new at each start."""
         self._me, self._secret, self._closest = me, secret, closest
         self._places: dict[bytes, dict[Address | None, _Stored]] = {}  # an item is under None
         self._hosts: Counter[str] = Counter()

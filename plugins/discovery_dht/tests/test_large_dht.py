@@ -129,7 +129,7 @@ def test_two_sites_find_each_other_over_every_ip_version_they_share(seed, first,
     assert not one.found & {*one.addresses.values()}
 
 
-def test_a_node_switches_back_from_plain_announcements_to_the_encrypted_address_list():
+def test_a_node_uses_the_address_list_again_once_the_dht_can_store_it():
     dht = LargeDht(0)
     dht.gives_tokens = False
     one = dht.add(1, (4,))

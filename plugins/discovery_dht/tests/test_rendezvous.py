@@ -160,7 +160,7 @@ def test_replies_to_a_query_flood_are_rate_limited(internet):
     assert net.run(20, lambda: know(*others)) < 3
 
 
-def test_a_node_rate_limits_the_addresses_from_forged_dht_announcements(internet):
+def test_forged_dht_announcements_yield_only_a_limited_number_of_addresses(internet):
     """Hundreds of non-members announce themselves in a DHT that stores no mutable items."""
     net = internet(1)
     bootstrap = dht(net)

@@ -53,7 +53,11 @@ class Responder:
         self._found: Callable[[Address], None] = lambda address: None
 
     def report(self, accept: Callable[[], frozenset[str]], found: Callable[[Address], None]) -> None:
-        """Set two callbacks: `accept` returns the accepted mDNS names, and `found` gets matching peers' addresses."""
+        """Set the callbacks for discovered peers.
+
+        `accept` returns the mDNS names of this network. `found` receives the address of each peer that announces such a
+        name.
+        """
         self._accept, self._found = accept, found
 
     async def start(self, lan: Lan) -> None:

@@ -64,7 +64,9 @@ class Client:
     """A PCP and NAT-PMP client for one router."""
 
     def __init__(self, own: str, nonce: Callable[[InternalPort], bytes], random: Random) -> None:
-        """`own` is this machine's IPv4 address on the router's network. `nonce` returns the PCP nonce for a port.
+        """Create a port mapping client for the machine whose IPv4 address on the router's network is `own`.
+
+        The callback `nonce` returns the PCP nonce for a port.
 
         A port's nonce has 12 bytes and must never change, so that a machine can renew its mappings after a crash.
         """

@@ -30,7 +30,7 @@ class PortmapDiscovery(Discovery):
         self._session: Session | None = None
 
     async def run(self, beacon: DiscoveryHost) -> None:
-        """Maintain the router's port mappings until cancelled. Then delete the mappings, unless Kubernetes stays up.
+        """Maintain the router's port mappings until cancelled, then delete them unless Kubernetes keeps running.
 
         Does nothing if port mapping is disabled. Raises NetworkError if the host provides no secret.
         """

@@ -74,7 +74,7 @@ def test_invalid_relay_host_names_are_ignored(text):
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "0.0.0.0", "[::1]", "[::ffff:127.0.0.1]", "[fe80::1%eth0]"])
-def test_a_local_relay_address_is_used_only_by_the_node_that_configures_it(host):
+def test_a_machine_local_relay_address_is_ignored_by_other_nodes(host):
     ledger, local = {}, f"{host}:9100"
     configuring, other = Publishing(ledger, 7001), Publishing(ledger, 7002)
     assert relays_to_use((local, ONE), configuring) == (local, ONE)

@@ -111,7 +111,10 @@ class Contexts:
         return self._pair(key, self._host.network_keys()).client
 
     def enter(self) -> InitialContext:
-        """Borrow a pooled TLS context for one handshake; creating one costs 200 us. The method `leave` returns it."""
+        """Take a TLS context from the pool for one handshake. Call `leave` to put the context back.
+
+        The pool exists because creating a context takes 200 us.
+        """
         entrance = self._pool.pop() if self._pool else InitialContext()
         entrance.outcome = TlsDrop.NOT_TLS
 

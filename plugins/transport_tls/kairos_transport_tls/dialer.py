@@ -32,7 +32,10 @@ class Dialer:
     """Opens this node's outbound TLS streams to other nodes."""
 
     def __init__(self, host: TransportHost, contexts: Contexts, exchange: Callable[[], UdpEndpoint]) -> None:
-        """Create a dialer. The callback `exchange` returns the reliable UDP endpoint; it is used only if TCP fails."""
+        """Create a dialer.
+
+        The callback `exchange` returns the reliable UDP endpoint, which is the fallback for TCP.
+        """
         self._host, self._contexts, self._exchange = host, contexts, exchange
         self._without_tcp: dict[Address, None] = {}  # last reached by reliable UDP
         self._dials: set[asyncio.Task[TlsStream]] = set()

@@ -84,9 +84,7 @@ async def test_a_tls_1_2_client_is_rejected(member, dial, hand_made, key):
 
 # With an IP address, the client sends no server name at all.
 @pytest.mark.parametrize("name", ["e1.kairos.invalid", "kairos.invalid", "example.com", "127.0.0.1"])
-async def test_an_unknown_tls_server_name_is_counted_as_a_drop_for_an_unknown_network_key(
-    member, dial, hand_made, key, name
-):
+async def test_an_unknown_tls_server_name_is_refused_and_counted_as_unknown_key(member, dial, hand_made, key, name):
     with pytest.raises((ssl.SSLError, ConnectionError)):
         async with dial(hand_made(key, CLIENT), name=name):
             pass

@@ -15,7 +15,10 @@ MAX_CACHED = 4096
 
 
 class Credentials:
-    """The keys and IDs with which a client joins its network on a relay. They reveal nothing without the token."""
+    """The keys and IDs with which a client joins its network on a relay.
+
+    Someone who lacks the token learns nothing from these values.
+    """
 
     def __init__(self, secret: Callable[[str], bytes], me: PeerId) -> None:
         self._key = Ed25519PrivateKey.from_private_bytes(secret("relay room"))

@@ -45,7 +45,10 @@ class StreamForwarder:
         self._begin(self._call(reader, writer), writer)
 
     def answer(self, link: RelayLink, call: bytes, home: tuple[str, int], host: str) -> None:
-        """Accept a peer's relayed stream and connect it to a local service. `home` is the target, `host` the source."""
+        """Accept a peer's relayed stream, and connect the stream to the local service at `home`.
+
+        `host` is the source IP address of the local connection.
+        """
         self._begin(self._answer(link, call, home, host), None)
 
     def _begin(self, work: Coroutine[Any, Any, None], writer: asyncio.StreamWriter | None) -> None:

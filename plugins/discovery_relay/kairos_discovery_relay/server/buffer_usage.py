@@ -28,7 +28,11 @@ class BufferUsage(Generic[Holder]):
             del self._holders[room], self._rooms[room]
 
     def to_evict(self, room: bytes) -> Holder | None:
-        """Pick the largest connection of the network that buffers most. None if network `room` has used its share."""
+        """Choose the connection to close so that the network `room` can buffer more data.
+
+        This is the connection with the most buffered bytes in the network that buffers most. Returns None if `room`
+        already uses its equal share of the memory.
+        """
         if self._rooms[room] * len(self._rooms) >= self.total:
             return None
         holders = self._holders[max(self._rooms, key=self._rooms.__getitem__)]

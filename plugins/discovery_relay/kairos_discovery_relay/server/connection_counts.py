@@ -44,7 +44,7 @@ class ConnectionCounts:
         _decrement(self._in_handshake, host)
 
     def leave(self, host: str) -> None:
-        """Record that a connection has closed. The method `greet` must have been called for the connection before."""
+        """Record that a connection has closed. The end of its handshake must already be recorded (see `greet`)."""
         _decrement(self._all, host)
         self.connections -= 1
 

@@ -24,7 +24,9 @@ class Run(NamedTuple):
 
 
 def runs(data: memoryview, sender: bytes) -> Iterator[Run]:
-    """Yield batches of complete frames. In each frame, the sender's ID overwrites the receiver's ID in place.
+    """Yield batches of complete frames, after replacing the receiver's ID in each frame with the sender's ID.
+
+    `data` is modified in place.
 
     An incomplete frame at the end is left unchanged. For an invalid frame, raises ProtocolError (relay_malformed) after
     yielding the runs before it.

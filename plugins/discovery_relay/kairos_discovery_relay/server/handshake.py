@@ -49,7 +49,10 @@ class Handshake(asyncio.BufferedProtocol):
             relay.start(self._secure())
 
     async def _secure(self) -> None:
-        """Run the TLS handshake. asyncio's server does not run it, because the connection must be counted first."""
+        """Run the TLS handshake of a new connection.
+
+        This is not left to asyncio's server, because the connection must first be counted against the limits.
+        """
         relay = self._relay
         assert relay.tls is not None
         try:

@@ -29,7 +29,10 @@ class Session(Connection):
         self._introduce(is_new=replaced is None)
 
     def _introduce(self, *, is_new: bool) -> None:
-        """Announce the network's other clients to this client, and a new (not reconnecting) client to the others."""
+        """Tell this client which other clients of its network are connected.
+
+        If this client is new (not reconnecting), also tell the others about it.
+        """
         others = [(member, link) for member, link in self._others.items() if link is not self]
         self.tell(b"".join(encode_frame(Frame(Kind.HERE, member)) for member, _ in others))
         if is_new:

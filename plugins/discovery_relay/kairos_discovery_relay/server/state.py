@@ -44,7 +44,10 @@ class RelayState(ABC):
         return self.buffered.total
 
     def reclaim_memory(self, room: bytes) -> bool:
-        """Return True if a network may buffer more data. If memory is full, close connections of larger networks."""
+        """Free buffer memory for a network if the relay's memory is full. Return True if the network may buffer more.
+
+        Memory is freed by closing connections of networks that buffer more data.
+        """
         while self.memory >= self.limits.memory:
             if (largest := self.buffered.to_evict(room)) is None:
                 return False

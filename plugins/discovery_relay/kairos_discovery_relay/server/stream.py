@@ -20,7 +20,10 @@ class Stream(Connection):
     def __init__(
         self, relay: RelayState, transport: asyncio.Transport, host: str, room: bytes, call: Hello | None = None
     ) -> None:
-        """Create one end of a stream. `call` is the hello message if this client opens it. Raises ProtocolError."""
+        """Create one end of a relayed stream. Raises ProtocolError.
+
+        `call` is the client's hello message if this client opens the stream, and None if it accepts the stream.
+        """
         if call is not None:
             relay.calls.open(call, self)
         super().__init__(relay, transport, host, room)

@@ -26,7 +26,10 @@ class AddressValidator:
         self._secret = secret
 
     def prove(self, name: bytes, source: Address, now: float) -> bytes:
-        """Return the connection ID for a client that requests a connection. `name` starts with the client's nonce."""
+        """Issue a connection ID that is valid only for the client's source address.
+
+        `name` starts with the nonce from the client's request.
+        """
         return self._make(name[:NONCE], source, int(now / VALID_FOR))
 
     def is_proof(self, name: bytes, source: Address, now: float) -> bool:

@@ -27,7 +27,11 @@ class UdpConnectionDriver(asyncio.Transport):
     _start_tls_compatible = True
 
     def __init__(self, pipe: UdpConnection, send: Callable[[bytes], None], when_over: Callable[[], None]) -> None:
-        """Wrap a connection. Callbacks: `send` sends a datagram; `when_over` runs after the close and the last read."""
+        """Wrap a reliable UDP connection as an asyncio transport.
+
+        The callback `send` sends a datagram. `when_over` is called once the connection is closed and all its data is
+        read.
+        """
         super().__init__()
         self._connection, self._send, self._when_over = pipe, send, when_over
         self._loop = asyncio.get_running_loop()
