@@ -161,6 +161,7 @@ need_group() {
 }
 
 need_browser() {
-    need_programs chromium:chromium zbarimg:zbar-tools
+    need_programs chromium:chromium
+    if "$VENV/bin/python" -c 'import axe_playwright_python, playwright' 2>/dev/null; then return; fi
     need_group browser
 }

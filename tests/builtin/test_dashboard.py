@@ -32,7 +32,7 @@ def test_the_dashboard_has_a_strict_content_security_policy(agent: ServedNode) -
 @pytest.mark.parametrize("file", sorted(WEB.iterdir()), ids=lambda file: file.name)
 def test_every_dashboard_file_refers_only_to_existing_local_files(agent: ServedNode, file: Path) -> None:
     text = file.read_text()
-    named = re.findall(r"""(?:from|src=|href=) ?"(?:\./)?([a-z]+\.(?:js|css))\"""", text)
+    named = re.findall(r"""(?:from|src=|href=) ?"(?:\./)?([a-z-]+\.(?:js|css))\"""", text)
     assert all((WEB / name).is_file() for name in named)
     assert not re.search(r"""(src|href)=["']?(https?:)?//""", text), "nothing from elsewhere"
     assert "innerHTML" not in text, "names of machines are text"
@@ -40,6 +40,11 @@ def test_every_dashboard_file_refers_only_to_existing_local_files(agent: ServedN
         assert not re.search(r"<script>|<style>| style=| on[a-z]+=", text), "the policy refuses inline code"
     answer = agent.ask("GET", "/" if file.name == "index.html" else f"/{file.name}")
     assert answer.body == file.read_bytes()
+
+
+@pytest.mark.parametrize("path", ["/sky.js", "/words.js", "/hero.js", "/sheet.js"])
+def test_the_released_paths_of_renamed_scripts_still_work(agent: ServedNode, path: str) -> None:
+    assert agent.ask("GET", path).status == 200
 
 
 def test_a_link_on_another_site_can_open_only_the_dashboard(agent: ServedNode) -> None:

@@ -1,4 +1,4 @@
-"""The dashboard in Chromium, with real clicks, on a lab machine. KAIROS_SHOTS names a directory for screenshots."""
+"""The dashboard's states in Chromium, on a lab machine. `test_dashboard_tasks.py` tests its actions."""
 
 from __future__ import annotations
 
@@ -8,101 +8,25 @@ import re
 import signal
 import sys
 from collections.abc import AsyncIterator
-from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from kairos_testing.agents import CONFIG, Agent, Network, install_engine, launch, until
+from kairos_testing.agents import CONFIG, Agent, Network, install_engine, launch
 from kairos_testing.lab import Lab, Machine
 from kairos_testing.lab.process import Process
-
-if TYPE_CHECKING:
-    from playwright.async_api import Page
+from tests.system.browser import DEADLINE, PHONE, TOKEN, URL, Operator, open_browser
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(600)]
 
-DEADLINE = 90.0
-"""Seconds for any one step, on a machine under heavy load."""
-
-URL, TOKEN = "http://127.0.0.1:8080/", "/run/kairos/api.token"
 AS_NOBODY = ("unshare", "--mount", "sh", str(Path(__file__).with_name("as_nobody.sh")), "true", sys.base_prefix)
-DESKTOP, PHONE = {"width": 1280, "height": 900}, {"width": 390, "height": 844}
-
-
-@dataclass
-class Operator:
-    """A person with a laptop and a browser."""
-
-    laptop: Machine
-    page: Page
-    shots: Path
-
-    async def start(self, *command: str, **env: str) -> Process:
-        """Start a process that serves the API, and wait until it responds."""
-        process = await self.laptop.start(*command, env=env)
-        await until([Agent(self.laptop)], bool, DEADLINE, "the API")
-        return process
-
-    @property
-    def token(self) -> str:
-        return self.laptop.path(TOKEN).read_text().strip()
-
-    async def ask(self, *command: str) -> Any:
-        return json.loads((await self.laptop.run("kairos", *command, "--json", check=False)).stdout)
-
-    async def sees(self, text: str, where: str = "#verdict") -> None:
-        await self.page.locator(where).filter(has_text=re.compile(text)).first.wait_for()
-
-    async def click(self, *labels: str) -> None:
-        for label in labels:
-            await self.page.get_by_role("button", name=label, exact=True).click()
-
-    async def enter_token(self, token: str) -> None:
-        await self.page.get_by_label("API token", exact=True).fill(token)
-        await self.page.keyboard.press("Enter")
-
-    async def download(self) -> str:
-        async with self.page.expect_download() as started:
-            await self.click("Save the file")
-        return (await (await started.value).path()).read_text()
-
-    async def inspect(self, name: str, scheme: str = "light", size: dict[str, int] = DESKTOP) -> Path:
-        """Take a screenshot, and check that axe-core finds no violation and nothing overflows horizontally."""
-        from axe_playwright_python.async_playwright import Axe
-
-        await self.page.emulate_media(color_scheme=scheme)
-        await self.page.set_viewport_size(size)
-        shot, has_dialog = self.shots / f"{name}.png", await self.page.locator("#sheet").is_visible()
-        await self.page.screenshot(path=shot, full_page=not has_dialog, animations="disabled")
-        found = await Axe().run(self.page)
-        assert found.violations_count == 0, found.generate_report()
-        assert await self.page.evaluate("document.documentElement.scrollWidth") <= size["width"]
-        print(f"{name}: axe-core {found.response['testEngine']['version']} finds no violation")
-        return shot
 
 
 @pytest.fixture
 async def operator(lab: Lab, tmp_path: Path) -> AsyncIterator[Operator]:
-    from playwright.async_api import async_playwright  # `./run test all` installs it
-
     install_engine(lab)
-    laptop, program, errors = await lab.add("laptop"), tmp_path / "browser", []
-    program.write_text(f'#!/bin/sh\nexec nsenter --target={laptop.pid} --net --mount --ipc --pid chromium "$@"\n')
-    program.chmod(0o700)
-    environment = {"HOME": str(tmp_path), "PATH": os.environ["PATH"]}
-    async with (
-        async_playwright() as driver,
-        await driver.chromium.launch(executable_path=program, env=environment, args=["--disable-gpu"]) as browser,
-    ):
-        page = await browser.new_page(viewport=DESKTOP, permissions=["clipboard-read", "clipboard-write"])
-        page.set_default_timeout(DEADLINE * 1000)
-        page.on("pageerror", lambda error: errors.append(error.stack))
-        page.on("console", lambda line: "Content Security Policy" in line.text and errors.append(line.text))
-        yield Operator(laptop, page, Path(os.environ.get("KAIROS_SHOTS", tmp_path)))
-        print("last dashboard message:", *" ".join(await page.locator(".say, #sheet").all_inner_texts()).split())
-    assert errors == []
+    async with open_browser(await lab.add("laptop"), tmp_path) as operator:
+        yield operator
 
 
 async def test_the_dashboard_shows_and_manages_a_cluster_of_five_machines(lab: Lab, operator: Operator) -> None:
@@ -142,14 +66,14 @@ async def watch_it_form(operator: Operator, network: Network, nodes: list[Machin
     assert await operator.page.locator("#todo button").all_inner_texts() == ["kairos start"]
     await operator.inspect("01-empty")
     await launch(nodes[:2], network)
-    await operator.sees("3 machines are needed to elect the first master, and 2 are online", "#todo")
+    await operator.sees("5 machines are needed to elect the first master, and 2 are online", "#todo")
     await operator.inspect("02-forming", "dark")
     await launch(nodes[2:], network)
     await operator.sees("^All 5 machines are ready$")
     await operator.sees("Tunnels5/5", "#layers")
     await operator.inspect("03-well-phone", "dark", PHONE)
     await operator.inspect("04-well")
-    assert {url for url in requests if "/api/" in url or not url.startswith(URL)} == {f"{URL}api/v1/overview"}
+    assert all(url.startswith(URL) for url in requests)
     await operator.page.reload()
     await operator.sees("runs Kubernetes", "#events")
 
@@ -165,20 +89,20 @@ async def download_the_kubeconfig(operator: Operator) -> None:
 
 async def admit(operator: Operator, phone: Machine) -> None:
     await operator.click("Add a phone")
-    await operator.sees("Admitted by", "#sheet")
+    await operator.sees("Admitted by", "#dialog")
     await operator.inspect("05-add-a-phone", "dark", PHONE)
     await operator.click("Create the QR code")
     await scan(operator, phone)
 
 
 async def scan(operator: Operator, phone: Machine) -> None:
-    await operator.sees("phone may join", "#sheet")
+    await operator.sees("phone may join", "#dialog")
     scanned = await phone.run(
         "zbarimg", "-q", "--raw", "-Sdisable", "-Sqr.enable", str(await operator.inspect("06-qr"))
     )
     assert scanned.stdout.strip() == (await operator.download()).strip()
     await operator.click("Close")
-    await operator.page.locator("#sheet svg").wait_for(state="detached")
+    await operator.page.locator("#dialog svg").wait_for(state="detached")
     phone.path("/etc/phone.conf").write_text(scanned.stdout)
     wg_quick = await phone.start("wg-quick", "up", "/etc/phone.conf")  # by wireguard-go, where the kernel has none
     assert await wg_quick.wait(DEADLINE) == 0, wg_quick.last_lines()
@@ -188,9 +112,9 @@ async def scan(operator: Operator, phone: Machine) -> None:
 async def remove_the_phone_with_the_new_token(operator: Operator) -> None:
     await operator.page.locator("#guests button").click()
     await operator.click("Remove it")
-    await operator.sees("That token is wrong or outdated", "#sheet")
+    await operator.sees("That token is wrong or outdated", "#dialog")
     await operator.enter_token(operator.token)
-    await operator.page.locator("#sheet").wait_for(state="hidden")
+    await operator.page.locator("#dialog").wait_for(state="hidden")
     await operator.page.locator("#guest-box").wait_for(state="hidden")
 
 
@@ -210,12 +134,12 @@ async def cut_the_power(operator: Operator, machine: Machine) -> None:
 
 
 async def take_out(operator: Operator, idle: Machine, leaver: Machine) -> None:
-    await operator.click(idle.name)
-    await operator.page.get_by_label("Role").select_option("none")
+    await operator.click(idle.name, "Set role…")
+    await operator.page.get_by_role("combobox").select_option("none")
     await operator.inspect("09-machine")
-    await operator.click("Set the role", "Change the role")
+    await operator.click("Continue", "Change the role")
     await operator.sees(f"^{idle.name}noneidle", "#rows tr")
-    await operator.click(leaver.name, "Leave the network…", "Remove the machine")
+    await operator.click(leaver.name, "Remove…", "Remove the machine")
     await operator.sees(f"{leaver.name} has left", "#events")
     await leaver.run("sh", "-c", "until [ -e /var/lib/kairos/left ]; do sleep 0.2; done")
 
@@ -229,7 +153,7 @@ async def test_the_dashboard_renders_300_malicious_machine_names_safely(operator
     await operator.sees("^All 300 machines are ready$")
     await operator.sees(r"102\d\d entries", "#facts")
     await operator.sees("<img src=x", "#rows")
-    await operator.inspect("11-300-well")
+    await operator.inspect_variants("300-machines")
     await page.keyboard.press("/")
     await page.keyboard.type("twin")
     assert len(set(await page.locator("#rows .link").all_inner_texts())) == 2
@@ -259,10 +183,11 @@ REPLAY = """([whole, count]) => new Promise((done) => {
     history: [{ at: sent, verdict: "ok", message: `event ${sent}` }],
     machines: { [`p${sent - 5}`]: null, [`p${sent}`]: { ...machines[sent % 5], peer: `p${sent}` } },
   };
-  window.fetch = async () => new Response(new ReadableStream({ pull(stream) {
+  const replay = () => new Response(new ReadableStream({ pull(stream) {
     stream.enqueue(encoder.encode(`data: ${JSON.stringify(next())}\\n\\n`));
     if (++sent > count) { window.fetch = real; stream.close(); done(); }
   } }));
+  window.fetch = async (url, options) => url.endsWith("/overview") ? replay() : real(url, options);
 })"""
 """Replaces the dashboard's next event stream with one in which machines join and leave at full speed."""
 
@@ -288,12 +213,14 @@ async def stays_flat(operator: Operator, crowd: Process) -> None:
     assert sizes[1][1] < sizes[0][1] + 500
 
 
-async def test_with_an_operator_key_the_dashboard_shows_commands_that_work(lab: Lab, operator: Operator) -> None:
+async def test_without_a_sign_in_the_dashboard_shows_commands_that_work(lab: Lab, operator: Operator) -> None:
     laptop, page, agent = operator.laptop, operator.page, Agent(await lab.add("node-1"))
     key = {"KAIROS_OPERATOR_KEY": "/var/lib/kairos/operator.key", "KUBECONFIG": "/var/lib/kairos/kubeconfig"}
 
     async def run_the_command() -> None:
-        await laptop.run("sh", "-c", await page.inner_text("#sheet .command"), env=key, timeout=DEADLINE)
+        await laptop.run(
+            "sh", "-c", await page.locator("#dialog .command").first.inner_text(), env=key, timeout=DEADLINE
+        )
 
     config = await laptop.run("kairos", "create-config", "--nodes", "1", env=key)
     for each in (agent, Agent(laptop)):
@@ -304,13 +231,13 @@ async def test_with_an_operator_key_the_dashboard_shows_commands_that_work(lab: 
     await operator.sees("^This page needs the API token$")  # beyond loopback, reading needs it too
     await operator.inspect("14-locked")
     await operator.click("Enter the token")
-    assert await page.inner_text("#sheet .command") == f"sudo cat {TOKEN}"
+    assert await page.locator("#dialog .command").first.inner_text() == f"sudo cat {TOKEN}"
     await operator.enter_token(operator.token)
     await operator.sees("^The only machine is ready$")
     await operator.sees("Tunnels1/1", "#layers")
 
     await operator.click("Add a phone", "Create the QR code", "Done: show the code")
-    await operator.sees("not admitted yet", "#sheet")
+    await operator.sees("not admitted yet", "#dialog")
     await run_the_command()
     await operator.click("Done: show the code")
     await scan(operator, phone := await lab.add("phone"))
@@ -321,8 +248,9 @@ async def test_with_an_operator_key_the_dashboard_shows_commands_that_work(lab: 
     await run_the_command()
     await operator.click("Close", "Kubeconfig")
     assert f"server: https://{me['address']}" in await operator.download()
-    await operator.click("Close", "node-1")
-    await operator.sees(f"kairos revoke {me['peer']}", "#sheet")
+    await operator.click("Close", "node-1", "Revoke…")
+    await operator.sees(f"kairos revoke {me['peer']}", "#dialog")
+    await operator.sees("^kairos dashboard$", "#dialog .command")
     await operator.inspect("15-signed-orders", "dark")
     await run_the_command()
 
@@ -338,15 +266,15 @@ async def test_the_dashboard_of_a_rootless_kairos_bridge_shows_working_commands(
     await operator.sees("^The only machine is ready$")
 
     await operator.click("Add a phone")
-    await operator.sees("Create the QR code|This bridge has no tunnel", "#sheet")
-    assert await page.locator("#sheet form").count() == 0
+    await operator.sees("Create the QR code|This bridge has no tunnel", "#dialog")
+    assert await page.locator("#dialog form").count() == 0
     await operator.inspect("16-no-tunnel", size=PHONE)
-    add = (await page.inner_text("#sheet .command")).removeprefix("sudo ").partition(" | qrencode")[0]
+    add = (await page.locator("#dialog .command").first.inner_text()).removeprefix("sudo ").partition(" | qrencode")[0]
     assert "PrivateKey = " in (await node.run("sh", "-c", add)).stdout
 
     await operator.click("Close", "Kubeconfig")
-    token = await laptop.run(*AS_NOBODY, "sh", "-c", await page.inner_text("#sheet .command"))
-    assert await page.locator("#sheet .warn").count() == 0, "no token was wrong"
+    token = await laptop.run(*AS_NOBODY, "sh", "-c", await page.locator("#dialog .command").first.inner_text())
+    assert await page.locator("#dialog .warn").count() == 0, "no token was wrong"
     await operator.inspect("17-token", "dark")
     await operator.enter_token(token.stdout.strip())
     assert "client-key-data" in await operator.download()
@@ -373,14 +301,14 @@ async def test_with_kernel_wireguard_the_dashboard_says_to_manage_phones_on_anot
     buttons = page.locator("#do-phone"), page.locator("#guests button").first, page.locator("#guests button").last
     for button, words in zip(buttons, ("add phone-2 ", "remove phone$", "remove NAME$"), strict=True):
         await button.click()
-        assert "runs the network “wireguard”" in await page.inner_text("#sheet .inside")
-        await operator.sees(f"^sudo kairos vpn peer {words}", "#sheet .command")
+        assert "runs the network “wireguard”" in await page.inner_text("#dialog .inside")
+        await operator.sees(f"^sudo kairos vpn peer {words}", "#dialog .command")
         await operator.click("Close")
 
     await page.route("**/api/v1/orders", lambda route: route.fulfill(json={"operator": "a key"}))
     await operator.click("Add a phone")
-    await operator.sees("start a bridge as root", "#sheet")
-    assert await page.locator("#sheet .command").count() == 0
+    await operator.sees("start a bridge as root", "#dialog")
+    assert await page.locator("#dialog .command").count() == 0
 
 
 @pytest.mark.parametrize("file", ["table.js", "style.css"])
@@ -392,11 +320,11 @@ async def test_the_dashboard_loads_after_one_of_its_files_fails_to_download(file
     assert await operator.page.evaluate("document.styleSheets[0].cssRules.length") > 0
 
 
-async def test_the_dashboard_shows_a_rollout_until_it_has_ended(operator: Operator) -> None:
+async def test_the_dashboard_shows_a_rollout_until_the_user_dismisses_it(operator: Operator) -> None:
     page, steps = operator.page, ["done"] * 14 + ["applying"] + ["prepared"] * 15
     rows = [{"name": f"node-{number}", "step": step, "reason": ""} for number, step in enumerate(steps, 1)]
     progress = {"status": "running", "message": "changing node-15", "machines": rows}
-    rollout = {"kind": "kubernetes", "title": "Upgrade Kubernetes to 1.34.3", **progress}
+    rollout = {"id": "1", "kind": "kubernetes", "title": "Upgrade Kubernetes to 1.34.3", **progress}
     await operator.start("kairos", "bridge", "--dht=false", KAIROS_TOKEN=Network.new(1).token)
     async with page.expect_response("**/api/v1/rollouts"):
         await page.goto(URL)
@@ -408,8 +336,10 @@ async def test_the_dashboard_shows_a_rollout_until_it_has_ended(operator: Operat
     rows[14]["step"] = "failed"
     rollout |= {"status": "halted", "message": "node-15: Kubernetes is not ready after 120 s: <b>bad flag</b>"}
     await operator.sees("<b>bad flag</b>", "#rollout-message")
-    await operator.sees("kairos rollout resume", "#rollout-commands")
     await operator.inspect("18-rollout-phone", "dark", PHONE)
     await operator.inspect("18-rollout")
+    await operator.click("Resume…")
+    await operator.sees("^kairos rollout resume kubernetes$", "#dialog .command")
     rollout["status"] = "aborted"
+    await operator.click("Close", "Dismiss")
     await page.locator("#rollout").wait_for(state="hidden")

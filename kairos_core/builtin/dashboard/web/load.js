@@ -11,5 +11,5 @@ try {
   const tries = Number(sessionStorage.getItem("tries")) + 1;
   sessionStorage.setItem("tries", tries);
   if (tries < TRIES) setTimeout(() => location.reload(), PAUSE);
-  else document.getElementById("because").textContent = `The page did not load (${error.message}). Without it: kairos status --watch`;
+  else document.getElementById("detail").textContent = `The page did not load (${error.message}). Without it: kairos status --watch`;
 }

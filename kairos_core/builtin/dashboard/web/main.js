@@ -1,60 +1,88 @@
 // Stores and renders the agent's overview. The agent evaluates the health (health/summary.py); the dashboard only displays it.
-import { openKubeconfig, openMachine } from "./actions.js";
-import { follow } from "./api.js";
+import { follow, throttle } from "./api.js";
+import { showBackups } from "./backups.js";
 import { showDetails } from "./details.js";
-import { $, clock } from "./dom.js";
-import { showLayers, showVerdict } from "./hero.js";
+import { Diagram } from "./diagram.js";
+import { askToken, close } from "./dialog.js";
+import { $ } from "./dom.js";
+import { clock } from "./format.js";
+import { openKubeconfig } from "./kubeconfig.js";
+import { openAddMachine } from "./machine-actions.js";
+import { openMachine, openPeer, updateMachine } from "./machine.js";
+import { showNetwork } from "./network.js";
 import { openGuest, openPhone } from "./phone.js";
-import { refreshRollout } from "./rollout.js";
-import { askToken } from "./sheet.js";
-import { Sky } from "./sky.js";
-import { showMachines } from "./table.js";
+import { openUpgrade, refreshRollout } from "./rollout.js";
+import { showLayers, showSummary } from "./summary.js";
+import { nearestPeers, showMachines } from "./table.js";
+import { fetchUsage } from "./usage.js";
 
-let seen = null, seenAt = 0, refusal = null;
-const open = (peer) => openMachine(seen, peer);
-const sky = new Sky($("sky"), $("sky-says"), open);
+const USAGE_INTERVAL = 5000; // ms between two requests
+const USAGE_ROWS = 24; // about as many rows as a window shows
+let overview = null, updatedAt = 0, tokenError = null;
+const diagram = new Diagram($("diagram"), $("diagram-caption"), selectMachine);
 
-/** Applies an event of the stream: the first is the whole overview, and each later one has only the changes. */
-function take(changed, isFirst) {
-  seenAt = Date.now() / 1000;
+const refreshUsage = throttle(USAGE_INTERVAL, async () => {
+  await fetchUsage([openPeer(), ...nearestPeers(USAGE_ROWS)].map((peer) => overview.machines.get(peer)));
+  showMachines(overview, selectMachine);
+  updateMachine(overview);
+});
+
+function selectMachine(peer) {
+  openMachine(overview, peer);
+  refreshUsage(true);
+}
+
+/** Handles an event of the stream. One arrives at least every 3 s, so the events also schedule the other requests. */
+function onEvent(changed, isFirst) {
+  updatedAt = Date.now() / 1000;
+  if (Object.keys(changed).length) applyChanges(changed, isFirst);
   refreshRollout();
-  if (!Object.keys(changed).length) return;
-  const machines = isFirst ? new Map() : seen.machines, voters = [];
+  refreshUsage();
+  showBackups(overview);
+  showNetwork(overview);
+}
+
+/** The first event has the whole overview, and each later event has only the changes. */
+function applyChanges(changed, isFirst) {
+  const machines = isFirst ? new Map() : overview.machines, voters = [];
   for (const [peer, machine] of Object.entries(changed.machines ?? {})) {
     if (!isFirst && machine?.has_voted && !machines.get(peer)?.has_voted) voters.push(peer);
     if (machine) machines.set(peer, machine);
     else machines.delete(peer);
   }
-  seen = { ...seen, ...changed, machines };
-  setLink("live");
-  showVerdict(seen.verdict, seen.todo, seen);
-  showLayers(seen);
-  showDetails(seen, (guest) => openGuest(seen, guest));
+  overview = { ...overview, ...changed, machines };
+  setConnection("live");
+  showSummary(overview.verdict, overview.todo, overview);
+  showLayers(overview);
+  showDetails(overview, (guest) => openGuest(overview, guest));
   if (changed.machines || changed.counts || changed.facts) {
-    sky.show(seen);
-    showMachines(seen, open);
+    diagram.show(overview);
+    showMachines(overview, selectMachine);
+    updateMachine(overview);
   }
-  for (const peer of voters) sky.vote(peer);
+  for (const peer of voters) diagram.vote(peer);
 }
 
-function lose(error) {
+function onError(error) {
   const isLocked = error.status === 401;
-  if (isLocked) refusal = error;
-  const detail = `${seen ? `the data shown is from ${clock(seenAt)}. This` : "this"} page reconnects automatically`;
-  const command = seen?.me.kind === "node" ? "kairos doctor" : "kairos bridge";
+  if (isLocked) tokenError = error;
+  const detail = `${overview ? `the data shown is from ${clock(updatedAt)}. This` : "this"} page reconnects automatically`;
+  const command = overview?.me.kind === "node" ? "kairos doctor" : "kairos bridge";
   const step = error.status ? { message: error.message } : { advice: "if this continues, run on its machine: ", command };
-  setLink(seen ? "stale" : "none", isLocked);
-  if (isLocked) showVerdict({ mood: "lost", headline: "this page needs the API token", detail: "Kairos creates a new one at each start" }, [], seen);
-  else showVerdict({ mood: "lost", headline: `Kairos ${seen ? `on ${seen.me.name} ` : ""}does not answer`, detail }, [{ verdict: "note", ...step }], seen);
+  setConnection(overview ? "stale" : "none", isLocked);
+  if (isLocked) showSummary({ mood: "lost", headline: "this page needs the API token", detail: "Kairos creates a new one at each start" }, [], overview);
+  else showSummary({ mood: "lost", headline: `Kairos ${overview ? `on ${overview.me.name} ` : ""}does not answer`, detail }, [{ verdict: "note", ...step }], overview);
 }
 
-function setLink(state, isLocked = false) {
+function setConnection(state, isLocked = false) {
   document.documentElement.dataset.link = state;
   $("do-token").hidden = !isLocked;
-  $("do-kubeconfig").disabled = $("do-phone").disabled = state !== "live";
+  for (const button of document.querySelectorAll(".bar button, #do-upgrade, #do-backup, #rollout button")) button.disabled = state !== "live";
 }
 
 $("do-kubeconfig").addEventListener("click", openKubeconfig);
-$("do-phone").addEventListener("click", () => openPhone(seen));
-$("do-token").addEventListener("click", () => askToken(refusal, () => $("sheet").close()));
-follow(take, lose);
+$("do-phone").addEventListener("click", () => openPhone(overview));
+$("do-machine").addEventListener("click", openAddMachine);
+$("do-upgrade").addEventListener("click", () => openUpgrade(overview));
+$("do-token").addEventListener("click", () => askToken(tokenError, close));
+follow(onEvent, onError);

@@ -1,9 +1,10 @@
 // Adds a phone to the VPN with a QR code, or removes it. Its private key is generated in the browser and never sent.
+import { execute, isOffered, perform } from "./actions.js";
 import { send } from "./api.js";
 import { h } from "./dom.js";
 import { qr } from "./qr.js";
-import { SIGNED, attempt, button, close, command, confirm, form, hint, needsSignature, open, save } from "./sheet.js";
-import { byName, isMaster, list } from "./words.js";
+import { SIGNED, attempt, button, buttons, close, command, confirm, form, hint, needsSignature, open, save } from "./dialog.js";
+import { byName, isMaster, joinNames, shellCommand } from "./format.js";
 
 const IN_CODE = 8; // machines in one code, at 230 bytes each; with more, its dots are too small for a camera
 const LONG_NAME = 15; // characters: wg-quick uses the file name as the interface name
@@ -26,13 +27,13 @@ async function openElsewhere(title, why, line) {
   open(title, h("p", null, why), ...instead);
 }
 
-export async function openPhone(seen) {
-  const taken = new Set(seen.guests.map((guest) => guest.name));
+export async function openPhone(overview) {
+  const taken = new Set(overview.guests.map((guest) => guest.name));
   let free = "phone";
   for (let number = 2; taken.has(free); number += 1) free = `phone-${number}`;
-  if (obstacle(seen)) return openElsewhere("Add a phone", obstacle(seen), addCommand(free));
+  if (obstacle(overview)) return openElsewhere("Add a phone", obstacle(overview), addCommand(free));
   // A bridge's guests are removed when it exits, so by default a node adds the guest.
-  const hosts = seen.me.kind === "operator" ? liveMachines(seen) : [];
+  const hosts = overview.me.kind === "operator" ? liveMachines(overview) : [];
   const about = h("p", null, "The phone joins the VPN with the WireGuard app. It does not become part of the cluster.");
   if (!crypto.subtle) {
     const via = hosts.length ? ` --via ${hosts[0].peer}` : "";
@@ -48,44 +49,49 @@ export async function openPhone(seen) {
   const fields = [h("label", null, "Name", name), h("label", null, "May reach", allow),
     hint("“default” is ping, DNS, HTTP, HTTPS and NodePorts on every node. Add rules such as nodes:22, 192.168.1.0/24 or internet, separated by spaces."),
     hosts.length > 0 && h("label", null, "Admitted by", via)];
-  open("Add a phone", about, form(fields, "Create the QR code", () => attempt(() => admit(seen, name.value, via.value, allow.value.split(" ").filter(Boolean)))));
+  open("Add a phone", about, form(fields, "Create the QR code", () => attempt(() => admit(overview, name.value, via.value, allow.value.split(" ").filter(Boolean)))));
   name.select();
 }
 
-export async function openGuest(seen, { name, admitted_by }) {
+export async function openGuest(overview, { name, admitted_by }) {
   // The network "wireguard" accepts any text as a guest's name, which must not reach a shell.
-  if (obstacle(seen)) return openElsewhere(`Remove ${name}`, `${obstacle(seen)} Ask the node that admitted it.`, `kairos vpn peer remove ${/^[a-z0-9][a-z0-9.-]*$/.test(name) ? name : "NAME"}`);
-  const { me, machines } = seen;
+  if (obstacle(overview)) return openElsewhere(`Remove ${name}`, `${obstacle(overview)} Ask the node that admitted it.`, `kairos vpn peer remove ${/^[a-z0-9][a-z0-9.-]*$/.test(name) ? name : "NAME"}`);
+  const { me, machines } = overview;
   const host = machines.get(admitted_by), via = me.kind === "operator" && host?.alive ? host.peer : undefined;
-  if (await needsSignature()) return open(`Remove ${name}`, hint(SIGNED), command(`kairos vpn peer remove ${name}${via ? ` --via ${via}` : ""}`));
-  confirm(`Remove ${name}?`, `It was admitted by ${host?.label ?? "a bridge"}. It will lose access to all machines.`, "Remove it",
-    () => send("POST", "networks/vpn", { peer_remove: { name }, via }).then(close));
+  const title = `Remove ${name}`, effect = `The guest will lose access to all machines. It was admitted by ${host?.label ?? "a bridge"}.`;
+  if (!await needsSignature()) return confirm(`${title}?`, effect, "Remove it", () => send("POST", "networks/vpn", { peer_remove: { name }, via }).then(close));
+  return perform({ name: "remove-guest", values: { name, via }, title, effect, label: "Remove it", isDangerous: true,
+    command: shellCommand("kairos", "vpn", "peer", "remove", name, via && "--via", via) });
 }
 
-async function admit(seen, name, via, allow) {
+async function admit(overview, name, via, allow) {
   const [secret, key] = await keyPair();
-  const ask = (request) => send("POST", "networks/vpn", { ...request, via: via || undefined });
-  if (!await needsSignature()) return showCode(seen, await ask({ peer_add: { name, key, keepalive: 25, allow } }), secret);
+  const request = (request) => send("POST", "networks/vpn", { ...request, via: via || undefined });
+  if (!await needsSignature()) return showCode(overview, await request({ peer_add: { name, key, keepalive: 25, allow } }), secret);
+  if (await isOffered("add-guest")) {
+    const isAdded = await execute({ name: "add-guest", values: { name, key, allow: allow.join(" "), via }, title: `Add ${name}` });
+    return isAdded && showCode(overview, await request({ peer_show: { name } }), secret);
+  }
   const sign = (warning) => open(`Sign for ${name}`, hint(SIGNED),
     command(`kairos vpn peer add ${name} --public-key ${key} --keepalive 25${allow.map((rule) => ` --allow '${rule}'`).join("")}${via && ` --via ${via}`} >/dev/null`),
-    h("p", { class: "buttons" }, button("Done: show the code", () => attempt(async () => {
-      const answer = await ask({ peer_show: { name } }).catch((error) => { if (error.status !== 409) throw error; });
-      if (answer?.key === key) showCode(seen, answer, secret);
+    buttons(button("Done: show the code", () => attempt(async () => {
+      const answer = await request({ peer_show: { name } }).catch((error) => { if (error.status !== 409) throw error; });
+      if (answer?.key === key) showCode(overview, answer, secret);
       else sign(`${name} is not admitted yet. Run the command first.`);
     }), "main")), warning && h("p", { class: "warn", role: "alert" }, warning));
   sign();
 }
 
-function showCode(seen, answer, secret) {
+function showCode(overview, answer, secret) {
   const { name } = answer;
-  const order = liveMachines(seen).map((machine) => machine.name), rank = (node) => order.indexOf(node.name) + 1 || order.length + 1;
+  const order = liveMachines(overview).map((machine) => machine.name), rank = (node) => order.indexOf(node.name) + 1 || order.length + 1;
   const first = answer.nodes.sort((a, b) => rank(a) - rank(b)).slice(0, IN_CODE);
   open(`${name} may join`,
     h("div", { class: "code" }, qr(wgQuick({ ...answer, nodes: first }, secret))),
     h("ol", { class: "how" }, h("li", null, "Open WireGuard on the phone, tap +, and scan this."),
       h("li", null, "Turn the tunnel on. The phone's address is ", h("code", null, answer.addresses[0].split("/")[0]), ".")),
-    first.length < answer.nodes.length && h("p", { class: "warn" }, `The code has room for ${list(first.map((node) => node.name))}. The file reaches all ${answer.nodes.length} machines.`),
-    h("p", { class: "buttons" }, button("Save the file", () => save(`${name}.conf`, wgQuick(answer, secret)))),
+    first.length < answer.nodes.length && h("p", { class: "warn" }, `The code has room for ${joinNames(first.map((node) => node.name))}. The file reaches all ${answer.nodes.length} machines.`),
+    buttons(button("Save the file", () => save(`${name}.conf`, wgQuick(answer, secret)))),
     hint("Its private key was generated in this browser and is not stored anywhere. Closing this dialog discards it."));
 }
 

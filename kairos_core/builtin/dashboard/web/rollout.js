@@ -1,44 +1,84 @@
-// Shows the rollout that is running, paused or halted. The route comes from a plugin, so it may not exist.
-import { get } from "./api.js";
-import { $, copyable, fill, h, say } from "./dom.js";
-import { sentence } from "./words.js";
+// Shows the current rollout with its controls, and starts an upgrade. A plugin provides the route, so it may not exist.
+import { perform } from "./actions.js";
+import { getOptional, throttle } from "./api.js";
+import { command, form, hint, open } from "./dialog.js";
+import { $, h, render, setText } from "./dom.js";
+import { joinNames, sentence, shellCommand } from "./format.js";
 
 const INTERVAL = 2000; // ms between two requests
 const SHOWN = 12; // machines that the panel names
-const TONES = { running: "forming", paused: "note", halted: "wrong" };
+const TONES = { running: "forming", paused: "note", halted: "wrong", complete: "well", aborted: "plain" };
 const STEP_TONES = { failed: "wrong", reverting: "wrong", draining: "forming", applying: "forming", done: "well" };
 const URGENCY = ["wrong", "forming", "plain", "well"];
-const COMMANDS = { running: ["pause"], paused: ["resume", "abort"], halted: ["resume", "abort"] };
-let nextAt = 0;
+const EFFECTS = {
+  pause: "The current turn finishes. Then no other machine changes until you resume the rollout.",
+  resume: "The rollout continues with the remaining machines, and retries those that failed.",
+  abort: "The current turn finishes. Then the rollout ends. Machines that are done keep the change.",
+};
+let current = null;
+let dismissed = null; // IDs of the rollouts that had ended when the page was opened, or that the user has dismissed
 
-/** Updates the panel, at most once per INTERVAL. Call it for each event of the overview. */
-export async function refreshRollout() {
-  if (document.hidden || performance.now() < nextAt) return;
-  nextAt = Infinity;
-  const answer = await get("rollouts").catch((error) => ({ rollouts: [], isMissing: error.status === 404 }));
-  if (!answer.isMissing) nextAt = performance.now() + INTERVAL;
-  const open = answer.rollouts.filter((each) => Object.hasOwn(TONES, each.status));
-  show(open.findLast((each) => each.status === "running") ?? open.at(-1));
-}
+const hasEnded = ({ status }) => status === "complete" || status === "aborted";
+
+export const refreshRollout = throttle(INTERVAL, async () => {
+  const answer = await getOptional("rollouts");
+  if (answer === undefined) return;
+  const rollouts = answer?.rollouts ?? [];
+  dismissed ??= new Set(rollouts.filter(hasEnded).map((each) => each.id));
+  $("do-upgrade").hidden = !answer?.machines?.some((machine) => machine.kubernetes);
+  show(rollouts.findLast((each) => each.status === "running") ?? rollouts.findLast((each) => !hasEnded(each)) ?? rollouts.findLast((each) => !dismissed.has(each.id)));
+});
 
 function show(rollout) {
+  current = rollout;
   $("rollout").hidden = !rollout;
   if (!rollout) return;
   const { title, status, message, machines } = rollout, done = machines.filter((each) => each.step === "done").length;
   $("rollout").dataset.tone = TONES[status];
-  say($("rollout-title"), title);
-  say($("rollout-status"), status);
-  say($("rollout-count"), `${done} of ${machines.length} done`);
-  say($("rollout-message"), status === "paused" ? "" : sentence(message, machines));
+  setText($("rollout-title"), title);
+  setText($("rollout-status"), status);
+  setText($("rollout-count"), `${done} of ${machines.length} done`);
+  setText($("rollout-message"), status === "paused" ? "" : sentence(message, machines));
   Object.assign($("rollout-progress"), { max: machines.length || 1, value: done });
-  fill($("rollout-machines"), machines, () => list(machines));
-  fill($("rollout-commands"), status, () => COMMANDS[status].map((verb) => copyable(`kairos rollout ${verb}`)));
+  render($("rollout-machines"), machines, () => listSteps(machines));
+  setText($("do-rollout"), hasEnded(rollout) ? "Dismiss" : status === "running" ? "Pause…" : "Resume…"); // one button, so that it keeps the focus
+  $("do-abort").hidden = hasEnded(rollout);
 }
 
-/** Lists the machines in the order of their turns. Of many, it keeps those that have failed or are changing. */
-function list(machines) {
+/** Lists the machines in the order of their turns. A long list keeps those that have failed or are changing. */
+function listSteps(machines) {
   const toneOf = (machine) => STEP_TONES[machine.step] ?? "plain", rank = (machine) => URGENCY.indexOf(toneOf(machine));
   const shown = new Set(machines.toSorted((a, b) => rank(a) - rank(b)).slice(0, SHOWN)), more = machines.length - shown.size;
   const items = machines.filter((each) => shown.has(each)).map((each) => h("li", { "data-tone": toneOf(each) }, each.name, " ", h("b", null, each.step)));
   return more ? [...items, h("li", { class: "none" }, `and ${more} more`)] : items;
 }
+
+function control(verb) {
+  const { kind, title } = current, label = `${verb[0].toUpperCase()}${verb.slice(1)}`;
+  perform({
+    name: `${verb}-rollout`, values: { kind }, title: `${label} “${title}”`, effect: EFFECTS[verb], label: `${label} the rollout`, isDangerous: verb === "abort",
+    command: shellCommand("kairos", "rollout", verb, kind),
+  });
+}
+
+function dismiss() {
+  dismissed.add(current.id);
+  show(null);
+  $("machines").focus({ preventScroll: true });
+}
+
+export function openUpgrade({ machines }) {
+  const running = [...new Set([...machines.values()].map((each) => each.details?.kubernetes).filter(Boolean))];
+  const input = (properties) => h("input", { autocomplete: "off", autocapitalize: "none", spellcheck: "false", ...properties });
+  const version = input({ required: true, pattern: "v?\\d[\\w.+\\-]*", title: "A version, such as v1.34.1" }), from = input({ pattern: "(https?:/)?/.*", title: "A URL or an absolute path" });
+  open("Upgrade Kubernetes", running.length > 0 && h("p", null, `The cluster runs ${joinNames(running)}.`),
+    form([h("label", null, "New version", version), h("label", null, "Mirror (optional)", from)], "Show the plan", () => perform({
+      name: "upgrade-kubernetes", values: { version: version.value, from: from.value }, title: `Upgrade Kubernetes to ${version.value}`, label: "Start the upgrade",
+      effect: "Kairos takes a backup. Then it upgrades the masters one at a time, and then the workers.",
+      command: shellCommand("kairos", "upgrade", "kubernetes", version.value, from.value && "--from", from.value),
+    })),
+    hint("To upgrade Kairos itself, run this with the archives of a release:"), command("kairos upgrade agent kairos-*-linux-*.tar.gz"));
+}
+
+$("do-rollout").addEventListener("click", () => (hasEnded(current) ? dismiss() : control(current.status === "running" ? "pause" : "resume")));
+$("do-abort").addEventListener("click", () => control("abort"));

@@ -1,61 +1,75 @@
-// Shows the table of machines, unhealthy ones first. A row is rebuilt only when it changes.
-import { $, copyable, fill, h, say } from "./dom.js";
-import { byName, doing, isMaster, shorten, toneOf, wayOf } from "./words.js";
+// Shows the table of machines, unhealthy ones first. A cell is rebuilt only when its data changes.
+import { $, copyable, h, render, setText } from "./dom.js";
+import { byName, bytes, describeState, describeTunnel, isMaster, percent, shorten, toneOf } from "./format.js";
+import { usageOf } from "./usage.js";
 
 const ROWS = 20; // machines that are shown before "Show more"
 const SEARCHABLE = 10; // machines above which there is a search box
 const ORDER = { wrong: 0, note: 1, forming: 2, well: 3, plain: 3 };
-let isWhole = false, redraw = () => {};
+const COLUMNS = [...$("table").tHead.rows[0].cells].map((cell) => cell.className);
+let showsAll = false, redraw = () => {};
 
-export function showMachines(seen, open) {
-  redraw = () => showMachines(seen, open);
+export function showMachines(overview, open) {
+  redraw = () => showMachines(overview, open);
   const words = $("find").value.toLowerCase().split(/\s+/).filter(Boolean);
-  const found = [...seen.machines.values()].filter((machine) => matches(machine, words))
+  const found = [...overview.machines.values()].filter((machine) => matches(machine, words))
     .sort((a, b) => ORDER[toneOf(a)] - ORDER[toneOf(b)] || isMaster(b) - isMaster(a) || byName(a, b));
-  const shown = isWhole ? found : found.slice(0, ROWS);
-  $("find-box").hidden = seen.machines.size <= SEARCHABLE && !words.length;
+  const shown = showsAll ? found : found.slice(0, ROWS);
+  $("find-box").hidden = overview.machines.size <= SEARCHABLE && !words.length;
   $("more").hidden = shown.length === found.length;
   $("table").hidden = !shown.length;
   $("no-rows").hidden = shown.length > 0;
-  say($("more"), `Show ${found.length - shown.length} more`);
-  say($("machines"), words.length ? `${found.length} of ${seen.machines.size} machines` : "Machines");
-  place(shown, (machine) => cells(machine, seen.me, open));
+  setText($("more"), `Show ${found.length - shown.length} more`);
+  setText($("machines"), words.length ? `${found.length} of ${overview.machines.size} machines` : "Machines");
+  placeRows(shown, (row, machine) => renderRow(row, machine, overview.me, open));
 }
 
-function matches({ label, role, address, state, message, peer }, words) {
-  const text = [label, role, address, state, message, peer.slice(-8)].join(" ").toLowerCase();
+/** Returns the peer IDs of the rows, those nearest to the middle of the window first. */
+export function nearestPeers(count) {
+  const rows = [...$("rows").children].map((row) => [Math.abs(row.getBoundingClientRect().top - innerHeight / 2), row.dataset.peer]);
+  return rows.sort(([a], [b]) => a - b).slice(0, count).map(([, peer]) => peer);
+}
+
+function matches({ label, role, address, state, message, peer, version, details }, words) {
+  const text = [label, role, address, state, message, peer.slice(-8), version, details?.kubernetes, details?.os].join(" ").toLowerCase();
   return words.every((word) => text.includes(word));
 }
 
-/** Puts the rows in order. The keyboard's focus stays with its machine. */
-function place(machines, build) {
+/** Puts the rows in order. The keyboard focus stays with its machine. */
+function placeRows(machines, update) {
   const body = $("rows"), old = new Map([...body.children].map((row) => [row.dataset.peer, row]));
   const focused = document.activeElement?.closest("#rows tr");
   machines.forEach((machine, index) => {
-    const row = old.get(machine.peer) ?? h("tr", { "data-peer": machine.peer });
+    const row = old.get(machine.peer)
+      ?? h("tr", { "data-peer": machine.peer }, COLUMNS.map((name, column) => h(column ? "td" : "th", { class: name, scope: !column && "row" })));
     old.delete(machine.peer);
-    fill(row, machine, () => build(machine));
-    row.dataset.tone = toneOf(machine);
+    update(row, machine);
     if (body.children[index] !== row) body.insertBefore(row, body.children[index] ?? null);
   });
   for (const row of old.values()) row.remove();
   if (focused && !focused.contains(document.activeElement)) focused.querySelector("button").focus({ preventScroll: true });
 }
 
-function cells(machine, me, open) {
-  const { peer, label, role, state, address, tunnel } = machine;
-  return [
-    h("th", { scope: "row" }, h("button", { type: "button", class: "link", onclick: () => open(peer) }, shorten(label, 63)), role && h("span", { class: "role" }, role)),
-    h("td", { class: "state" }, h("b", null, state), h("span", null, doing(machine))),
-    // The address is self-reported, so validate it before it can be copied.
-    h("td", { class: "address" }, /^[\da-f.:]+$/.test(address ?? "") ? copyable(address) : "–"),
-    h("td", { class: tunnel?.relay ? "relayed" : "way" }, wayOf(machine, me)),
-  ];
+function renderRow(row, machine, me, open) {
+  const { peer, label, role, state, address, tunnel, version, details } = machine, usage = usageOf(machine) ?? {};
+  const [nameCell, stateCell, addressCell, ...textCells] = row.cells, message = state === "ready" ? "" : describeState(machine);
+  const format = (value, formatter) => (Number.isFinite(value) ? formatter(value) : "–");
+  row.dataset.tone = toneOf(machine);
+  render(nameCell, [label, role], () => [h("button", { type: "button", class: "link", onclick: () => open(peer) }, shorten(label, 63)), role && h("span", { class: "role" }, role)]);
+  render(stateCell, [state, message], () => [h("b", null, state), message && h("span", null, message)]);
+  // The address is self-reported, so validate it before it can be copied.
+  render(addressCell, address, () => [/^[\da-f.:]+$/.test(address ?? "") ? copyable(address) : "–"]);
+  [
+    shorten(version || "–", 20), shorten(details?.kubernetes || "–", 20), format(usage.cpu, percent),
+    format((usage.memory_used ?? NaN) / usage.memory_total, percent), format((usage.receive_rate ?? NaN) + usage.send_rate, (rate) => `${bytes(rate)}/s`),
+    shorten(describeTunnel(machine, me), 28),
+  ].forEach((text, index) => setText(textCells[index], text));
+  row.lastElementChild.classList.toggle("relayed", Boolean(tunnel?.relay));
 }
 
 $("find").addEventListener("input", () => redraw());
 $("more").addEventListener("click", () => {
-  isWhole = true;
+  showsAll = true;
   redraw();
   $("rows").children[ROWS].querySelector("button").focus();
 });

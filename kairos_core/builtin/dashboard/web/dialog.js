@@ -1,23 +1,34 @@
 // Provides the one dialog in which every action happens, and asks for the API token.
 import { get, hasToken, setToken } from "./api.js";
 import { $, copyable, h } from "./dom.js";
-import { sentence } from "./words.js";
+import { sentence } from "./format.js";
 
-const sheet = $("sheet");
-sheet.addEventListener("mousedown", (event) => { if (event.target === sheet) close(); });
-sheet.addEventListener("close", () => { if (!sheet.open) sheet.replaceChildren(); }); // secrets do not stay in the page
+const dialog = $("dialog");
+let lifetime = new AbortController();
+dialog.addEventListener("mousedown", (event) => { if (event.target === dialog) close(); });
+dialog.addEventListener("close", () => {
+  if (dialog.open) return;
+  lifetime.abort();
+  dialog.replaceChildren(); // secrets do not stay in the page
+});
 
-export const close = () => sheet.close();
+export const close = () => dialog.close();
 export const button = (label, onclick, kind) => h("button", { type: "button", class: kind, onclick }, label);
 export const command = (text) => h("p", { class: "command" }, copyable(text));
 export const hint = (...content) => h("p", { class: "hint" }, ...content);
+export const buttons = (...content) => h("p", { class: "buttons" }, ...content);
+export const select = (labels, value) => h("select", null, Object.entries(labels).map(([each, label]) => h("option", { value: each, selected: each === value }, label)));
 
+/** Opens the dialog, or replaces its content. Returns a signal that aborts when this content is closed or replaced. */
 export function open(title, ...content) {
+  lifetime.abort();
+  lifetime = new AbortController();
   const cross = h("button", { type: "button", class: "close", "aria-label": "Close", onclick: close }, "×");
-  const heading = h("h2", { id: "sheet-title", tabindex: -1 }, title);
-  sheet.replaceChildren(h("div", { class: "inside" }, h("div", { class: "top" }, heading, cross), ...content));
-  if (!sheet.open) sheet.showModal();
-  (sheet.querySelector("input") ?? heading).focus();
+  const heading = h("h2", { id: "dialog-title", tabindex: -1 }, title);
+  dialog.replaceChildren(h("div", { class: "inside" }, h("div", { class: "top" }, heading, cross), ...content));
+  if (!dialog.open) dialog.showModal();
+  (dialog.querySelector("input, select") ?? heading).focus();
+  return lifetime.signal;
 }
 
 /** Builds a form that cannot be sent again while `submit` runs. */
@@ -42,21 +53,21 @@ export async function attempt(act) {
   }
 }
 
-export function askToken(refusal, then, warning) {
+export function askToken(error, then, warning) {
   const input = h("input", { type: "password", required: true, pattern: "\\s*[\\w\\-]+\\s*", autocomplete: "off", "aria-label": "API token" });
   open("This needs the API token",
     warning && h("p", { class: "warn", role: "alert" }, warning),
     h("p", null, "To get the token, run this on the machine that serves this page:"),
-    command(refusal.command),
+    command(error.command),
     form(input, "Continue", () => { setToken(input.value); return then(); }));
 }
 
 /** Asks before an action that cannot be undone. */
 export function confirm(title, consequence, label, act) {
-  open(title, h("p", null, consequence), h("p", { class: "buttons" }, button("Cancel", close), button(label, () => attempt(act), "danger")));
+  open(title, h("p", null, consequence), buttons(button("Cancel", close), button(label, () => attempt(act), "danger")));
 }
 
-/** Resolves to true if the network accepts only signed orders. The dashboard cannot sign, so it then shows commands. */
+/** Resolves to true if the network accepts only orders that are signed with the operator key. */
 export const needsSignature = () => get("orders").then(({ operator }) => Boolean(operator), () => false);
 export const SIGNED = "This network accepts only signed orders. Run this on the machine with the operator key:";
 

@@ -1,0 +1,43 @@
+// Shows the cluster's backups, and takes a new one. A plugin provides the route, so it may not exist.
+import { perform } from "./actions.js";
+import { getOptional, throttle } from "./api.js";
+import { $, h, render, setText } from "./dom.js";
+import { bytes, clock, joinNames } from "./format.js";
+
+export const BACKUP_FACT = "Backup";
+const INTERVAL = 60_000; // ms between two requests; the agent asks other machines for the list
+const SHOWN = 3; // backups that are shown before "Show more"
+let backups = [], showsAll = false, lastSummary;
+
+const refresh = throttle(INTERVAL, async () => {
+  backups = (await getOptional("backups"))?.backups ?? backups;
+  showList();
+});
+
+/** Shows the agent's summary of the backups. Fetches the list if it is old, or if the summary reports other copies. */
+export function showBackups({ job_facts }) {
+  const summary = job_facts.find(([label]) => label === BACKUP_FACT)?.[1];
+  $("backup-box").hidden = !summary;
+  if (!summary) return;
+  setText($("backup-summary"), `Latest: ${summary}.`);
+  const withoutAge = summary.replace(/^\d[^,]*/, "");
+  refresh(withoutAge !== lastSummary);
+  lastSummary = withoutAge;
+}
+
+function showList() {
+  const shown = showsAll ? backups : backups.slice(0, SHOWN);
+  render($("backups"), shown, () => shown.map(({ id, time, size, copies }) => h("li", { "data-id": id },
+    h("time", null, clock(time)), h("span", null, `${bytes(size)}, on ${joinNames(copies.map((copy) => copy.name)) || "no machine that is online"}`))));
+  $("more-backups").hidden = backups.length <= SHOWN;
+  setText($("more-backups"), showsAll ? "Show fewer backups" : `Show all ${backups.length} backups`);
+}
+
+$("more-backups").addEventListener("click", () => {
+  showsAll = !showsAll;
+  showList();
+});
+$("do-backup").addEventListener("click", () => perform({
+  name: "backup", title: "Back up the cluster", label: "Take the backup", command: "kairos backup create", onSuccess: () => refresh(true),
+  effect: "A master takes an encrypted snapshot of the datastore, while Kubernetes keeps running. Volumes are not included.",
+}));
