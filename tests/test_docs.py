@@ -265,7 +265,7 @@ def _documented_keys() -> set[str]:
     old |= {".".join((*path, "enabled")) for path in words.ENABLE} | {
         ".".join((*path, "enable")) for path in words.ENABLED
     }
-    of_examples = {"p2p.file_discovery"}
+    of_examples = {"p2p.directory_discovery"}
     return paths | environment | old | of_examples
 
 

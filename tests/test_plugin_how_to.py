@@ -25,8 +25,7 @@ def test_the_discovery_example_passes_the_generated_test_when_pasted_into_the_sc
     words = shlex.split(re.findall(r"^kairos (plugins new .*)", PAGE, re.MULTILINE)[0])
     assert CliRunner().invoke(kairos, words).exit_code == 0
     project = tmp_path / words[-1]
-    source = project / re.findall(r"Replace `(.*?)`", PAGE)[0]
-    assert source.exists()
+    [source] = project.glob("*/__init__.py")
     source.write_text(DISCOVERY)
     argv = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--rootdir", ".", "-c", "pyproject.toml"]
     environment = {"PYTHONPATH": ".", "TMPDIR": str(tmp_path)}

@@ -104,7 +104,7 @@ def _wait(client: ApiClient, removal: Removal, progress: Progress) -> Removal:
             )
         progress.report(f"{_label(removal)}: {latest['message']}")
         progress.pause()
-    return {"state": "removed", "message": ""}
+    return {key: latest[key] for key in ("state", "message", "stays_in_network")}
 
 
 def _outcome(removal: Removal) -> str:

@@ -21,6 +21,16 @@ from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 logger = logging.getLogger(__name__)
 
 
+LEAVE_REQUEST = leave_requests.LEAVE_REQUEST  # released name
+
+
+def check_leave_request(view: View, decision: Decision | None, peer: PeerId) -> None:
+    """Run `check_removal` for a listed machine, assuming that the datastore is etcd. Raises ControlError."""
+    if peer not in view.nodes:
+        raise ControlError(f"{peer.short} is not a machine of this cluster. See: kairos status")
+    check_removal(view, decision, view.nodes[peer], has_etcd=True)
+
+
 def check_removal(view: View, decision: Decision | None, machine: NodeEntry, *, has_etcd: bool) -> None:
     """Raise ControlError if a machine cannot be removed now, or if the cluster would not survive its removal."""
     name = machine.name or machine.peer.short
@@ -81,6 +91,8 @@ def describe_removal(view: View, decision: Decision | None, machine: NodeEntry, 
         except ControlError as error:
             refusal = str(error)
     pending = _pending_step(view, decision, machine) if is_requested else ""
+    # Older versions ignore a signed request to leave the network, and most of them obey an unsigned one.
+    is_old = peer in view.nodes and peer in view.alive and leave_requests.FEATURE not in machine.reads
     return {
         "peer": str(peer),
         "name": machine.name,
@@ -89,7 +101,7 @@ def describe_removal(view: View, decision: Decision | None, machine: NodeEntry, 
         "alive": peer in view.alive,
         "is_master": is_master,
         "is_etcd_member": is_master and has_etcd,
-        "stays_in_network": peer in view.alive and leave_requests.FEATURE not in machine.reads,
+        "stays_in_network": is_old and (view.mandate is not None or (is_requested and not pending)),
         "refusal": refusal,
         "state": "present" if not is_requested else "removing" if pending else "removed",
         "message": pending,

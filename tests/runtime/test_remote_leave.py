@@ -97,7 +97,8 @@ def test_a_removal_request_from_a_worker_neither_hides_nor_deletes_a_machine() -
 
 def test_the_removal_of_a_machine_with_an_older_kairos_ends_when_it_has_left_kubernetes() -> None:
     view = with_request(view_of(FIRST, old=(WORKER,)), WORKER)
-    assert describe(view, HA, WORKER)["state"] == "removing"
+    removal = describe(view, HA, WORKER)
+    assert (removal["state"], removal["stays_in_network"]) == ("removing", False)
     removal = describe(replace(view, reports={WORKER: Report(role="none", phase="ready")}), HA, WORKER)
     assert (removal["state"], removal["stays_in_network"]) == ("removed", True)
 

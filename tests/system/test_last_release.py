@@ -104,3 +104,26 @@ async def test_a_node_keeps_all_its_state_after_an_upgrade_from_the_last_release
     await new[1].start()
     await until_ready(new)
     await ping_all(new)
+
+
+@pytest.mark.thorough
+async def test_ping_and_node_remove_work_in_a_cluster_with_a_worker_of_the_last_release(
+    lab: Lab, released_kairos: Path
+) -> None:
+    install_engine(lab)
+    network, programs = Network.new(3, operator=True), ("kairos", str(released_kairos), "kairos")
+    master, old, lost = agents = [Agent(await lab.add(f"node-{n}"), program) for n, program in enumerate(programs)]
+    master.machine.path(KEY_FILE).write_text(network.operator_key)
+    for agent in agents:
+        agent.configure(network.cloud_config(role="master" if agent is master else "worker"))
+        await agent.start()
+    await until_ready(agents)
+    assert "direct via" in await kairos(master, "kairos", "ping", old.name, "-c", "2")
+
+    await lost.machine.power_off()
+    await kairos(master, "kairos", "node", "remove", lost.name, "--yes")
+    await until_ready([master, old])
+    assert f"run on {old.name}: kairos leave" in await kairos(master, "kairos", "node", "remove", old.name, "--yes")
+    assert (await kairos(master, "k3s", "kubectl", "get", "nodes", "-o", "name")).split() == [f"node/{master.name}"]
+    await kairos(old, released_kairos, "leave")
+    await until([master], lambda seen: len(seen[0]["machines"]) == 1, 60, "only the master is listed")
