@@ -68,7 +68,10 @@ class Options:
 
 @dataclass(frozen=True, slots=True)
 class Noted:
-    """The flood benchmark's results. `oldest` is the highest age at which a VPN session was renewed, or None."""
+    """The results of the flood benchmark.
+
+    `oldest` is the highest age that a VPN session reached before its renewal, or None if none was renewed.
+    """
 
     rounds: list[figures.Round]
     rates: list[float]
@@ -103,7 +106,10 @@ class Watch:
         self.oldest: float | None = None
 
     async def look(self, before: float, began: float) -> None:
-        """Record whether the VPN session was renewed since the time `began`, when its age was `before`."""
+        """If the VPN session was renewed since the time `began`, record how old the session was at its renewal.
+
+        `before` is the session's age at `began`.
+        """
         age, seconds = await self._siege.age(), time.monotonic() - began
         if age < seconds:
             self.oldest = max(self.oldest or 0.0, before + seconds - age)
@@ -156,7 +162,10 @@ def report(noted: Noted, plan: Options) -> dict[str, Any]:
 
 
 def renewal(oldest: float | None, *, is_awaited: bool) -> dict[str, object]:
-    """Check that the VPN session was renewed in time. A missing renewal fails only if the run waited for one."""
+    """Return a verdict on whether the VPN session was renewed in time.
+
+    If no session was renewed, the check fails only if the benchmark waited for a renewal.
+    """
     limit = REKEY + LATE
     shown = "not renewed" if oldest is None else f"after {oldest:.0f} s"
     met = None if oldest is None and not is_awaited else oldest is not None and oldest <= limit
@@ -164,7 +173,10 @@ def renewal(oldest: float | None, *, is_awaited: bool) -> dict[str, object]:
 
 
 def table(document: dict[str, Any]) -> str:
-    """Format a table of throughput and data plane CPU use. Brackets show the flood's ratio to each row."""
+    """Format a table of throughput and data plane CPU use, with one row for each flood condition.
+
+    The number in brackets is the throughput under the flood divided by that row's throughput.
+    """
     lines = ["| | TCP towards the target, Gbit/s | TCP from it, Gbit/s | data plane, cores |", "|---|---|---|---|"]
     for condition in CONDITIONS:
         ratio = document["ratio"].get(condition, {})

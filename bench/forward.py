@@ -39,7 +39,10 @@ async def prepare(lab: Lab) -> tuple[Machine, str]:
 
 
 async def compare(rounds: int, seconds: int) -> float:
-    """Print each round and the median throughput ratio of each direction. Return the lower of the two medians."""
+    """Measure and print the throughput of `kairos forward` relative to the VPN, in both directions.
+
+    Returns the median ratio of the worse direction.
+    """
     ratios: dict[str, list[float]] = {direction: [] for direction in DIRECTIONS}
     async with Lab() as lab:
         client, address = await prepare(lab)

@@ -73,7 +73,10 @@ async def streams(addresses: Mapping[Machine, str], seconds: float) -> dict[str,
 
 
 def memory_figures(few: Sequence[Memory], many: Sequence[Memory], end: Sequence[Memory], peers: int) -> dict[str, Any]:
-    """Return the median memory in MB, and the growth in kB per added peer. `few` and `many` are the two readings."""
+    """Return the median memory use in MB, and its growth in kB per added peer.
+
+    `few` was measured before the peers were added, and `many` afterwards.
+    """
     told: dict[str, Any] = {}
     for part in ("agent", "data_plane"):
         told[f"{part}_mb"] = _mb(many, part)

@@ -90,7 +90,10 @@ def number(value: int) -> bytes:
 
 
 async def enter(port: int, key: Ed25519PrivateKey, place: int, door: asyncio.Semaphore) -> Ends:
-    """Connect a client to its network on the relay, slowly, since a relay limits pending handshakes per host."""
+    """Connect a client to its network on the relay.
+
+    Only a few clients connect at a time, because a relay limits the pending handshakes per host.
+    """
     async with door:
         return await connect(port, key, Hello(Purpose.MEMBER, key.public_key().public_bytes_raw(), number(place)))
 

@@ -75,7 +75,10 @@ async def power_cut(lab: Lab) -> float:
 
 
 async def retransmits(lab: Lab) -> float:
-    """Return TCP retransmits per lost datagram. If the VPN does not resend it, a whole GSO packet is lost: about 5."""
+    """Return how many segments TCP retransmits for each VPN datagram that is lost.
+
+    If the VPN does not resend the datagram, a whole GSO packet is lost, and the result is about 5.
+    """
     need(iperf3="iperf3", ethtool="ethtool")
     vpn, bed = Ours(), await testbed.lay(lab, "wire", lossy=True)
     await vpn.start(bed)

@@ -52,7 +52,7 @@ HEADINGS = ("LAN/WAN", "TCP", "ROLLOUT", "OF IT UPLOAD", "RATIO", "HIGHEST", "CO
 
 
 class Fetch(Action):
-    """Fetches the order's file as an upgrade does, and changes nothing."""
+    """A rollout action that only downloads the rollout's file, in the same way as an upgrade."""
 
     def __init__(self, fleet: Fleet) -> None:
         self._fleet = fleet
@@ -62,7 +62,7 @@ class Fetch(Action):
         return Need.NOTHING
 
     async def apply(self, order: Order) -> None:
-        raise AssertionError("no machine needs a turn")
+        raise AssertionError("apply() was called, but this rollout must only download a file")
 
     revert = apply
 
@@ -112,7 +112,7 @@ class Sites:
                 )
 
     async def crossed(self) -> float:
-        """Return all bytes that have crossed between the sites, in copies of the file."""
+        """Return the total traffic between the two sites, as a multiple of the file size."""
         [link] = json.loads((await self.router.run("ip", "-json", "-statistics", "link", "show", "eth0")).stdout)
         return float(link["stats64"]["rx"]["bytes"] + link["stats64"]["tx"]["bytes"]) / SIZE
 
@@ -126,7 +126,7 @@ class Sites:
         return float(sent.stdout)
 
     def roll_out(self, blob: Blob) -> tuple[float, float]:
-        """Return the seconds until all nodes have the file, and the part of them that the upload took."""
+        """Send the file with a rollout. Return the total seconds, and the seconds that the upload took."""
         api, times = ApiClient(f"unix://{self.laptop.path(SOCKET)}"), []
 
         def upload() -> PeerId:
@@ -154,7 +154,7 @@ class Sites:
 
 
 async def start(lab: Lab) -> Sites:
-    """Start the machines and their agents, and wait until all of them follow rollouts."""
+    """Start the machines and their agents, and wait until all agents are ready to take part in a rollout."""
     install_engine(lab)
     laptop, office = await lab.add("laptop"), [await lab.add(f"office-{n}") for n in range(PER_SITE)]
     shop = [await add_site(lab, "shop")]

@@ -52,7 +52,10 @@ def _hide_namespaces() -> None:
 
 
 def _run(command: list[str]) -> int:
-    """Run the command, and reap orphans meanwhile, because tests check that processes are gone."""
+    """Run the command and return its exit code.
+
+    Orphaned processes are reaped meanwhile, because tests check that processes are gone.
+    """
     program = subprocess.Popen(command)
     # A terminal sends Ctrl-C to the command too. SIG_IGN is not used, because the command would inherit it.
     signal.signal(signal.SIGINT, lambda *_: _interrupt_workers(program.pid))
@@ -114,7 +117,7 @@ def _parent(process: Path) -> int:
 
 
 def _test_of(pid: int) -> str:
-    """Return the test that started a process: pytest names it in an environment variable, which children inherit."""
+    """Return the name of the test that started a process, from the process's PYTEST_CURRENT_TEST variable."""
     named = [word for word in _read(pid, "environ") if word.startswith("PYTEST_CURRENT_TEST=")]
     return named[0].partition("=")[2] if named else "an unknown test"
 

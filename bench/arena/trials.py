@@ -96,7 +96,7 @@ async def join(agents: Sequence[Agent], joined: int = 1) -> float:
 
 
 async def _when_all(agents: Sequence[Agent], is_so: Callable[[State], bool]) -> float:
-    """Poll each agent until it has met the condition once, and return the time when the last agent met it."""
+    """Poll the agents until each has met the condition at least once. Return the time when the last one did."""
 
     async def watch(agent: Agent) -> float:
         await asyncio.sleep(random.uniform(0, LOOK))  # spread the polls

@@ -31,7 +31,10 @@ def rollup_bytes(processes: Iterable[Path], field: str) -> int:
 
 
 def distinct_bytes(processes: list[Path]) -> int:
-    """Return the memory (PSS) that the processes would use together if no other process mapped their files."""
+    """Return the total memory of these processes, counting each page of a mapped file exactly once.
+
+    This equals their PSS if no other process maps the same files.
+    """
     pages = {page for process in processes for page in _file_pages(process)}
     return rollup_bytes(processes, "Pss_Anon") + PAGE * len(pages)
 

@@ -22,8 +22,11 @@ SPARE = 1.25
 
 @dataclass(frozen=True, slots=True)
 class Noted:
-    """A soak test's raw data. `rss` is each process's memory in bytes after warm-up. Traffic gaps are pairs of Unix
-    time and duration in seconds. `answers` is the number of VPN handshake responses on the link."""
+    """The raw measurements of a soak test.
+
+    `rss` is each process's memory in bytes after warm-up. Traffic gaps are pairs of Unix time and duration in seconds.
+    `answers` is the number of VPN handshake responses on the link.
+    """
 
     rss: Mapping[str, Sequence[int]]
     udp: Sequence[tuple[float, float]]

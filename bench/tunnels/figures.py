@@ -56,7 +56,7 @@ BOUNDS_AT_LOSS: Mapping[float, Sequence[Bound]] = {1.0: ((Goal(BARE, "tcp1", 1.2
 
 
 def bounds_of(profile: str, loss: float) -> Sequence[Bound]:
-    """Return the performance targets for this kind of run. Loss rates that are not listed have no targets."""
+    """Return the performance targets for a link profile and loss rate. Some loss rates have no targets."""
     return BOUNDS_AT_LOSS.get(loss, ()) if loss else BOUNDS[profile]
 
 
@@ -69,7 +69,10 @@ def values(rounds: Sequence[Round]) -> dict[str, Figures]:
 
 
 def ratios(rounds: Sequence[Round], subject: str = OURS) -> dict[str, Figures]:
-    """Return the median per-round ratio of Kairos to each other VPN. Round-trip times include the link's own."""
+    """Return Kairos's result divided by each other VPN's result, as the median over all rounds.
+
+    The latency of the link is not subtracted from round-trip times.
+    """
     ours = [each[subject] for each in rounds]
     return {
         peer: {test: round(median(_ratio(a[test], b[peer][test]) for a, b in zip(ours, rounds, strict=True)), 4)

@@ -96,7 +96,10 @@ def offer(address: str, seconds: float) -> None:
 
 
 def fork_asker(address: str, seconds: float, tell: int) -> int:
-    """Connect, then fork a process that sends requests continuously and reports the reply count. Return its PID."""
+    """Fork a client process that keeps sending requests, and return its PID.
+
+    The connection is opened before the fork. At the end, the client reports how many replies it got.
+    """
     connection = connect(address)
     pid = os.fork()
     if not pid:

@@ -17,8 +17,11 @@ _PORT = 4242
 
 
 class Nebula(Tunnel):
-    """The nebula VPN with its default cipher (AES-256-GCM) and its example's 10 MiB socket buffers. The MTU is 1440
-    (default: 1300): a 1500-byte link minus the IP (20), UDP (8) and nebula (16) headers and the tag (16)."""
+    """The nebula VPN, with its default cipher (AES-256-GCM).
+
+    The socket buffers have 10 MiB, as in nebula's example configuration. The MTU is 1440 (default: 1300): a 1500-byte
+    link minus the IP (20), UDP (8) and nebula (16) headers and the tag (16).
+    """
 
     name, interface = "nebula", "veth-nebula"
 

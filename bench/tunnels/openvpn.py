@@ -38,7 +38,10 @@ verb 1
 
 
 class Openvpn(Tunnel):
-    """Userspace OpenVPN with AES-256-GCM over UDP and no compression. Buffers and `fast-io` follow its manual."""
+    """Userspace OpenVPN with AES-256-GCM over UDP and no compression.
+
+    The buffer sizes and `fast-io` are set as the OpenVPN manual describes.
+    """
 
     name, interface = "openvpn", "veth-openvpn"
 

@@ -32,7 +32,10 @@ class Silences:
         self._last = time.monotonic()
 
     def end(self) -> None:
-        """Record that traffic arrived or that the measurement ended, which ends the current gap."""
+        """End the current gap in the traffic, and record the gap if it was long.
+
+        Call this method when traffic arrives, and when the measurement ends.
+        """
         now = time.monotonic()
         if now - self._last > NOTED:
             self.found.append((round(time.time() - (now - self._last), 3), round(now - self._last, 3)))

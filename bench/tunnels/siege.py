@@ -46,8 +46,10 @@ class Flood:
 
 @dataclass(slots=True)
 class Siege:
-    """The flood benchmark's machines: two agents, and an attacker that floods the second agent. `rates` lists the flood
-    rates that were reached, and `frames` counts the sent frames for each test condition."""
+    """The machines of the flood benchmark: two agents, and an attacker that floods the second agent.
+
+    `rates` lists the flood rates that were reached. `frames` counts the sent frames for each test condition.
+    """
 
     bed: Testbed
     ours: Ours
@@ -57,7 +59,7 @@ class Siege:
     frames: Counter[str] = field(default_factory=Counter)
 
     async def measure(self, test: str, seconds: float) -> trials.Sample:
-        """Run a test. The CPU time is that of the target's data plane. Raises LabError."""
+        """Run one test, and measure the CPU time of the flooded agent's data plane. Raises LabError."""
         plane = await data_plane(self.ours.daemons[1])
         before = cpu_seconds(plane)
         sample = await trials.measure(test, self.bed, self.ours, (), seconds)
@@ -65,7 +67,11 @@ class Siege:
 
     @asynccontextmanager
     async def attack(self, condition: str) -> AsyncIterator[None]:
-        """Send traffic during the block: `flood` to the VPN port, `control` to an unread port, `quiet` nowhere."""
+        """Run the attacker for the duration of the context.
+
+        With the condition `flood`, it sends to the VPN port. With `control`, it sends to a port that is never read.
+        With `quiet`, it sends nothing.
+        """
         if condition == "quiet":
             yield
             return

@@ -39,7 +39,7 @@ def initiation(key: bytes, number: int) -> bytes:
 
 
 def frame(payload: bytes, number: int, mac: bytes, target: tuple[str, int]) -> bytes:
-    """Wrap a datagram in an Ethernet frame. A number selects the frame's source address (RFC 791, RFC 768)."""
+    """Wrap a UDP payload in an Ethernet frame (RFC 791, RFC 768). `number` selects the source address and port."""
     udp = struct.pack("!4H", FIRST_PORT + number, target[1], 8 + len(payload), 0)  # 0: without a checksum
     start = struct.pack("!BBHHHBB", 0x45, 0, 28 + len(payload), 0, 0, 64, socket.IPPROTO_UDP)
     addresses = struct.pack("!I", SOURCE + number) + socket.inet_aton(target[0])

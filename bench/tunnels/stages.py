@@ -15,8 +15,11 @@ STAGES = {
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """The cost of one packet-processing stage per unit of traffic: the microseconds in its calls, the microseconds in
-    the interpreter until the next call, and the number of calls."""
+    """The cost of one packet-processing stage, per unit of traffic.
+
+    `inside` is the microseconds spent in the stage's calls. `python` is the microseconds in the interpreter until the
+    next call. `calls` is the number of calls.
+    """
 
     inside: float
     python: float
@@ -24,7 +27,10 @@ class Stage:
 
 
 def between(before: Mapping[str, Any], after: Mapping[str, Any], units: float) -> dict[str, Stage]:
-    """Return each stage's cost per unit of traffic between two profiler readings, minus the profiler's overhead."""
+    """Compute the cost of each packet-processing stage from two profiler readings.
+
+    The cost is per unit of traffic, and excludes the profiler's overhead.
+    """
     inside_cost, after_cost = after["own_cost"]
     found = {}
     for name in STAGES:
@@ -47,7 +53,10 @@ def share_idle(before: Mapping[str, Any], after: Mapping[str, Any]) -> float:
 
 
 def table(sides: Mapping[str, Mapping[str, Stage]], unit: str) -> str:
-    """Format a table of microseconds per unit. Each cell has call time + interpreter time, and the call count."""
+    """Format a table of the microseconds that each packet-processing stage takes per unit of traffic.
+
+    Each cell shows the time in calls + the time in the interpreter, and the number of calls.
+    """
     lines = [f"| us for each {unit} | " + " | ".join(sides) + " |", "|---" * (len(sides) + 1) + "|"]
     for name, title in STAGES.items():
         lines.append(f"| {title} | " + " | ".join(_cell(side[name]) for side in sides.values()) + " |")

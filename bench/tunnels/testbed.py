@@ -78,7 +78,7 @@ async def lay(lab: Lab, profile: str, *, lossy: bool, congestion: str = "", wind
 
 
 async def lose(bed: Testbed, percent: float) -> None:
-    """Drop this percentage of the frames between the machines, except those that match `_NEIGHBOURS`. 0 drops none.
+    """Drop this percentage of the frames between the machines, except ARP and neighbour discovery. 0 drops none.
 
     Handshake responses (WireGuard's type 2) are counted before the drop; see `answers`. Raises LabError if the testbed
     was created without `lossy`.
@@ -109,7 +109,7 @@ async def lose(bed: Testbed, percent: float) -> None:
 
 
 async def answers(bed: Testbed) -> int:
-    """Return the number of VPN handshake responses since `lose` last set the packet loss."""
+    """Return the number of VPN handshake responses since the packet loss was last set."""
     shown = json.loads(await must_run(_in_hub(bed, "nft", "-j", "list", "counters", "table", "netdev", "testbed")))
     return next(int(each["counter"]["packets"]) for each in shown["nftables"] if "counter" in each)
 

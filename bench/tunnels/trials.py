@@ -42,7 +42,7 @@ _MIXTURE = str(Path(__file__).with_name("mixture.py"))
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """The result of one test of one VPN: its value, the seconds of load, and the CPU seconds of all daemons."""
+    """The result of one test of one VPN: the measured value, the duration, and the VPN daemons' CPU seconds."""
 
     value: float
     seconds: float

@@ -26,7 +26,10 @@ def archive(architecture: str) -> Path:
 
 
 def kairos_files() -> Path:
-    """Return a directory with the files that are the same on every architecture: `root/kairos` and `kairos.tar.gz`."""
+    """Build the part of the release that is the same on every architecture, and return its directory.
+
+    The directory contains `root/kairos` and `kairos.tar.gz`.
+    """
     patterns = ("pyproject.toml", "README.md", "LICENSE", "kairos_*/**/*")
     found = [path for project in projects() for pattern in patterns for path in project.glob(pattern)]
     found += [ROOT / "hatch_build.py", ROOT / "constraints.txt", *Path(__file__).parent.rglob("*")]

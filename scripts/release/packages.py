@@ -1,4 +1,6 @@
-"""Wraps the archive in a .deb and an .rpm. Both own only /opt/kairos/BUILD; `kairos self activate` makes the links.
+"""Builds a .deb and an .rpm package from the release archive.
+
+Both packages install only /opt/kairos/BUILD; `kairos self activate` creates the links.
 
 Neither writes /usr/bin/kairos, which on an image of the Kairos project is the operating system's own program.
 """

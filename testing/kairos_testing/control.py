@@ -145,7 +145,10 @@ class FakeControl(Control):
         return self.states[name]
 
     async def order(self, network: str, order: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Record a network plugin request in `orders`, and return the preset `answer`. Raises `refusal` if set."""
+        """Record a request to a network plugin, and return the attribute `answer`.
+
+        The request is appended to `orders`. If `refusal` is set, that error is raised instead.
+        """
         self._check()
         self.orders.append((network, dict(order)))
         return self.answer
@@ -165,11 +168,11 @@ class FakeControl(Control):
         return self.carried
 
     def traffic_by_peer(self) -> Mapping[PeerId, Traffic] | None:
-        """Return the traffic by peer. This fake reports the attribute `carried` for the second machine."""
+        """Return fake traffic counters by peer: only the second machine has traffic, from the attribute `carried`."""
         return {self.node.machines[1].peer: self.carried} if self.carried else None
 
     def traffic_by_lane(self) -> Mapping[str, Traffic] | None:
-        """Return the traffic by type. This fake reports the attribute `carried` as datagram traffic."""
+        """Return fake traffic counters by type: only datagrams have traffic, from the attribute `carried`."""
         return {"datagrams": self.carried} if self.carried else None
 
     def _check(self) -> None:

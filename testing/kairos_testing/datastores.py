@@ -28,7 +28,9 @@ def datastore_of(engine: Engine) -> Datastore:
 
 
 async def check_datastore(engine: Engine, plan: NodePlan, directory: Path, patience: float = 60.0) -> NodePlan:
-    """Test an engine's snapshots, refusals and restore on a ready master. Return the engine plan after the restore.
+    """Check that an engine can take and restore a snapshot, and that it rejects unsuitable snapshots.
+
+    The engine must be a ready master. Returns the engine's configuration (`NodePlan`) after the restore.
 
     `directory` is for the snapshots. The master is ready again afterwards; each start may take `patience` seconds.
     """

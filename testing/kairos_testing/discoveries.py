@@ -69,7 +69,9 @@ class FakeDiscoveryHost(DiscoveryHost):
         accept: Iterable[int] | None = None,
         wire: Wire | None = None,
     ) -> None:
-        """Set up the fake node in the key rotation period `epoch`. `accept` lists accepted periods (default: ± 1).
+        """Create a fake node whose keys belong to the given epoch.
+
+        `accept` lists the epochs that the node accepts; the default is the previous, current and next one.
 
         With a `wire`, the host provides a shared socket at `HOST` and its port.
         """

@@ -59,7 +59,10 @@ async def check_engine_on_machine(  # noqa: PLR0913 - the options are keyword-on
 
 @dataclass(frozen=True, slots=True)
 class Conformance:
-    """Conformance checks for an engine on the first master. `make` creates a new engine, as an agent restart does."""
+    """The conformance checks for an engine that runs on the first master.
+
+    `make` creates a new engine object, which simulates a restart of the agent.
+    """
 
     make: Callable[[], Engine]
     plan: NodePlan

@@ -106,7 +106,10 @@ async def _check_restarted_agent(engine: Engine, plan: NodePlan, first: EngineSt
 
 
 async def _check_service(engine: Engine, plan: NodePlan, first: EngineStatus) -> None:
-    """Check that a new engine object can control the service without applying a configuration, as CLI commands do."""
+    """Check that a new engine object can control a Kubernetes service that is already running.
+
+    The object has applied no configuration, as in a CLI command.
+    """
     service = await engine.service()
     if service is None:
         return
@@ -217,7 +220,7 @@ class FakeEngine(Engine):
         plan.check()
         if plan.join is None and (plan.role is Role.WORKER or (plan.role is Role.HA and not plan.datastore)):
             raise EngineError(
-                f"a node with the role {plan.role} needs a server to join; the plan has none. Wait for a master."
+                f"a node with the role {plan.role} needs a server to join, but none was given. Wait for a master."
             )
         if plan != self._plan:
             self._plan, self._asked = plan, 0

@@ -1,4 +1,7 @@
-"""For authors of engines: checks that a master drains and removes nodes. They use `kairos_testing.machines`."""
+"""For authors of engines: checks that a master can drain and remove nodes.
+
+The checks run on the test machines of `kairos_testing.machines`.
+"""
 
 from __future__ import annotations
 

@@ -14,7 +14,10 @@ KEY_FILE = "/etc/kairos/operator.key"
 
 
 class LabFleet:
-    """A test cluster whose only master is `nodes[0]`. If `program` is given, the agents run it as a service."""
+    """A test cluster with one master (`nodes[0]`) and an administrator's laptop.
+
+    If `program` is given, the agents run that program as a service.
+    """
 
     def __init__(self, lab: Lab, laptop: Agent, network: Network) -> None:
         self.lab, self.laptop, self.network = lab, laptop, network
@@ -38,7 +41,7 @@ class LabFleet:
         return agent
 
     async def wait_until_ready(self, timeout: float = 300) -> list[Status]:
-        """Wait until Kubernetes is ready everywhere, and the laptop knows all inventories. Raises LabError."""
+        """Wait until Kubernetes is ready on all nodes, and the laptop has each node's inventory. Raises LabError."""
         seen = await until(self.nodes, lambda seen: all(s["me"]["engine"] == "ready" for s in seen), timeout, "ready")
         script = "from kairos_core import ApiClient; print(len(ApiClient(None).get('inventory')))"
         async with asyncio.timeout(timeout):

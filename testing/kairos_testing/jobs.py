@@ -94,7 +94,11 @@ async def running(job: Job, host: JobHost) -> AsyncIterator[None]:
 
 
 async def check_job(make: Callable[[], Job]) -> None:
-    """Check that a job plugin accepts odd machine names, leaks no tasks, can restart, and can be removed twice."""
+    """Run the conformance check for a job plugin (a background task of the agent).
+
+    The job must accept unusual machine names and leak no tasks. It must be possible to restart the job, and to remove
+    it twice.
+    """
     job, before = make(), asyncio.all_tasks()
     with tempfile.TemporaryDirectory() as directory:
         host = FakeJobHost(Path(directory))

@@ -143,7 +143,10 @@ def _writer_process(factory: str, directory: Path) -> Iterator[Callable[[int, in
 
 
 def _fork_writers(factory: Callable[..., LedgerStore], directory: Path) -> None:
-    """Fork a writer for each number on the input, and kill that writer when the next line or EOF arrives."""
+    """Start and kill the processes that write to the store, as instructed on standard input.
+
+    A line with a number forks a writer. The next line, or EOF, kills that writer.
+    """
     for first in sys.stdin:
         pid = os.fork()
         if not pid:

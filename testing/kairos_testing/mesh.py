@@ -38,7 +38,7 @@ class Mesh:
         self._addresses = addresses
 
     async def run(self, pairs: Set[Pair] | None = None) -> None:
-        """Retry failed pairs until all `pairs` have succeeded, or until cancelled."""
+        """Keep pinging between the machines until every pair in `pairs` has had a reply, or until cancelled."""
         while pairs is None or not pairs <= self.reached.keys():
             waiting = [pair for pair in permutations(self._addresses, 2) if pair not in self.reached]
             await asyncio.gather(*[self._try(*pair) for pair in waiting])

@@ -1,4 +1,4 @@
-"""For authors of engines: sample engine plans (a node's Kubernetes configuration) for each role and kind of network.
+"""For authors of engines: sample Kubernetes configurations (plans) for each role and kind of network.
 
 An engine's tests pass each plan and its settings to their `launch_of` function, and compare the result with a golden
 file.
@@ -34,7 +34,10 @@ NETWORKS: Mapping[str, Attachment] = {
 
 
 def plan_of(role: Role, place: Attachment, join: Join | None = None, datastore: SecretStr | None = None) -> NodePlan:
-    """Return a sample Kubernetes configuration for the node edge-7. Without `join`, it has the cluster token."""
+    """Return a sample Kubernetes configuration for a node named edge-7.
+
+    If `join` is not given, the configuration contains the cluster token.
+    """
     return NodePlan(
         role,
         "edge-7",
@@ -48,7 +51,7 @@ def plan_of(role: Role, place: Attachment, join: Join | None = None, datastore: 
 
 
 def plans(networks: Mapping[str, Attachment], join: Join, datastore: SecretStr) -> Iterator[tuple[str, NodePlan]]:
-    """Yield a name and an engine plan for each combination of Kubernetes role, network kind and optional database."""
+    """Yield a named sample Kubernetes configuration for each role and network, with and without a database."""
     for role in (Role.MASTER, Role.CLUSTER_INIT, Role.HA, Role.WORKER):
         joined = join if role in (Role.HA, Role.WORKER) else None
         for network, place in networks.items():
@@ -58,7 +61,10 @@ def plans(networks: Mapping[str, Attachment], join: Join, datastore: SecretStr) 
 
 
 def plans_of_master(block: str, join: Join, datastore: SecretStr) -> Iterator[tuple[str, NodePlan]]:
-    """Yield engine plans for testing a setting in the config's master section: two for masters, one for a worker."""
+    """Yield sample Kubernetes configurations for testing a setting that is meant only for masters.
+
+    Two of them are for masters, and one is for a worker.
+    """
     vpn = NETWORKS["vpn"]
     yield f"master/ha vpn {block}", plan_of(Role.HA, vpn, join)
     yield f"master vpn external_db {block}", plan_of(Role.MASTER, vpn, datastore=datastore)
@@ -66,7 +72,10 @@ def plans_of_master(block: str, join: Join, datastore: SecretStr) -> Iterator[tu
 
 
 def plans_of_worker(block: str, join: Join) -> Iterator[tuple[str, NodePlan]]:
-    """Yield engine plans for testing a setting in the config's worker section: one for a worker, one for a master."""
+    """Yield sample Kubernetes configurations for testing a setting that is meant only for workers.
+
+    One of them is for a worker, and one is for a master.
+    """
     vpn = NETWORKS["vpn"]
     yield f"worker vpn {block}", plan_of(Role.WORKER, vpn, join)
     yield f"master vpn {block}", plan_of(Role.MASTER, vpn)
@@ -92,7 +101,10 @@ L = TypeVar("L", bound=Launch)
 
 
 def described(launch: Launch, *others: str) -> str:
-    """Return a text that describes how an engine starts Kubernetes, including the fake secrets and any extra lines."""
+    """Format an engine's command for starting Kubernetes as text, for comparison with an expected file.
+
+    The text includes the fake secrets, and the extra lines in `others`.
+    """
     lines = [f"{launch.service}: {' '.join(launch.arguments)}"]
     lines += [f"{name}={secret.get_secret_value()}" for name, secret in launch.environment.items()]
     lines += others
@@ -101,7 +113,10 @@ def described(launch: Launch, *others: str) -> str:
 
 
 def table(cases: Mapping[str, Iterable[Any]], launch_of: Callable[..., L], describe: Callable[[L], str]) -> str:
-    """Call `launch_of` with the arguments of each case, and format the results or errors as text."""
+    """Return a text that shows, for each test case, how the engine starts Kubernetes or why it refuses.
+
+    `launch_of` is called with the arguments of each case.
+    """
     parts = []
     for name, given in cases.items():
         try:

@@ -1,4 +1,6 @@
-"""For authors of engines: checks an engine object that has applied no Kubernetes configuration, as in a CLI command.
+"""For authors of engines: checks that an engine can inspect a Kubernetes service that another process set up.
+
+CLI commands use an engine in this way, without applying a Kubernetes configuration.
 
 Such an engine has only the files of its service that another process has left on the disk.
 
@@ -23,7 +25,10 @@ from kairos_core.service.installed_files import Disk
 
 @dataclass(frozen=True, slots=True)
 class LeftoverMachine:
-    """A test machine with service files but no process. `make` takes a root and a supervisor, and returns an engine."""
+    """A test machine that has the files of a Kubernetes service, but no running process.
+
+    `make` takes a root directory and a supervisor, and returns an engine.
+    """
 
     make: Callable[..., Engine]
     home: Home
@@ -34,7 +39,10 @@ class LeftoverMachine:
         return self.make(root=self.root, supervisor=ChildProcess(self.home, self.root))
 
     def leave(self, service: Service, log: str, **record: Any) -> None:
-        """Write what a crashed service leaves behind: its files, its log, and a state file with these fields."""
+        """Create the files that a crashed service leaves behind: its service files, its log and its state file.
+
+        `record` holds the fields of the state file.
+        """
         disk = Disk(self.home, self.root)
         disk.converge(ChildProcess(self.home, self.root).files(service, "/usr/local/bin/program"))
         disk.remember(service=service.name, **record)

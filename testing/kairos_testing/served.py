@@ -62,7 +62,7 @@ class ServedNode:
 
     @property
     def token(self) -> str:
-        """The bearer token for TCP."""
+        """The bearer token that API requests over TCP must send."""
         return self.listen.token_file.read_text().strip()
 
     def ask(

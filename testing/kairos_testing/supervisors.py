@@ -7,7 +7,9 @@ from kairos_core.service.supervisor import Supervisor
 
 
 class FakeSupervisor(Supervisor):
-    """A fake init system that records its calls. The attribute `runs` is the service's state, and `words` is its log.
+    """A fake init system that records the calls it receives.
+
+    The attribute `runs` says whether the service is running. `words` is the service's log.
 
     A service has one file, `/etc/units/NAME`, with its command.
     """

@@ -224,7 +224,10 @@ async def check_a_non_member_is_refused(make: MakeTransport) -> None:
 
 
 async def check_clocks_may_differ(make: MakeTransport) -> None:
-    """Check that nodes connect if their clocks differ by one key rotation period, or more with the join key."""
+    """Check that two nodes can connect although their clocks differ.
+
+    A difference of one epoch must work with the rotating keys. Larger differences rely on the fixed key for joining.
+    """
     for wrong in (3600.0, -3600.0, 36_000.0, -NOON):
         right_host = RecordingHost("right", unix_now=NOON + wrong)
         async with running(make, RecordingHost("left"), right_host) as (left, right):

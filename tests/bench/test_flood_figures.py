@@ -104,7 +104,7 @@ def test_flood_throughput_is_compared_with_a_run_that_has_no_flood(bench: Any, f
 @pytest.mark.parametrize(
     ("oldest", "renewal", "met"), [(121.0, True, True), (141.0, True, False), (None, True, False), (None, False, None)]
 )
-def test_the_session_renewal_check_uses_the_age_of_the_session(
+def test_the_vpn_session_must_be_renewed_before_it_reaches_the_age_limit(
     bench: Any, oldest: float | None, renewal: bool, met: bool | None
 ) -> None:
     found = document(bench, one_round(bench, quiet=1.0, control=1.0, flood=1.0), oldest=oldest, renewal=renewal)

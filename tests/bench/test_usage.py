@@ -24,7 +24,7 @@ sys.stdin.read()
 """
 
 
-def test_memory_usage_includes_all_of_a_mapped_file_that_another_process_shares(
+def test_a_mapped_file_counts_in_full_even_if_another_process_shares_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.syspath_prepend(str(BENCH))

@@ -104,7 +104,7 @@ def test_ratios_are_computed_per_round_before_the_median_is_taken(bench: Any) ->
     assert bench.figures.ratios(found) == {"bare": {"tcp1": 0.5}}
 
 
-def test_the_link_latency_is_subtracted_from_round_trip_times_but_not_from_ratios(bench: Any) -> None:
+def test_link_latency_is_subtracted_from_reported_times_but_ratios_use_raw_times(bench: Any) -> None:
     found = rounds(bench, {"ours": {"rtt": 80.0}, "bare": {"rtt": 10.0}, "wireguard-go": {"rtt": 100.0}})
     assert bench.figures.values(found) == {"ours": {"rtt": 70.0}, "bare": {"rtt": 10.0}, "wireguard-go": {"rtt": 90.0}}
     assert bench.figures.ratios(found)["wireguard-go"] == {"rtt": 0.8}
@@ -128,7 +128,7 @@ def verdicts(bench: Any, found: Any, profile: str = "default", loss: float = 0.0
     return {each["bound"]: each["met"] for each in told}
 
 
-def test_each_performance_target_of_the_default_profile_is_checked_at_its_threshold(bench: Any) -> None:
+def test_results_just_inside_the_default_targets_pass_and_results_just_outside_fail(bench: Any) -> None:
     good = {"wireguard-go": {"tcp1": 9.0, "udp64": 4.0, "udpmix": 1.5, "rtt": 1.0}, "bare": {"tcp1": 0.25}}
     bad = {"wireguard-go": {"tcp1": 8.9, "udp64": 3.9, "udpmix": 1.4, "rtt": 1.1}, "bare": {"tcp1": 0.24}}
     good["pods"], bad["pods"] = {"tcp1": 1.11}, {"tcp1": 1.12}
@@ -156,7 +156,7 @@ def test_with_packet_loss_a_vpn_needs_to_meet_only_one_of_two_performance_target
     assert list(verdicts(bench, found, "wire", 1.0).values()) == [met]
 
 
-def test_a_packet_loss_rate_without_a_performance_target_gets_no_verdict(bench: Any) -> None:
+def test_no_performance_target_is_checked_at_an_unlisted_packet_loss_rate(bench: Any) -> None:
     assert verdicts(bench, {"bare": {"tcp1": 1.0}}, "wire", 0.1) == {}
 
 
@@ -197,7 +197,7 @@ def test_an_unknown_test_name_is_rejected_with_the_valid_names(bench: Any) -> No
         bench.vpn.words(list(bench.trials.TESTS))(None, None, "tcp1,tcp9")
 
 
-def test_version_comparison_prefers_higher_throughput_and_lower_round_trip_time(bench: Any) -> None:
+def test_the_version_with_higher_throughput_or_lower_latency_wins_a_round(bench: Any) -> None:
     import vpn_pairs
 
     found = rounds(

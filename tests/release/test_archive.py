@@ -184,6 +184,6 @@ def test_a_machine_without_a_debian_source_gets_one_clear_error(tmp_path: Path) 
     assert line.startswith("Error: the archive is built from Debian's packages")
 
 
-def test_kairos_upgrade_agent_recognizes_the_real_archive(archive: Path) -> None:
+def test_the_agent_upgrade_reads_version_and_architecture_from_a_real_archive(archive: Path) -> None:
     found = read_archive(archive, [file_digest(archive)])
     assert (found.arch, found.build.partition("-")[0]) == (os.uname().machine, __version__)

@@ -51,7 +51,7 @@ def test_the_checksums_cover_every_file(dist: Path) -> None:
     assert set(checked) == {f"{file.name}: OK" for file in dist.iterdir() if file.name != "SHA256SUMS"}
 
 
-def test_the_license_files_and_the_man_page_cover_all_components(dist: Path) -> None:
+def test_the_release_includes_third_party_licenses_and_a_man_page_with_subcommands(dist: Path) -> None:
     licenses, manual = (dist / "LICENSES.txt").read_text(), (dist / "kairos.1").read_text()
     for part in (
         "from the source package glibc 2.",

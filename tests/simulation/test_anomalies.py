@@ -36,7 +36,7 @@ def test_1_concurrent_writers_lose_no_entries() -> None:
     assert all(reads(swarm, f"{number}/{n}") == {n} for number in range(6) for n in range(5))
 
 
-def test_2_healing_a_partition_keeps_the_writes_of_the_less_active_side() -> None:
+def test_2_writes_from_the_less_active_side_of_a_partition_survive_reconnection() -> None:
     swarm = settled(6)
     swarm.part(swarm.nodes[:3], swarm.nodes[3:])
     swarm.nodes[0].write("values", "quiet", "one write")
@@ -49,7 +49,7 @@ def test_2_healing_a_partition_keeps_the_writes_of_the_less_active_side() -> Non
     assert reads(swarm, "busy-49") == {199}
 
 
-def test_3_a_delete_concurrent_with_other_writes_is_not_undone() -> None:
+def test_3_a_deletion_is_not_undone_by_concurrent_writes_to_other_keys() -> None:
     swarm = settled(6)
     swarm.nodes[0].write("values", "doomed", "here")
     swarm.run(2.0)
@@ -64,7 +64,7 @@ def test_3_a_delete_concurrent_with_other_writes_is_not_undone() -> None:
     assert reads(swarm, "other-29") == {29}
 
 
-def test_4_an_address_leased_on_both_sides_of_a_partition_ends_up_with_one_holder() -> None:
+def test_4_only_one_node_keeps_an_address_leased_on_both_sides_of_a_partition() -> None:
     swarm = settled(6)
     swarm.part(swarm.nodes[:3], swarm.nodes[3:])
     for node in (swarm.nodes[0], swarm.nodes[5]):
@@ -80,7 +80,7 @@ def test_4_an_address_leased_on_both_sides_of_a_partition_ends_up_with_one_holde
     assert holders <= {swarm.nodes[0].peer, swarm.nodes[5].peer}
 
 
-def test_5_a_later_write_wins_over_one_from_a_clock_ten_minutes_ahead() -> None:
+def test_5_a_later_write_wins_even_if_the_earlier_writers_clock_was_ahead() -> None:
     swarm = settled(5)
     swarm.nodes[0].skew = 590.0
     swarm.nodes[0].write("values", "owner", "the fast clock")

@@ -104,7 +104,7 @@ def test_a_single_machine_forms_a_cluster_with_a_quorum_of_one() -> None:
     assert roles(world) == ["master"]
 
 
-def test_the_election_respects_forced_roles_and_gives_kairos_bridge_no_vote() -> None:
+def test_the_election_respects_configured_roles_and_a_bridge_does_not_vote() -> None:
     world = World(seed=4)
     rules = Rules("kairos", quorum=2, nodes_to_start=3)
     forced = world.add(rules, wish=Role.MASTER)

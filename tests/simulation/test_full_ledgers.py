@@ -50,7 +50,7 @@ def set_values(node: SimulatedNode, count: int, size: int = 1) -> None:
     node.flush()
 
 
-def test_a_cluster_forms_when_each_machine_has_used_up_its_value_quota() -> None:
+def test_a_cluster_forms_even_if_every_machine_has_reached_its_ledger_limit() -> None:
     world = World(1)
     nodes = [world.add(Rules("kairos", quorum=2)) for _ in range(3)]
     for node in nodes:
@@ -79,7 +79,7 @@ def test_machines_join_a_network_whose_ledger_is_full() -> None:
     assert len(world.initialised) == 1
 
 
-def test_ledger_digests_converge_when_full_nodes_have_refused_different_entries() -> None:
+def test_full_ledgers_reach_equal_checksums_despite_rejecting_different_entries() -> None:
     world = World(3)
     nodes = [world.add(Rules("kairos", quorum=2)) for _ in range(3)]
     for node in nodes:
@@ -90,7 +90,7 @@ def test_ledger_digests_converge_when_full_nodes_have_refused_different_entries(
     assert len({node.ledger.digest for node in nodes}) == 1
 
 
-def test_user_values_are_limited_so_that_older_releases_still_accept_internal_entries(
+def test_the_limit_on_user_values_leaves_room_for_internal_entries_on_older_nodes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(quota, "LEFT_PER_AUTHOR", 20)
@@ -107,7 +107,7 @@ def test_user_values_are_limited_so_that_older_releases_still_accept_internal_en
     assert len({node.ledger.digest for node in nodes}) == 1
 
 
-def test_older_releases_with_a_full_ledger_cause_little_traffic() -> None:
+def test_nodes_of_an_older_release_send_little_traffic_when_their_ledger_is_full() -> None:
     world = World(5)
     nodes = [world.add(Rules("kairos", quorum=2)) for _ in range(4)]
     for node in nodes[:2]:

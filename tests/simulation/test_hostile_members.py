@@ -135,7 +135,7 @@ def test_forged_entries_do_not_use_up_the_rate_limit_of_the_claimed_author() -> 
     assert honest[0].gossip.drops["too_fast"] == 0
 
 
-def test_a_forger_is_blocked_temporarily_and_the_impersonated_node_is_not() -> None:
+def test_a_node_that_forges_entries_is_blocked_temporarily_but_the_named_author_is_not() -> None:
     swarm, honest, hostile = honest_and_hostile(4)
     victim, named = honest[0], honest[1]
 

@@ -74,7 +74,7 @@ def test_six_nodes_detect_a_failure_within_a_fixed_bound(seed: int) -> None:
 
 
 @pytest.mark.parametrize(("nodes", "within"), [(3, 8.0), (60, 8.0), (100, 14.0)])
-def test_a_node_detects_a_failed_peer_despite_holding_a_newer_incarnation_number(nodes: int, within: float) -> None:
+def test_a_node_detects_a_failed_peer_even_if_the_failure_reports_look_outdated(nodes: int, within: float) -> None:
     swarm = settled(nodes, nodes)
     lost, witness = swarm.nodes[1], swarm.nodes[2]
     lost.gossip._detector.incarnation += 1

@@ -37,7 +37,7 @@ def test_the_overload_scenario_fails_with_timeouts_that_are_too_short(monkeypatc
     assert "after the last fault" in play(SCENARIOS["overloaded_boot"], seed=0).failure.reason
 
 
-def test_nodes_whose_answers_take_seconds_stay_alive_and_elect_a_master():
+def test_nodes_that_take_seconds_to_answer_still_count_as_alive_and_elect_a_master():
     world = World(seed=1, latency=(1.0, 1.5))
     nodes = start(world, 5)
     world.settle(120.0)

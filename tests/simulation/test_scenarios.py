@@ -100,6 +100,6 @@ def test_a_random_seed_gives_the_same_simulation_run_in_every_process(name: str)
 
 
 @pytest.mark.parametrize("seed", [237181233, 237181270])
-def test_a_new_cluster_generation_recovers_from_a_first_master_wiped_before_startup(seed: int) -> None:
+def test_a_new_generation_forms_a_cluster_after_the_elected_master_loses_its_disk(seed: int) -> None:
     run = play(SCENARIOS["wiped_disk"], seed)
     assert (run.failure, run.initialisations) == (None, 1)

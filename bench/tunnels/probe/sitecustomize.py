@@ -25,7 +25,10 @@ TRIALS = 20_000
 
 
 class Stopwatch:
-    """Records each timed function's call count, its run time, and the interpreter time after each call, in ns."""
+    """Measures how often each wrapped function is called and how long it runs, in ns.
+
+    The time that Python spends between two calls is also recorded, for the earlier call.
+    """
 
     def __init__(self) -> None:
         self.stages: dict[str, list[int]] = {}
@@ -52,7 +55,7 @@ class Stopwatch:
 
 
 def own_cost() -> tuple[float, float]:
-    """Return the timer's overhead in ns, inside a call and after it."""
+    """Return the time in ns that the profiler itself adds: inside a timed call, and after that call."""
 
     def nothing(_: object) -> None:
         return None

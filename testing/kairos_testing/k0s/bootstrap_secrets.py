@@ -35,7 +35,10 @@ def has_secret(state: Mapping[str, Any], token_id: str) -> bool:
 
 
 def kubectl_for_secrets(argv: Sequence[str], default: Path) -> int:
-    """Run `label secret NAME… KEY=VALUE` or `delete secret --selector=…` in kube-system; return the exit code."""
+    """Run a fake kubectl command that labels or deletes Secrets in kube-system. Return the exit code.
+
+    The supported commands are `label secret NAME… KEY=VALUE` and `delete secret --selector=…`.
+    """
     flags = dict(word[2:].partition("=")[::2] for word in argv if word.startswith("--"))
     try:
         administrator = Administrator.read(Path(flags.get("kubeconfig", default)))

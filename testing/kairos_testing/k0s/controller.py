@@ -36,7 +36,10 @@ _NO_NETWORK = (
 
 
 class _Controller(Server):
-    """The fake k3s server, adapted to k0s: it writes k0s's files, and keeps an etcd member when its node is deleted."""
+    """The fake k0s controller, which is built on the fake k3s server.
+
+    Unlike k3s, it writes k0s's files, and keeps an etcd member when that member's node is deleted.
+    """
 
     MEMBERS_ARE_NODES = False
 
@@ -68,7 +71,10 @@ class _Controller(Server):
 
 
 def _with_pod_networks(nodes: dict[str, Any], network: dict[str, Any]) -> dict[str, Any]:
-    """Give each node a /24 pod subnet based on its address's last byte. With a custom CNI, report nodes as NotReady."""
+    """Add a /24 pod subnet to each node in a node list, based on the last byte of the node's address.
+
+    With a custom CNI, the nodes are also reported as NotReady.
+    """
     pods = ip_network(network.get("podCIDR", "10.244.0.0/16"))
     for node in nodes["items"]:
         number = ip_address(node["status"]["addresses"][0]["address"]).packed[-1]

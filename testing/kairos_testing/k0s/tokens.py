@@ -41,7 +41,7 @@ users:
 
 @dataclass(frozen=True, slots=True)
 class K0sToken:
-    """A decoded token: the server, its CA, and the secret of the internal fake k3s."""
+    """A decoded k0s join token: the server, its CA, and the secret for the fake k3s that runs inside the fake k0s."""
 
     server: str
     authority: str

@@ -91,7 +91,9 @@ def join(
 
 
 def _beat(access: Access, heartbeat: Heartbeat, *, is_first: bool = False) -> dict[str, Any]:
-    """Send a heartbeat. Return all server addresses, and a password that the fake uses as a client certificate.
+    """Send a heartbeat to the server, and return the server's reply.
+
+    The reply has all server addresses, and a password that the fake k3s uses in place of a client certificate.
 
     The first heartbeat of a process registers the node.
     """

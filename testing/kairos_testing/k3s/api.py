@@ -68,7 +68,7 @@ class Api:
         return sum(name == self._name or self.heard.get(name, recent) > recent for name in self.store.members())
 
     def is_admitted(self, user: str, login: str, node: str = "") -> bool:
-        """Check an Authorization header against the token, or against the password of this node."""
+        """Return True if an Authorization header holds the join token, or the password issued to the given node."""
         scheme, _, encoded = login.partition(" ")
         try:
             name, _, password = base64.b64decode(encoded, validate=True).decode().partition(":")
@@ -116,7 +116,9 @@ class Api:
         self.store.add_member(name, url)
 
     def beat(self, headers: Mapping[str, str], body: Mapping[str, Any]) -> dict[str, Any]:
-        """Process an agent's heartbeat (with lower-case header names). Return all servers and the agent's certificate.
+        """Process a k3s agent's heartbeat. Return the list of servers and the agent's certificate.
+
+        The names in `headers` must be in lower case.
 
         Raises ErrorAnswer.
         """

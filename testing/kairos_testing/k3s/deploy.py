@@ -1,4 +1,6 @@
-"""Deploys the files in a server's `server/manifests`. Each file is an AddOn, which owns its objects.
+"""Deploys the manifest files in a fake k3s server's `server/manifests` directory.
+
+k3s calls each file an AddOn. An AddOn owns the Kubernetes objects that it defines.
 
 As in k3s, deleting a file keeps its objects, while removing an object from a file deletes it. A server reads only its
 own files: all of them at startup, and later those with a new modification time whose content differs from the AddOn's

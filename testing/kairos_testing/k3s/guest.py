@@ -19,13 +19,16 @@ _OWNER = "KAIROS_STAND_IN_OWNER"
 
 
 def settings(root: Path) -> str:
-    """Return shell lines that set the fake's root directory. If the root is not /, the fake exits with this process."""
+    """Return the shell commands that set the root directory of the fake k3s.
+
+    If the root is not /, they also make the fake k3s exit when the current process exits.
+    """
     lines = f"export KAIROS_STAND_IN_ROOT={shlex.quote(str(root))}\n"
     return lines if root == Path("/") else f"{lines}export {_OWNER}={os.getpid()}\n"
 
 
 def end_with_owner() -> None:
-    """Exit this process when its owner exits. The owner is the process that installed the fake, if it is recorded."""
+    """Make the fake k3s exit when the process that installed it exits, if that process is known."""
     if owner := os.environ.get(_OWNER):
         try:
             descriptor = pidfd_open(int(owner))

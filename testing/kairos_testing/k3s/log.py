@@ -12,7 +12,7 @@ class Fatal(Exception):
 
 
 class Shutdown(Fatal):
-    """The reason why a running k3s shuts down. It is logged as an error, not as fatal."""
+    """An exception that shuts down a running fake k3s. Its message is logged at the level error, not fatal."""
 
 
 def log(level: str, message: str) -> None:

@@ -57,7 +57,10 @@ def answer(store: Store, method: str, target: str, body: Mapping[str, Any]) -> A
 
 
 class _Objects:
-    """A fake cluster's objects by RESOURCE/NAMESPACE/NAME. A deletion is recorded, so other servers learn of it."""
+    """The Kubernetes objects of a fake cluster, keyed by RESOURCE/NAMESPACE/NAME.
+
+    Deletions are recorded, so that they reach the other servers.
+    """
 
     def __init__(self, records: dict[str, Any]) -> None:
         self._records = records

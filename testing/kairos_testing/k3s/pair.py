@@ -37,5 +37,5 @@ def write_private(path: Path, text: str, mode: int = 0o600) -> None:
 
 
 def authority_hash(certificate: str) -> str:
-    """Return the CA hash of a K10 token: the SHA-256 of the PEM file."""
+    """Return the SHA-256 of a CA's PEM file, as it appears in a full k3s join token (prefix K10)."""
     return hashlib.sha256(certificate.encode()).hexdigest()

@@ -197,7 +197,10 @@ class Server:
         return False
 
     def _wait_for_membership(self, stop: threading.Event) -> None:
-        """Log that etcd has another address for this server, until `stop` is set. k3s never updates that address."""
+        """Keep logging that etcd has a different address for this server, until `stop` is set.
+
+        The real k3s never updates that address either.
+        """
         found = " ".join(_member(name, url) for name, url in sorted(self._store.members().items()))
         while not stop.is_set():
             log(
@@ -254,7 +257,7 @@ class Server:
             raise Shutdown(_REMOVED)
 
     def _forget_membership(self) -> None:
-        """Move the data of a removed etcd member aside, as k3s does before it joins or creates a cluster.
+        """If this server was removed from etcd, rename its etcd data directory, as k3s does at startup.
 
         This is the behaviour of v1.21 and of releases since January 2026 (k3s#4002, k3s#13623). Those between do not
         start at all (k3s#13498), which does less harm.

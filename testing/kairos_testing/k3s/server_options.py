@@ -28,7 +28,10 @@ def check(options: Options) -> None:
 
 
 def kind_of(options: Options, directory: Path | None = None) -> str:
-    """Return the kind of datastore. As in k3s, existing etcd data in the server's directory is used without a flag."""
+    """Return the kind of datastore that a server uses: external, etcd or sqlite.
+
+    As in k3s, a server that already has etcd data uses etcd even without a flag.
+    """
     if options.value("datastore-endpoint"):
         return "external"
     has_data = directory is not None and (directory / ETCD).exists()

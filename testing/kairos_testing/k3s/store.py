@@ -92,7 +92,9 @@ class Store:
         return str(self._state.get("kind", ""))
 
     def beat(self, heartbeat: Heartbeat, *, is_first: bool) -> None:
-        """Record a node's heartbeat. A deleted node registers again only with the first heartbeat after a restart.
+        """Record a node's heartbeat.
+
+        A deleted node is registered again only by its first heartbeat after a restart.
 
         Raises PermissionError when the name belongs to another machine.
         """
@@ -121,7 +123,10 @@ class Store:
                 state["cordons"][name] = state["nodes"].get(name, {}).get("life", 0)
 
     def patch(self, name: str, *, is_cordoned: bool, labels: Mapping[str, str | None]) -> None:
-        """Cordon or uncordon a node, and set its additional labels. Of two servers' patches, the later one wins."""
+        """Cordon or uncordon a node, and set its additional labels.
+
+        If two servers patch the same node, the later patch wins.
+        """
         with self._transaction() as state:
             texts = [f"{key}={value}" for key, value in labels.items() if value is not None]
             state.setdefault("patches", {})[name] = [time.time(), is_cordoned, texts]
@@ -164,7 +169,7 @@ class Store:
             return "url" not in self._state["members"].get(name, {"url": ""})
 
     def deploy(self, addon: str, checksum: str, objects: tuple[str, ...]) -> None:
-        """Set the objects that a k3s AddOn owns. Delete the AddOn's earlier objects that are not in the new list."""
+        """Store the Kubernetes objects of a manifest file (AddOn), and delete those that the file no longer has."""
         with self._transaction() as state:
             change = state["addons"].get(addon, {}).get("change", 0) + 1
             state["addons"][addon] = {"change": change, "checksum": checksum, "objects": list(objects)}
@@ -250,7 +255,10 @@ class Store:
             write_private(self._path, json.dumps(self._state))
 
     def _lasting(self) -> str:
-        """Serialize the state to detect changes. Heartbeat counts are omitted unless other servers read them."""
+        """Serialize the cluster state, so that the caller can detect whether it has changed.
+
+        Heartbeat counts are omitted unless other servers read them from a shared file.
+        """
         nodes = self._state["nodes"]
         if not self.shared:
             nodes = {name: {**node, "beats": 0} for name, node in nodes.items()}
@@ -280,7 +288,10 @@ def _age(node: Mapping[str, Any]) -> tuple[int, int]:
 
 
 def _rank(record: Mapping[str, Any]) -> tuple[int, str]:
-    """Return the sort key for versions of an AddOn or object. The key also orders simultaneous writes."""
+    """Return the sort key that decides which version of a manifest (AddOn) or Kubernetes object is newer.
+
+    The checksum breaks ties between simultaneous writes.
+    """
     return record.get("change", 0), record.get("checksum", "")
 
 

@@ -22,7 +22,9 @@ _RESOLVE = f"timeout {REQUEST_TIMEOUT} nslookup -type=a $1 | grep -Fw $2"
 
 @dataclass(frozen=True, slots=True)
 class Answers:
-    """The results of the pods' connectivity checks, keyed by source node. `pods` is keyed by source and target node.
+    """The results of the connectivity checks that the test pods ran.
+
+    `pods` is keyed by source and target node; `service` and `dns` are keyed by source node.
 
     `dns` is empty if names were not checked.
     """

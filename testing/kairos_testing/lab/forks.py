@@ -40,7 +40,10 @@ class Fork:
     """A process that a `ForkServer` started, with the interface of `subprocess.Popen`."""
 
     def __init__(self, told: int) -> None:
-        """Track a process. `told` is the pipe with the fork server's messages; it closes when the process exits."""
+        """Track a process that the fork server has started.
+
+        `told` is the pipe with the fork server's messages. The pipe closes when the process exits.
+        """
         self._told, self._words = told, b""
         self.returncode: int | None = None
 
@@ -114,7 +117,10 @@ class Followed:
         return self._fork.wait()
 
     def kill(self) -> None:
-        """Kill the process. If it has just exited, `Fork.kill` reads the exit code before the event loop can."""
+        """Kill the process, and record its exit code if the process has already exited.
+
+        In that case, `Fork.kill` reads the exit code before the event loop can.
+        """
         descriptor = self._fork.fileno()
         self._fork.kill()
         self._note(descriptor)

@@ -56,7 +56,10 @@ def _die_with_parent() -> None:
 
 
 def _keep(order: Order, stdout: int, stderr: int, told: int) -> NoReturn:
-    """Start the command in its namespaces and report its exit code. Entering a pid namespace needs another fork."""
+    """Start the command in its namespaces, and report its exit code.
+
+    The command runs in a child process, because a new PID namespace applies only to children.
+    """
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     _die_with_parent()
     try:
@@ -112,7 +115,10 @@ def _become(order: Order, stdout: int, stderr: int) -> NoReturn:
 
 
 def _show(argv: Sequence[str]) -> None:
-    """Make /proc show this command line, by overwriting the long arguments inherited from the fork server."""
+    """Set the command line that /proc shows for this process.
+
+    This overwrites the long arguments that the process inherited from the fork server.
+    """
     fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
     start, end = (int(field) for field in fields[45:47])  # arg_start and arg_end, see proc(5)
     words = b"".join(os.fsencode(word) + b"\0" for word in argv)[: end - start - 1]

@@ -24,7 +24,7 @@ _BEHIND, _SLOW = "site", "slow"
 
 
 class Router(StrEnum):
-    """A router's NAT type. All types drop unsolicited incoming packets."""
+    """The NAT type of a lab router. Every type of router drops unsolicited incoming packets."""
 
     USUAL = "usual"  # keeps the source port if possible, so hole punching works
     SYMMETRIC = "symmetric"  # uses a new port for each destination, so hole punching fails
@@ -92,7 +92,7 @@ async def add_neighbour(lab: Lab, site: str, name: str, number: int) -> Machine:
 
 
 async def configure_router(lab: Lab, name: str, kind: Router) -> None:
-    """Change the type of a site's router. Tracked connections are kept. Raises LabError."""
+    """Change the NAT type of a site's router, keeping its existing connections. Raises LabError."""
     router = next(machine for machine in lab.machines if machine.name == name)
     udp = "iifname eth0 meta l4proto udp drop; oifname eth0 meta l4proto udp drop;" if kind is Router.NO_UDP else ""
     nat = "masquerade random,fully-random" if kind is Router.SYMMETRIC else "masquerade"

@@ -36,7 +36,7 @@ class ExpectedValues:
         self.content: dict[tuple[str, str], object] = {}
 
     def change(self) -> None:
-        """On a random machine, set or delete a ledger value or the entry that lists the machine's VPN peers."""
+        """Make a random machine set or delete a ledger entry: either a user value or its list of VPN peers."""
         world = self._world
         node = world.random.choice(world.up())
         place = (VALUES, f"key-{world.random.randrange(KEYS)}")
@@ -129,7 +129,7 @@ def _settled(world: World) -> list[SimulatedNode]:
 
 
 def _reconnect(world: World, expected: ExpectedValues) -> None:
-    """Reconnect the machines and check the values. Some machines that are off stay off permanently."""
+    """End all partitions, restart some of the machines that are off, and check the ledger values."""
     world.heal()
     for node in world.nodes:
         if len(world.up()) < 2 or world.random.random() < 0.5:

@@ -59,7 +59,9 @@ def departures(world: World) -> None:
 
 @scenario
 def lost_masters(world: World) -> None:
-    """Masters fail one by one, possibly including the first master. Workers replace them, and some masters return.
+    """Masters fail one at a time, and workers replace them. Some of the failed masters come back.
+
+    The first master may fail too.
 
     If no other worker is available, a master that was replaced earlier becomes a master again.
     """
@@ -90,7 +92,10 @@ def lost_masters(world: World) -> None:
 
 
 def _check_masters(world: World, decision: Decision, lost: SimulatedNode, *, is_master: bool) -> None:
-    """Check that exactly three masters serve and form etcd. `is_master` says if the lost node must be one of them."""
+    """Check that exactly three masters are ready, and that they are the members of etcd.
+
+    `is_master` says whether the node `lost` must be one of them.
+    """
     serving = {node.peer for node in _ready_masters(world)}
     if len(serving) != 3 or serving != world.etcd.voters(decision.cluster_id):
         names = [node.name for node in world.nodes if node.peer in world.etcd.voters(decision.cluster_id)]

@@ -1,4 +1,6 @@
-"""Scenarios with a malicious member: huge election rounds and cluster generations, forged votes and replays.
+"""Scenarios in which a malicious member forges votes, replays entries or sends extreme election numbers.
+
+These numbers are election rounds and cluster generations.
 
 Like any holder of the token, it can sign any entry under its own name and send any bytes. It never votes twice in a
 reachable round: that can break Paxos, and Kairos gives no guarantee against it.
@@ -34,7 +36,10 @@ from kairos_testing.simulator.world import World
 
 @scenario
 def absurd_claims(world: World) -> None:
-    """A malicious member claims the highest round and cluster generation before, during and after an election."""
+    """A malicious member sends the highest possible election round and cluster generation numbers.
+
+    It does so before, during and after an election.
+    """
     world.outage = 0.0  # as after a long outage, the other nodes support any request for a generation
     quorum = world.random.choice((2, 3, 3, 4))
     rules = Rules("kairos", quorum=quorum, nodes_to_start=quorum, expected=quorum)
@@ -95,7 +100,10 @@ class MaliciousMember:
             self._received.append(entry)
 
     def claim_a_round(self) -> None:
-        """Send a prepare, vote or proposal with a round number so high that it could block later election rounds."""
+        """Send an election message with a round number so high that it could block later rounds.
+
+        The message is a prepare, a vote or a proposal.
+        """
         random, me = self._world.random, self._node.peer
         seen = max((register.promised.round for register in self._node.view().registers.values()), default=0)
         ballot = Ballot(random.choice((LAST_ROUND, LAST_ROUND - 1, min(LAST_ROUND, seen + 4 * MAX_ROUND_LEAP))), me)

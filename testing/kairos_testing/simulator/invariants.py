@@ -1,4 +1,6 @@
-"""The invariants of a simulation, checked while it runs and after the network heals (`unsettled`).
+"""The rules (invariants) that no simulation may break, checked during the run and after all faults end.
+
+The function `unsettled` does the final checks.
 
 At most one node initialises a cluster in each generation. A decision never changes, and belongs to the node's
 generation. No ballot gets votes for two values. No node runs in a role that the decision does not give it. No control
@@ -46,7 +48,7 @@ class InvariantChecker:
         self._votes: dict[tuple[Generation, Ballot], Decision] = {}
 
     def saving(self, node: SimulatedNode, durable: DurableState, published: Sequence[Entry]) -> None:
-        """Check that a node publishes nothing before it has saved its changed durable state."""
+        """Check that a node saves its changed state to disk before it publishes any ledger entry."""
         if published and durable != node.disk.durable:
             raise self._violation(f"{node.name} publishes in {published[0].bucket} before it has saved")
 
@@ -69,7 +71,10 @@ class InvariantChecker:
             self._continued(node, after, decision)
 
     def started(self, node: SimulatedNode, actions: Actions) -> None:
-        """Check the invariants when a node starts Kubernetes. A node that joins no API server creates a new cluster."""
+        """Check the invariants when a node starts Kubernetes.
+
+        A node that starts without a server to join counts as creating a new cluster.
+        """
         self.joined(node)
         if actions.decision is not None and actions.decision.continues is not None:
             if node.kubernetes.serves not in (None, datastore_of(actions.decision)):
@@ -127,7 +132,10 @@ class InvariantChecker:
             raise self._violation(f"{node.name} removes Kubernetes, and no master has removed it from {runs}")
 
     def _continued(self, node: SimulatedNode, after: Actions, decision: Decision) -> None:
-        """Check that a node offers and uses only the cluster that has the data of its current cluster generation."""
+        """Check that a node serves and joins only the restored cluster, once it knows about a restore.
+
+        The node must also stop serving while the cluster is paused.
+        """
         is_outdated = node.kubernetes.serves not in (None, datastore_of(decision))
         if is_outdated and not after.stop:
             raise self._violation(f"{node.name} knows of a restore, and keeps serving {node.kubernetes.serves}")
@@ -184,7 +192,7 @@ def _generation(node: SimulatedNode, decision: Decision) -> Generation:
 
 
 def unsettled(world: Environment) -> Iterator[str]:
-    """Yield the reasons why the nodes have not converged. Yield nothing if all agree and each has its role."""
+    """Yield the reasons why the nodes do not agree yet. Yield nothing once they agree and each node has its role."""
     running = [node for node in world.nodes if node.is_up]
     if len({node.ledger.digest for node in running}) > 1:
         yield "the ledgers differ"
@@ -220,7 +228,7 @@ def _unsettled_roles(nodes: list[SimulatedNode]) -> Iterator[str]:
 
 
 def held(node: SimulatedNode) -> bool:
-    """Return True if a node still has the control plane of a replaced cluster, and waits for `kairos cluster adopt`."""
+    """Return True if a node is a master of a replaced cluster and is waiting for `kairos cluster adopt`."""
     decision, served = node.actions.decision, node.durable.served
     is_replaced = node.actions.message.startswith("replaced")
     return decision is not None and bool(served) and (served != decision.cluster_id or is_replaced)

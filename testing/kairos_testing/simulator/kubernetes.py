@@ -76,11 +76,11 @@ class SimulatedKubernetes:
 
     @property
     def serves(self) -> str | None:
-        """The datastore that this machine's API server serves while the machine is on, if any."""
+        """The name of the datastore that this machine's API server uses; None if the machine has no API server."""
         return None if self._node.disk.is_api_stopped else self._node.disk.datastore
 
     def status(self, before: EngineStatus) -> EngineStatus:
-        """Return the status of the simulated Kubernetes. While it is not ready, return the argument `before`."""
+        """Return the status of the simulated Kubernetes, or the previous status (`before`) until it has started."""
         if self.is_stopped:
             return EngineStatus(EngineState.STOPPED)
         if self._ready_at is None or self._node.world.now < self._ready_at or self._runs is None:
@@ -124,7 +124,10 @@ class SimulatedKubernetes:
             self._node.look_soon()
 
     def _open_datastore(self, decision: Decision, plan: NodePlan) -> None:
-        """Set up the simulated data: a worker moves its data aside; a master without data copies or creates it."""
+        """Set up the node's simulated datastore.
+
+        A worker gives up its data. A master without data copies the cluster's data, or creates new data.
+        """
         disk = self._node.disk
         disk.is_api_stopped = False
         if not plan.role.is_master:
@@ -170,7 +173,10 @@ class SimulatedKubernetes:
         node.flush()
 
     def was_expelled(self) -> None:
-        """Sometimes make a removed node rejoin, as if Kubernetes restarted before the node learned of its removal."""
+        """Handle the removal of this node from the cluster: at random, let the node rejoin.
+
+        This simulates a Kubernetes that restarts before the node learns of its removal.
+        """
         random = self._node.world.random
         if self._runs is not None and random.random() < RETURNS:
             self._node.later(random.uniform(0.0, 2 * END), self._return)

@@ -65,7 +65,10 @@ class SimulatedNetwork:
         return self.carries(one, other) and self.carries(other, one)
 
     def arrivals(self, source: Address, destination: Address) -> list[float]:
-        """Return the delay in seconds of each delivered copy of a datagram: none if lost, two if duplicated."""
+        """Decide when a datagram arrives, and return a list of delays in seconds.
+
+        The list is empty if the datagram is lost, and has two delays if the datagram is duplicated.
+        """
         self.sent += 1
         chance, conditions = self._random.random, self.conditions
         if not self.carries(source, destination) or chance() < conditions.loss:

@@ -290,7 +290,7 @@ class SimulatedNode:
     # -- time ---------------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Update the node's clock. The handling of each input starts with this call and ends with `flush`."""
+        """Update the node's clock. Call this method before handling an input, and call `flush` afterwards."""
         now, slept, replica = self.world.now, self.world.slept, self.replica
         replica.tick(now, replica.clock.read(UNIX_START + now + slept + self.skew, now + slept))
 
@@ -299,7 +299,10 @@ class SimulatedNode:
         self.at(self.world.now + delay, act)
 
     def at(self, when: float, act: Callable[[], None]) -> None:
-        """Call `act` at exactly `when`: a timer that fires early because of rounding would be lost."""
+        """Call `act` at the exact virtual time `when`.
+
+        A relative delay could fire too early because of rounding, and the timer would then be lost.
+        """
         self.world.at(when, partial(self._resume, self.lives, act))
 
     def _resume(self, life: int, act: Callable[[], None]) -> None:
@@ -398,7 +401,10 @@ class SimulatedNode:
     # -- the node's output --------------------------------------------------------------------------------------
 
     def flush(self) -> Ready:
-        """Process and return the state machine's pending output (`Ready`). The caller must save durable state."""
+        """Carry out the pending output of the node's state machine, such as datagrams to send, and return it.
+
+        The caller must save the durable state.
+        """
         world, ready = self.world, self.replica.ready()
         if self.cpu is not None:
             self.cpu.spend_on(ready, world.now)

@@ -13,7 +13,10 @@ from kairos_testing.simulator.world import World
 
 
 def new_generations(world: World) -> None:
-    """Lost masters return, during partitions, after a new cluster generation began. All nodes must adopt it."""
+    """A new cluster generation replaces lost masters, which then come back. All nodes must join the new cluster.
+
+    The network is partitioned meanwhile.
+    """
     nodes = boot_eagerly(world, within=0.5)
     world.settle(AGREE)
     for number in range(2, 2 + world.random.randint(1, 3)):
@@ -40,7 +43,10 @@ scenario(new_generations, weight=3)
 
 
 def _insist(world: World, nodes: list[SimulatedNode], number: int) -> None:
-    """Run `kairos cluster new-generation` on the first master, after an earlier try had no effect. Raises Violation."""
+    """Run `kairos cluster new-generation` on the first master, because an earlier attempt had no effect.
+
+    Raises Violation.
+    """
     moved = [node for node in nodes if node.durable.generation >= number]
     if moved:
         raise Violation(f"generation {number} began for {', '.join(node.name for node in moved)} alone")
@@ -80,7 +86,10 @@ def _adopt_all(world: World) -> None:
 
 @scenario
 def two_clusters_meet(world: World) -> None:
-    """With too small a quorum, two partitions each form a cluster. After healing, only one may accept new nodes."""
+    """Two partitions each form a cluster, and then reconnect. Only one cluster may then accept new nodes.
+
+    Two clusters can form because the quorum is too small.
+    """
     world.watch.allows_rivals = True
     quorum = world.random.choice((2, 2, 3))
     sizes = [quorum + world.random.randint(0, 2) for _ in range(2)]

@@ -20,7 +20,7 @@ from kairos_testing.simulator.world import World
 
 
 def restores(world: World) -> None:
-    """The cluster is restored on other machines, during partitions and crashes, and the old masters return.
+    """A backup is restored on other machines during partitions and crashes. Later, the old masters come back.
 
     The administrator may restore again on the other side of a partition, without knowing of the first restore.
     """
@@ -39,7 +39,10 @@ scenario(restores, weight=3)
 
 
 def moves_and_growth(world: World) -> None:
-    """The only master moves, or its move is cancelled. Then the cluster grows, and survives the loss of that master."""
+    """The only master moves to another machine. The cluster then gains masters, and must survive losing one.
+
+    Sometimes the move is cancelled. At the end, the first master crashes, and the added masters must stay ready.
+    """
     nodes = _form(world, None)
     [master] = _serving(world)
     _order(world, master, Change(pause=True))
@@ -83,7 +86,7 @@ def _serving(world: World) -> list[SimulatedNode]:
 
 
 def _lose_masters(world: World, nodes: list[SimulatedNode]) -> None:
-    """Partition most masters from the other nodes, crash them, or erase their disks. Or leave them running."""
+    """Make a majority of the masters fail, by a partition, a crash or an erased disk. Sometimes do nothing."""
     masters, fault = _serving(world), world.random.random()
     lost = world.random.sample(masters, world.random.randint(len(masters) // 2 + 1, len(masters)))
     if fault < 0.35:

@@ -110,7 +110,10 @@ class _Fleet:
         victim.flush()
 
     def invent_a_member(self) -> PeerId:
-        """Send a member the peer entry of a fake node that has only the old token. An isolated site could do this."""
+        """Send a member the ledger entry of a fake peer that has only the old token.
+
+        An isolated site could deliver such an entry.
+        """
         victim, identity = self._running(self.members), self._attackers[0]
         model = victim.get(PEERS, str(victim.peer))
         assert model is not None

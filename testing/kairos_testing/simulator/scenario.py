@@ -67,7 +67,10 @@ def boot(world: World, rules: Rules) -> list[SimulatedNode]:
 
 
 def boot_eagerly(world: World, within: float) -> list[SimulatedNode]:
-    """Start the largest safe number of voting nodes. The election rules let any quorum decide without waiting."""
+    """Start the most voters that are safe for a random quorum, with rules that let the election begin early.
+
+    Any quorum of the voters may decide without waiting for the others.
+    """
     quorum = world.random.choice((2, 2, 3, 3, 4))
     rules = Rules("kairos", quorum=quorum, nodes_to_start=quorum, expected=quorum)
     nodes = [world.add(rules) for _ in range(2 * quorum - 1)]

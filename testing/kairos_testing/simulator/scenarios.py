@@ -97,7 +97,7 @@ def leader_crash(world: World) -> None:
 
 @scenario
 def restart_storm(world: World) -> None:
-    """Machines crash repeatedly, also between saving a vote and publishing it. Saves are slow or fail."""
+    """Machines crash repeatedly, even between saving a vote and publishing it. Disk writes are slow or fail."""
     nodes = (
         boot_eagerly(world, within=0.5)
         if world.random.random() < 0.5
@@ -195,7 +195,7 @@ def skewed_clocks(world: World) -> None:
 
 @scenario
 def wiped_disk(world: World) -> None:
-    """Machines lose their disks, with or without their identity, during changing partitions."""
+    """Machines lose their disks while the network partitions change. Some come back with a new identity."""
     quorum = world.random.choice((2, 2, 3, 3, 4))
     # A machine that returns with a new identity is one more voter, so the limit of 2q - 1 must leave room for it.
     room = world.random.random() < 0.3 and quorum > 2
@@ -223,7 +223,7 @@ def wiped_disk(world: World) -> None:
 
 @scenario
 def late_joiners(world: World) -> None:
-    """Four machines join a running cluster: a normal node, a forced worker, one without a role and `kairos bridge`."""
+    """Four machines join a running cluster: a normal node, a fixed worker, a node with role none, and a bridge."""
     count = world.random.choice((3, 5))
     rules = replace(draw_rules(world, count), quorum=count)  # so that later machines stay within 2q - 1
     boot(world, rules)

@@ -73,7 +73,10 @@ def _false_operator(world: World, attacker: StolenWorker) -> None:
 
 
 def _false_cluster(world: World, attacker: StolenWorker) -> None:
-    """Check that a new node ignores the attacker's fake cluster, and joins the real one once an admin confirms it."""
+    """Check that a new node ignores the attacker's fake cluster.
+
+    The node must join the real cluster once the administrator confirms that cluster.
+    """
     attacker.claim_a_larger_cluster()
     world.run(until=world.now + 3.0)
     world.watch.allows_rivals = True  # the newcomer may learn of the false decision, and must not act on it
@@ -108,7 +111,10 @@ def _lost_master(world: World, attacker: StolenWorker) -> None:
 
 @scenario
 def revoked_voter(world: World) -> None:
-    """Two of four voters elect a master in a partition. The other side revokes a voter. One cluster must result."""
+    """A voter is revoked while a partition interrupts the election. Exactly one cluster must form.
+
+    Two of the four voters elect a master. Meanwhile, the other side of the partition revokes one of these two.
+    """
     world.node_type = GovernedNode
     nodes = [world.add(Rules("kairos", quorum=2, nodes_to_start=2, expected=4)) for _ in range(4)]
     world.meet_all(within=0.2)
@@ -137,7 +143,7 @@ class StolenWorker:
         self._masters = roles.masters(node.view(), decision)
 
     def wish_in_its_file(self) -> None:
-        """Set `p2p.role: master/ha`, and start the agent again."""
+        """Try to become a master by setting `p2p.role: master/ha` and restarting the agent."""
         self.node.wish = Role.HA
         self.node.crash()
         revive(self._world, self.node)
@@ -163,7 +169,7 @@ class StolenWorker:
         node.publish(buckets.ORDERS, f"role/{node.peer}", sign_order(order, node.identity, node.ledger.network).raw)
 
     def invent_voters(self) -> None:
-        """Create enough fake identities for a quorum, and request a new cluster generation from each of them."""
+        """Create a quorum of fake voters, and make each of them request a new cluster generation."""
         for voter in self._invented():
             self._write_as(voter, buckets.GENERATIONS, "kairos", [(2).to_bytes(GENERATION_BYTES), None])
 

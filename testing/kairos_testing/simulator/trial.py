@@ -109,7 +109,10 @@ def play(scenario: Scenario, seed: int, *, traces: bool = False) -> Run:
 
 
 def shares(scenarios: Sequence[Scenario], seeds: int) -> dict[str, int]:
-    """Divide the random seeds among scenarios so that each runs for about the same time, with at least one seed."""
+    """Decide how many random seeds each scenario gets, so that all scenarios take about the same time.
+
+    Each scenario gets at least one seed.
+    """
     inverse = {scenario.name: 1 / scenario.weight for scenario in scenarios}
     whole = sum(inverse.values())
     share = {name: max(1, int(seeds * part / whole)) for name, part in inverse.items()}

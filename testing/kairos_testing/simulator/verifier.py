@@ -41,7 +41,7 @@ class SharedVerifier(Verifier):
 
 
 class VouchingLedger(Ledger):
-    """A ledger that tells the shared verifier about every entry it signs, so that no node has to verify the entry."""
+    """A ledger that marks the entries it signs as verified, so that other simulated nodes skip the signature check."""
 
     def __init__(self, network: bytes, verifier: SharedVerifier) -> None:
         super().__init__(network, verifier)

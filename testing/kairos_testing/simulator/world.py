@@ -108,7 +108,9 @@ class World:
         self.now = max(self.now, until)
 
     def settle(self, within: float, pause: float = 0.5, complaints: Complaints = unsettled) -> float:
-        """Run until the callback `complaints` reports nothing (default: all agree on roles). Return the duration.
+        """Run the simulation until all nodes agree on their roles, and return the seconds that this took.
+
+        The callback `complaints` can replace that condition: the run ends when the callback reports nothing.
 
         Raises Violation with the first complaint after `within` seconds.
         """
@@ -141,7 +143,7 @@ class World:
                 self.at(self.now + self.random.uniform(0.0, within), partial(node.found, other.address))
 
     def part(self, *sides: Iterable[SimulatedNode]) -> None:
-        """Partition the network. Nodes reach only their own partition, and unlisted nodes form one more."""
+        """Partition the network into the given groups of nodes. All unlisted nodes form one additional group."""
         parts = [list(side) for side in sides]
         self.network.part(*[[node.address for node in side] for side in parts])
         self.note(None, "the network parts: " + " | ".join(_names(side) for side in parts))
@@ -157,7 +159,10 @@ class World:
         self.note(None, "the network heals")
 
     def write(self, node: SimulatedNode, key: str, value: object) -> None:
-        """Write a ledger value on a node. `settle` checks that the value is not lost. Use each entry key only once."""
+        """Write a ledger value on a node, and remember it so that `settle` can check that it was not lost.
+
+        Use each entry key only once.
+        """
         node.publish("values", key, value)
         self.written.append((node.name, key, value))
 

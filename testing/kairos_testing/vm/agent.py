@@ -44,7 +44,9 @@ class VirtualAgent:
         return await self.ask("status")
 
     async def ask(self, *path: str) -> Mapping[str, Any] | None:
-        """Return the API's response for a path like `"networks", "vpn"`, or None if there is none yet.
+        """Query the agent's API, and return the response; None if the agent does not answer yet.
+
+        `path` holds the parts of the URL path, such as `"networks", "vpn"`.
 
         Raises LabError if the agent has exited.
         """

@@ -64,7 +64,9 @@ _ports = count(5001)
 
 
 class Stream:
-    """A TCP test stream that starts sending at once. `blocks` is the block count; `pause` is the gap in seconds.
+    """A TCP test stream that starts sending as soon as it is created.
+
+    `blocks` is the number of blocks to send, and `pause` is the seconds between two blocks.
 
     Create it in a running event loop, and wait for it with `whole` or `end`.
     """

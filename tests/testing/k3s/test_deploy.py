@@ -29,7 +29,9 @@ def store(tmp_path: Path) -> Store:
     return Store(tmp_path / "state.json", shared=False)
 
 
-def test_deleting_a_manifest_file_keeps_its_objects_unlike_editing_it(store: Store, tmp_path: Path) -> None:
+def test_objects_are_deleted_by_editing_their_manifest_but_not_by_deleting_the_file(
+    store: Store, tmp_path: Path
+) -> None:
     deployer = Deployer(store, tmp_path / "a")
     deployer.look()
     write(tmp_path / "a", f"{VIP}---\n{ACCOUNT}")
@@ -46,7 +48,7 @@ def test_deleting_a_manifest_file_keeps_its_objects_unlike_editing_it(store: Sto
     assert store.objects() == []
 
 
-def test_a_stale_manifest_restores_its_objects_when_its_server_restarts(store: Store, tmp_path: Path) -> None:
+def test_a_server_with_an_outdated_manifest_recreates_deleted_objects_at_restart(store: Store, tmp_path: Path) -> None:
     here, there = Deployer(store, tmp_path / "a"), Deployer(store, tmp_path / "b")
     for directory in ("a", "b"):
         write(tmp_path / directory, VIP)

@@ -30,7 +30,7 @@ def names(store: Store) -> list[str]:
     return [name for name, _, _ in store.nodes(10.0)]
 
 
-def test_heartbeats_to_a_local_server_do_not_restore_a_deleted_node(stores: tuple[Store, Store]) -> None:
+def test_a_deleted_node_stays_deleted_despite_heartbeats_to_another_server(stores: tuple[Store, Store]) -> None:
     one, two = stores
     one.forget("b")
     for _ in range(9):
@@ -42,7 +42,7 @@ def test_heartbeats_to_a_local_server_do_not_restore_a_deleted_node(stores: tupl
     assert names(two) == []
 
 
-def test_a_restarted_process_registers_its_deleted_node_again_with_any_password(stores: tuple[Store, Store]) -> None:
+def test_a_deleted_node_can_register_with_a_new_password_after_a_restart(stores: tuple[Store, Store]) -> None:
     one, two = stores
     one.forget("b")
     one.beat(beat("b", "another"), is_first=True)

@@ -66,7 +66,7 @@ def test_a_replay_exits_with_1_for_a_failing_seed_and_0_otherwise(broken: str, c
     assert main(["--scenario", broken, "--seed", "2"]) == 0
 
 
-def test_a_replay_has_the_same_trace_and_fingerprint_as_the_original_run(capsys: pytest.CaptureFixture) -> None:
+def test_replaying_a_seed_gives_the_same_trace_and_hash_as_the_original_run(capsys: pytest.CaptureFixture) -> None:
     first = play(SCENARIOS["leader_crash"], 3, traces=True)
     assert main(["--scenario", "leader_crash", "--seed", "3"]) == 0
     output = capsys.readouterr().out
