@@ -28,10 +28,13 @@ def test_the_site_menu_lists_every_how_to_page() -> None:
     ("page", "command"),
     [
         ("add-a-machine", "kairos deploy"),
+        ("remove-a-machine", "kairos node remove"),
         ("upgrade", "kairos upgrade"),
         ("change-settings", "kairos apply"),
         ("backup", "kairos restore"),
         ("remote-machines", "kairos logs"),
+        ("monitor", "kairos metrics"),
+        ("colleague-access", "kairos get-kubeconfig --user"),
     ],
 )
 def test_the_page_of_an_everyday_task_starts_with_its_command(page: str, command: str) -> None:
