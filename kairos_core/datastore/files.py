@@ -37,7 +37,10 @@ class SnapshotFiles:
     @classmethod
     @asynccontextmanager
     async def create(cls, directory: Path, kind: str) -> AsyncIterator[SnapshotFiles]:
-        """Begin a snapshot in a new or empty directory. Add data and keys, then call `finish`. A failure empties it."""
+        """Start a snapshot in a new or empty directory. The directory is emptied if the snapshot fails.
+
+        The caller adds the data and the keys, and then calls `finish`.
+        """
         with datastore_errors("take a snapshot"):
             files = cls(directory, kind)
             await finish_in_thread(files._begin)
@@ -104,7 +107,10 @@ class SnapshotFiles:
             raise ValueError(f"the backup lacks {', '.join(missing)}")
 
     def check_space(self, directory: Path, copies: int) -> None:
-        """Raise ValueError if a directory lacks space for copies of the snapshot's data. It need not exist yet."""
+        """Raise ValueError if a directory has no space for the given number of copies of the snapshot's data.
+
+        The directory does not have to exist yet.
+        """
         _check_space(directory, copies * self._data.stat().st_size)
 
     async def etcd_version(self) -> tuple[int, ...]:
@@ -112,7 +118,10 @@ class SnapshotFiles:
         return await finish_in_thread(etcd.version_of, self._data)
 
     async def export_data(self, target: Path) -> None:
-        """Write the data for a restore. Its revision is advanced, so that running clients notice the restore."""
+        """Copy the snapshot's data to `target` for a restore.
+
+        The copy has a higher revision number, so that running clients notice the restore.
+        """
         _write_private(target, b"")
         await finish_in_thread(_FORMATS[self.kind].copy_for_restore, self._data, target)
         await finish_in_thread(sync_to_disk, target, target.parent)

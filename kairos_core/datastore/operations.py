@@ -15,7 +15,10 @@ T = TypeVar("T")
 
 
 async def finish_in_thread(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-    """Run blocking work in a thread. If the caller is cancelled, wait for the work, so that no file changes later."""
+    """Run a blocking function in a thread, and wait for it to finish even if the caller is cancelled.
+
+    So the function cannot change a file after the caller has ended.
+    """
     task = asyncio.ensure_future(asyncio.to_thread(work, *args, **kwargs))
     try:
         return await asyncio.shield(task)

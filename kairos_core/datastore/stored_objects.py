@@ -12,7 +12,7 @@ _PROTOBUF = b"k8s\0"
 
 
 def restored_revision(latest: int, unix_now: float) -> int:
-    """Return the revision at which a restored datastore continues. `latest` is the snapshot's last revision.
+    """Return the new revision number for a restored datastore. `latest` is the snapshot's last revision.
 
     Running kubelets and controllers have seen later revisions than the snapshot's, and would ignore all changes up to
     those. A much higher revision makes them list their objects again. It follows the clock, so that a second restore

@@ -33,7 +33,10 @@ _IMAGES = "kairos-upgrade-"
 
 @dataclass(frozen=True, slots=True)
 class _Record:
-    """The saved upgrade state: the installed version, the previous version, and the binaries to delete on removal."""
+    """The saved state of upgrades: the installed version and the previous version.
+
+    `programs` lists the binaries to delete when the engine is removed.
+    """
 
     version: str = ""
     previous: str = ""
@@ -41,7 +44,10 @@ class _Record:
 
 
 class BinaryUpgrader(Upgrader):
-    """An `Upgrader` for the binaries in `programs`. Any other file of a release is an archive of container images."""
+    """Upgrades an engine by replacing the binaries that are listed in `programs`.
+
+    Any other file of a release is treated as an archive of container images.
+    """
 
     programs: tuple[str, ...]
 
@@ -56,7 +62,7 @@ class BinaryUpgrader(Upgrader):
 
     @abstractmethod
     async def version_of(self, name: str, path: str) -> str:
-        """Run a binary, and return the name of its release. Raises EngineError."""
+        """Run a binary to read its version, and return that version. Raises EngineError."""
 
     @property
     def ordered(self) -> str:
@@ -104,7 +110,7 @@ class BinaryUpgrader(Upgrader):
                     other.unlink()
 
     def remove(self) -> None:
-        """Delete all versions, and restore the binaries that the administrator had installed. Blocks."""
+        """Delete the versions that upgrades installed, and restore the administrator's own binaries. Blocking call."""
         for name in self._record().programs:
             self.disk.remove(f"{BINARIES}/{name}")
         for directory in (self._binaries, self._images):

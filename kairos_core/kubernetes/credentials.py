@@ -16,7 +16,10 @@ from kairos_core.yaml_loading import load_yaml
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """Address and credentials of an API server; `client` is our certificate with its key (PEM), hidden in reprs."""
+    """The address of an API server, and the credentials to connect to it.
+
+    `client` is the client certificate with its key (PEM). The repr hides it.
+    """
 
     host: str
     port: int
@@ -25,7 +28,10 @@ class Credentials:
 
 
 def parse_kubeconfig(text: str) -> Credentials:
-    """Return the credentials of a kubeconfig's first cluster and user. They must be embedded. Raises ValueError."""
+    """Return the credentials of a kubeconfig's first cluster and user. Raises ValueError.
+
+    The certificates must be embedded in the kubeconfig, not in separate files.
+    """
     return _credentials(text, lambda section, key: _decoded(section[f"{key}-data"]))
 
 

@@ -39,7 +39,7 @@ _RETRIED = " (will retry after "
 
 @dataclass(frozen=True, slots=True)
 class ClusterNode:
-    """A node as the cluster sees it; `is_silent` means that its kubelet has stopped reporting."""
+    """A Kubernetes Node as the API server reports it. `is_silent` is True if its kubelet has stopped reporting."""
 
     name: str
     addresses: tuple[str, ...] = ()
@@ -98,7 +98,10 @@ class Kubectl:
         return False
 
     async def drain_labelled(self, name: str, label: str) -> None:
-        """Drain a node for maintenance, and label it unless it was cordoned before. Raises EngineError."""
+        """Drain a node for maintenance, and add the given label unless the node was already cordoned.
+
+        Raises EngineError.
+        """
         node = await self.node(name)
         if node is None:
             return
@@ -108,7 +111,7 @@ class Kubectl:
             raise EngineError(f"{node.name} cannot be drained: {reason}. See: kubectl get pdb -A")
 
     async def labelled_nodes(self, label: str) -> list[str]:
-        """Return the names of the nodes that have a label. Raises EngineError."""
+        """Return the names of the nodes that have the given label. Raises EngineError."""
         code, output, errors = await self._run("get", "nodes", f"--selector={label}", "--output=name")
         if code:
             raise EngineError(f"cannot list the nodes: {complaint(errors)}")
@@ -131,7 +134,7 @@ class Kubectl:
             )
 
     async def _evict(self, node: ClusterNode) -> str:
-        """Run `kubectl drain`, and return why it has failed, or ""."""
+        """Run `kubectl drain`. Return the error message, or "" on success."""
         flags = ["--ignore-daemonsets", "--delete-emptydir-data", "--force", f"--timeout={DRAIN_TIMEOUT}s"]
         if node.is_silent:
             # Both are needed: the time to skip counts from the end of the grace period. Source: cluster-api#10706.
@@ -174,7 +177,10 @@ def _parse(document: Any) -> ClusterNode:
 
 
 def complaint(errors: str) -> str:
-    """Return why kubectl failed, from its output: the errors after which it retried, or else its last error."""
+    """Extract the reason for a failure from kubectl's error output.
+
+    The reason lists the errors that made kubectl retry. If there are none, it is the last error.
+    """
     lines = [line.strip() for line in errors.splitlines() if line.strip()]
     tried = (line.removeprefix("error when ").partition(_RETRIED) for line in lines)
     refused = [f"{head}: {tail.partition(': ')[2]}" for head, mark, tail in tried if mark]

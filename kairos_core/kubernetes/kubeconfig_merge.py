@@ -17,7 +17,9 @@ from kairos_core.kubernetes.kubeconfig import (
 
 
 def merge_kubeconfig(existing: str, ours: str, name: str, *, replace: bool = False) -> str:
-    """Merge the kubeconfig `ours` into `existing`, and make it the current context, called `name`. Other entries stay.
+    """Add a cluster's kubeconfig (`ours`) to an existing kubeconfig, as the current context.
+
+    The new entries are called `name`. Entries with other names are kept.
 
     An entry of that name is replaced if it has the same certificate authority, as after an address change or a
     certificate renewal. Otherwise it is replaced only with `replace`. Raises ConfigError for such a conflict or an

@@ -144,7 +144,10 @@ class OwnNode:
         return NodeHealth(trouble, pod_networks=pod_networks)
 
     def _is_from_old_kubelet(self, text: str) -> bool:
-        """Return True if the Node's Ready condition predates the kubelet's restart, and a new one may still come."""
+        """Return True if the Node's Ready condition was reported before the kubelet restarted.
+
+        If the new kubelet reports nothing within `FIRST_REPORT_TIMEOUT`, the old condition counts, and this is False.
+        """
         if self._report_deadline is None:
             self._report_deadline = self._clock() + FIRST_REPORT_TIMEOUT
         try:  # the kubelet writes this time with this machine's clock, in whole seconds

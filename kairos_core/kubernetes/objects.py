@@ -65,7 +65,9 @@ class ClusterObjects:
         return await self._request("GET", path_of(kind, namespace, name))
 
     async def apply(self, wanted: Object) -> bool:
-        """Create a Kubernetes object or update the given fields. Return False, with no change, if it has another owner.
+        """Create or update a Kubernetes object. If another owner manages the object, change nothing and return False.
+
+        An update changes only the given fields.
 
         Lists are replaced as a whole. A key with the value None is removed.
         """
@@ -84,7 +86,10 @@ class ClusterObjects:
         return True
 
     async def amend(self, present: Object, fields: Object) -> None:
-        """Update fields of an object that `get` returned, whoever owns it. Fails if the object has changed since."""
+        """Patch a Kubernetes object, even if another owner manages it.
+
+        `present` is the object as `get` returned it. The patch fails if the object has changed since then.
+        """
         metadata = present["metadata"]
         path = path_of(present["kind"], metadata.get("namespace", ""), metadata["name"])
         await self._request("PATCH", path, {**fields, "metadata": {"resourceVersion": metadata["resourceVersion"]}})

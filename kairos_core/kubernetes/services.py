@@ -102,5 +102,5 @@ async def last_queued() -> float:
 
 
 def _has_address(spec: dict[str, object]) -> bool:
-    """Return whether a Service has a cluster IP: headless and ExternalName ones need no rules."""
+    """Return True if a Service has a cluster IP. Headless and ExternalName Services need no kube-proxy rules."""
     return "clusterIP" in spec and spec["clusterIP"] not in ("", "None")

@@ -26,7 +26,10 @@ _ASIDE = ".before-kairos"
 
 @dataclass(frozen=True, slots=True)
 class DiskState:
-    """Lists the files that Kairos installed. `running` is the digest of the files when the service was last started."""
+    """The saved list of the files that Kairos installed for an engine.
+
+    `running` is the digest that the files had when the service was last started.
+    """
 
     service: str = ""
     running: str = ""
@@ -100,7 +103,10 @@ class Disk:
             raise EngineError(f"cannot remove {path}: {error.strerror}.") from None
 
     def keep_aside(self, name: str) -> None:
-        """Back up a file as a hard link, which `remove` restores later. The original stays in place. Raises OSError."""
+        """Back up a file by creating a hard link to it. Raises OSError.
+
+        The original stays in place. The method `remove` later restores the backup.
+        """
         path = self.path(name)
         aside = aside_path(path)
         aside.unlink(missing_ok=True)
@@ -159,7 +165,7 @@ class Disk:
             path.rename(aside_path(path))
 
     def write(self, file: File) -> None:
-        """Replace a file atomically. Even the temporary file gets no wider permissions. Raises EngineError.
+        """Write a file atomically. The temporary file also has the file's permissions. Raises EngineError.
 
         The record does not list the file, so the caller must remove it too.
         """
@@ -190,7 +196,7 @@ def remove_and_restore(path: Path) -> bool:
 
 
 def replace_file(path: Path, file: File) -> None:
-    """Write a file atomically. Even the temporary file gets no wider permissions. Raises OSError."""
+    """Write a file atomically. The temporary file also has the file's permissions. Raises OSError."""
     with _temporary_for(path) as draft:
         descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, file.mode)
         with open(descriptor, "w") as output:
@@ -209,7 +215,10 @@ def replace_link(path: Path, target: str) -> None:
 
 @contextlib.contextmanager
 def _temporary_for(path: Path) -> Iterator[Path]:
-    """Yield a temporary path next to `path`, then rename that file to `path`. On OSError, delete the temporary file."""
+    """Yield a temporary path to write to, then rename the written file to `path`.
+
+    The temporary file is in the same directory. It is deleted after an OSError.
+    """
     draft = path.with_name(f".{path.name}.new")
     try:
         path.parent.mkdir(parents=True, exist_ok=True)

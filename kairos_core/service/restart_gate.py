@@ -8,7 +8,10 @@ from dataclasses import dataclass
 
 @dataclass(slots=True)
 class RestartGate:
-    """Postpones restarts. If `is_closed` is set, `converge_service` skips the restart and sets `has_postponed`."""
+    """Lets the agent postpone the restart of a service.
+
+    While `is_closed` is set, `converge_service` skips a restart and sets `has_postponed`.
+    """
 
     is_closed: bool = False
     has_postponed: bool = False

@@ -14,7 +14,10 @@ _OF_SERVICES = ("enabled", "env", "args", "replace_env", "replace_args")
 
 
 def encode_arguments(*blocks: Settings, also: tuple[str, ...] = ()) -> SecretStr:
-    """Encode the service settings (`args`, `env` and others) of configuration blocks as JSON. `also` adds more keys."""
+    """Encode the service settings (such as `args` and `env`) of the given configuration blocks as JSON.
+
+    The parameter `also` names further settings to include.
+    """
     found = {
         type(block).__name__: {name: getattr(block, name) for name in (*_OF_SERVICES, *also) if hasattr(block, name)}
         for block in blocks

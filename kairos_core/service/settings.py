@@ -59,5 +59,5 @@ class ServiceSettings(Settings):
 
     @property
     def in_force(self) -> ServiceSettings:
-        """The settings that apply: these settings, or empty ones if their configuration block is disabled."""
+        """The effective settings: this object, or empty settings if its configuration block is disabled."""
         return ServiceSettings() if self.enabled is False else self

@@ -90,7 +90,7 @@ async def test_a_restore_is_refused_without_enough_disk_space(tmp_path, monkeypa
         (await SnapshotFiles.verified(tmp_path / "snapshot", snapshot)).check_space(tmp_path / "new/data", copies=2)
 
 
-def test_a_full_disk_is_reported_as_such(tmp_path):
+def test_a_snapshot_on_a_full_disk_fails_with_a_disk_full_error(tmp_path):
     with pytest.raises(EngineError, match="the disk is full"), datastore_errors("take a snapshot"):
         etcd.copy_stopped(database(tmp_path, "etcd"), Path("/dev/full"))
 

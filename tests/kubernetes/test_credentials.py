@@ -31,7 +31,7 @@ TEXT = yaml.safe_dump(
 )
 
 
-def test_the_administrators_certificate_and_the_server_are_read() -> None:
+def test_the_server_address_and_client_certificate_are_parsed_from_a_kubeconfig() -> None:
     credentials = parse_kubeconfig(TEXT)
     assert credentials == Credentials("localhost", 6444, "authority", "certificate and key")
     assert "and key" not in repr(credentials)

@@ -135,7 +135,7 @@ async def test_a_blocked_drain_reports_the_obstacle_and_the_fix(program: FakeKub
     )
 
 
-async def test_the_advice_for_a_blocked_drain_fits_into_the_removal_status_message(program: FakeKubectl) -> None:
+async def test_the_advice_for_a_blocked_drain_is_not_truncated_in_the_status(program: FakeKubectl) -> None:
     with pytest.raises(EngineError) as caught:
         await program.answers(errors=BUDGET.replace("web-1", "w" * 63), code=1).drain(ClusterNode("n" * 40))
     assert str(caught.value)[:MAX_SENTENCE].endswith("kairos leave --force")

@@ -70,7 +70,7 @@ async def _listening(serve: Serve, pairs: tuple[ssl.SSLContext, str]) -> AsyncIt
         (READY | {"/api/v1/nodes": (200, "no JSON")}, ServerHealth()),
     ],
 )
-async def test_the_api_server_health_check_returns_its_failed_checks_or_the_nodes(
+async def test_the_health_check_returns_node_names_if_ready_and_otherwise_the_failed_checks(
     answers: Answers, told: ServerHealth | str, pairs: tuple[ssl.SSLContext, str]
 ) -> None:
     if isinstance(told, str):

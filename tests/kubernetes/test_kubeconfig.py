@@ -32,7 +32,7 @@ users:
 """
 
 
-def test_a_k3s_kubeconfig_gets_the_new_server_and_names() -> None:
+def test_rewriting_a_k3s_kubeconfig_changes_its_server_address_and_names() -> None:
     expected = K3S.replace("https://127.0.0.1:6443", SERVER)
     for field in ("name", "cluster", "user", "current-context"):
         expected = expected.replace(f"{field}: default", f"{field}: home")
@@ -69,7 +69,7 @@ def test_rewriting_a_kubeconfig_is_idempotent() -> None:
     assert rewrite_kubeconfig(once, "https://192.0.2.1:6443", "home") == once
 
 
-def test_only_the_server_is_rewritten_if_the_context_is_named_default() -> None:
+def test_rewriting_with_the_existing_context_name_changes_only_the_server_address() -> None:
     assert rewrite_kubeconfig(K3S, SERVER, "default") == K3S.replace("https://127.0.0.1:6443", SERVER)
 
 
@@ -86,7 +86,7 @@ def test_only_the_server_is_rewritten_if_the_context_is_named_default() -> None:
         ("https://proxy.example/127.0.0.1", False),
     ],
 )
-def test_only_a_loopback_server_is_replaced(server: str, is_replaced: bool) -> None:
+def test_rewriting_a_kubeconfig_replaces_only_a_loopback_server_address(server: str, is_replaced: bool) -> None:
     text = K3S.replace("https://127.0.0.1:6443", server)
     assert _server(rewrite_kubeconfig(text, SERVER, "home")) == (SERVER if is_replaced else server)
 
@@ -97,7 +97,7 @@ def test_rewriting_keeps_the_port_if_the_new_address_has_none() -> None:
     assert _server(rewrite_kubeconfig(text, SERVER, "home")) == SERVER
 
 
-def test_other_clusters_users_and_fields_are_kept() -> None:
+def test_rewriting_a_kubeconfig_keeps_unrelated_clusters_and_fields() -> None:
     text = K3S.replace("clusters:\n", "clusters:\n- cluster: {server: https://other:1}\n  name: other\n")
     text = text.replace("preferences: {}", "extensions: [{name: x, extension: {y: 1}}]")
     config = yaml.safe_load(rewrite_kubeconfig(text, SERVER, "home"))

@@ -102,7 +102,7 @@ def test_merging_works_with_any_context_name(name: str, replace: bool) -> None:
         assert [record for record in merged[section] if record["name"] != name] == before[section]
 
 
-def test_no_error_shows_a_secret() -> None:
+def test_a_merge_error_does_not_show_secrets_from_the_kubeconfig() -> None:
     broken = THEIRS + "  : - [\n"
     with pytest.raises(ConfigError) as caught:
         merge_kubeconfig(broken, OURS, "kairos")

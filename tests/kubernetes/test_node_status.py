@@ -115,7 +115,7 @@ async def test_a_node_is_not_ready_until_its_restarted_kubelet_has_reported(watc
     assert await watched.after(POLL_INTERVAL) == NodeHealth()
 
 
-async def test_a_node_is_ready_after_a_timeout_if_its_restarted_kubelet_reports_no_change(watched: Watched) -> None:
+async def test_the_old_ready_condition_is_trusted_if_a_restarted_kubelet_stays_silent(watched: Watched) -> None:
     watched.answer = _answer("True", age=60)
     watched.forget()
     assert (await watched.after(10 * FIRST_REPORT_TIMEOUT)).trouble
@@ -164,7 +164,7 @@ async def test_a_node_is_not_ready_if_its_kube_proxy_has_missed_a_service(watche
     assert await watched.after(POLL_INTERVAL) == health
 
 
-async def test_without_a_kubeconfig_the_node_has_not_joined(tmp_path: Path) -> None:
+async def test_a_node_without_a_kubeconfig_is_reported_as_not_joined(tmp_path: Path) -> None:
     assert await OwnNode().health(tmp_path / "none") == NodeHealth("the node has not joined yet")
 
 

@@ -64,7 +64,7 @@ async def test_an_object_that_is_replaced_between_read_and_write_is_left_alone(k
     assert [found["data"] for found in await theirs.owned("ConfigMap")] == [{"x": "theirs"}]
 
 
-async def test_a_rejected_request_and_an_unreachable_server_are_errors_with_the_reason(tmp_path: Path) -> None:
+async def test_rejected_requests_and_connection_failures_raise_errors_that_give_the_reason(tmp_path: Path) -> None:
     with api_server(tmp_path) as kubeconfig:
         ours = ClusterObjects(kubeconfig, "us")
         with pytest.raises(EngineError, match='namespaces "nowhere" not found'):

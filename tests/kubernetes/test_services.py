@@ -99,7 +99,7 @@ async def test_service_changes_that_need_no_proxy_rules_are_ignored(cluster: Clu
 
 
 @pytest.mark.parametrize("queued", [None, 0.0])
-async def test_without_kube_proxy_or_its_metric_nothing_is_reported(cluster: Cluster, queued: float | None) -> None:
+async def test_the_check_passes_if_kube_proxy_or_its_metric_is_missing(cluster: Cluster, queued: float | None) -> None:
     cluster.hears, cluster.queued = False, queued
     cluster.change()
     assert await cluster.checks(3) == [False] * 3

@@ -80,7 +80,7 @@ async def test_changing_an_ignored_part_of_a_service_file_causes_no_restart(
     assert supervisor.orders() == ["restart example"]
 
 
-async def test_comparing_only_part_of_a_service_file_does_not_itself_cause_a_restart(
+async def test_starting_to_ignore_part_of_a_service_file_causes_no_restart(
     disk: Disk, supervisor: FakeSupervisor
 ) -> None:
     await converge_service(supervisor, disk, WANTED)

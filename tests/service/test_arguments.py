@@ -37,7 +37,7 @@ def test_a_flag_may_have_an_inline_value_a_separate_value_or_none(
     assert command_line.parse(items) == tuple(expected)
 
 
-def test_a_word_with_leading_dashes_is_a_flag_value_only_if_the_syntax_allows_it() -> None:
+def test_a_flag_value_may_start_with_dashes_only_if_the_parser_allows_it() -> None:
     assert STRICT.parse(["--name --other"]) == (Argument("name", "--other"),)
     assert WARY.parse(["--name --other"]) == (Argument("name"), Argument("other"))
 

@@ -39,7 +39,7 @@ def test_child_processes_do_not_inherit_the_notify_socket() -> None:
 
 
 @pytest.mark.parametrize("address", ["", "vsock:2:1234", "/nowhere/at/all", "/" + 200 * "x"])
-def test_notifying_without_a_listener_does_nothing(address: str) -> None:
+def test_notifying_systemd_does_nothing_if_no_socket_is_listening(address: str) -> None:
     notifier = Notifier({SOCKET_VARIABLE: address} if address else {})
     notifier.ready("node")
     notifier.stopping()

@@ -106,7 +106,10 @@ class Bridge:
         return await asyncio.to_thread(self._get, name)
 
     async def carries_kubectl(self) -> bool:
-        """Return False if the kubeconfig names an address outside the VPN, such as an elastic IP."""
+        """Return True if kubectl needs `kairos bridge` to reach the API server.
+
+        It does not if the kubeconfig names an address outside the VPN, such as an elastic IP.
+        """
         kubeconfig = load_yaml(await asyncio.to_thread(ApiClient(self.api).text, "kubeconfig"))
         subnet = self._config.summary.vpn_subnet
         with suppress(ValueError):

@@ -1,4 +1,7 @@
-"""Lets the dashboard add a machine with `kairos deploy`. Without a terminal, ssh asks no questions."""
+"""Defines the dashboard action that adds a machine by running `kairos deploy`.
+
+The action has no terminal, so ssh cannot prompt the user.
+"""
 
 from kairos_core import ActionParameter, DashboardAction
 

@@ -53,7 +53,7 @@ class Options:
 
 
 class Deployment:
-    """One run of `kairos deploy`, which also logs in to the machines. `scratch` is its private temporary directory."""
+    """One run of `kairos deploy`, including the SSH logins. `scratch` is a private temporary directory."""
 
     def __init__(self, machines: Sequence[Machine], options: Options, scratch: Path) -> None:
         self._machines, self._options, self._scratch = machines, options, scratch

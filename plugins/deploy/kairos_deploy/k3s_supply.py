@@ -45,7 +45,7 @@ async def choose_version(
 
 
 class K3sSupply:
-    """Provides the pinned k3s version to machines. If `always_bring` is set, they never download it themselves."""
+    """Copies the pinned k3s version to machines that cannot download it, or to all machines with `always_bring`."""
 
     def __init__(self, config: ConfigFile, choices: Choices, *, always_bring: bool) -> None:
         is_managed = config.summary.engine == "k3s" and not config.install_setting("source")
@@ -57,7 +57,7 @@ class K3sSupply:
         self._downloads: dict[str, list[Path] | DeployError] = {}
 
     async def stage(self, machine: Machine) -> bool:
-        """Make sure that a machine can get k3s. Return True if it was copied there. Raises DeployError."""
+        """Copy k3s to a machine if needed, and return True if it was copied. Raises DeployError."""
         facts, version = machine.facts, self._version
         if not version or (facts.get("k3s") == version and not self._always_bring):
             return False

@@ -25,7 +25,10 @@ T = TypeVar("T")
 
 
 async def set_up_kubectl(bridge: Bridge, cluster_id: str, mode: str | None) -> None:
-    """Merge the kubeconfig. `mode` says how `kairos bridge` keeps running; None asks the user. Raises DeployError."""
+    """Add the cluster to the user's kubeconfig, and check that kubectl can reach it. Raises DeployError.
+
+    `mode` says how `kairos bridge` keeps running. If it is None, the user may be asked.
+    """
     await _retry(lambda: _check_connected(bridge, cluster_id))
     click.echo(f"Kubeconfig: {await _retry(lambda: _merge(bridge, cluster_id))}.")
     needs_bridge = await bridge.carries_kubectl()

@@ -28,7 +28,7 @@ MAX_LINE = 1000
 
 @dataclass(frozen=True, slots=True)
 class AgentStatus:
-    """The parts of `kairos status` that a deployment follows. All fields are empty if the agent does not answer."""
+    """The fields of `kairos status` that `kairos deploy` monitors. All are empty if the agent does not answer."""
 
     peer: str = ""
     role: str = ""

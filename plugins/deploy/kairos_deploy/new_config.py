@@ -1,4 +1,4 @@
-"""Creates the commented configuration file of a new cluster, and has the options that describe the cluster."""
+"""Defines the command-line options for a new cluster, and creates the cluster's commented configuration file."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Choices:
     k3s_channel_url: str | None = None
 
     def check(self) -> None:
-        """Raise ConfigError if the choices for a new cluster contradict each other."""
+        """Raise ConfigError if the command-line options for a new cluster are invalid or contradict each other."""
         masters = self.masters or 1
         if masters % 2 == 0:
             raise ConfigError(

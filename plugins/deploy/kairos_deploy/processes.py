@@ -44,9 +44,9 @@ class Output:
 
 @asynccontextmanager
 async def started(command: Sequence[str], *, may_prompt: bool = False) -> AsyncIterator[Process]:
-    """Start a program with pipes; kill it when the block ends. It can use the terminal only if `may_prompt` is set.
+    """Start a program with pipes, and kill the program when the `with` block ends.
 
-    Raises DeployError.
+    The program can use the terminal only if `may_prompt` is set. Raises DeployError.
     """
     try:
         process = await asyncio.create_subprocess_exec(
@@ -90,7 +90,10 @@ async def run_kairos(*arguments: str) -> Output:
 
 @contextmanager
 def interruptible() -> Iterator[None]:
-    """Let Ctrl-C end a prompt. asyncio's handler only cancels a task, which a blocking read does not notice."""
+    """Let Ctrl-C interrupt a prompt inside this context.
+
+    asyncio's own signal handler only cancels a task, and that does not stop a blocking read.
+    """
     previous = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         yield

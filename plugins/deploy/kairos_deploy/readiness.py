@@ -67,7 +67,9 @@ async def wait_for_other_machines(machines: Sequence[Machine], needed: int) -> N
 
 
 async def _admit(machine: Machine, bridge: Bridge) -> bool:
-    """Approve a machine if its token is not enough to join, as after a secret rotation. Return True if approved.
+    """Run `kairos admit` for a machine if the network requires approval. Return True if the machine was approved.
+
+    For example, the token alone is not enough to join after the network secret was rotated.
 
     The peer id comes over SSH, so it belongs to the machine that the user named.
     """

@@ -99,10 +99,10 @@ class Connection:
             raise DeployError("sudo is not installed. Install it, or log in as root.")
         if password is None and "password" in output.stderr:
             raise SudoPasswordError(
-                "sudo needs a password. Run this command on a terminal, allow this user sudo with NOPASSWD, or log in "
-                "as root."
+                "sudo needs a password. Run this command on a terminal, allow this user to run sudo with NOPASSWD, "
+                "or log in as root."
             )
-        raise DeployError(f"sudo failed: {output.reason}. Allow this user sudo, or log in as root.")
+        raise DeployError(f"sudo failed: {output.reason}. Allow this user to run sudo, or log in as root.")
 
     async def step(self, *call: str, timeout: float = STEP_TIMEOUT) -> Report:
         """Call a function of remote.sh as root. Raises DeployError."""

@@ -88,7 +88,7 @@ def test_routes_are_read_without_default_routes_and_invalid_lines() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "[]", '{"me": 1}', "[" * 100_000], ids=range(4))
-def test_an_invalid_status_counts_as_no_answer(text: str) -> None:
+def test_an_invalid_agent_status_is_parsed_as_an_empty_status(text: str) -> None:
     assert AgentStatus.parse(text) == AgentStatus()
 
 

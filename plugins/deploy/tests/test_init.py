@@ -51,7 +51,7 @@ def test_the_generated_config_file_is_private_and_pins_the_stable_k3s_version(tm
     assert (tmp_path / "operator.key").exists()
 
 
-def test_an_existing_file_is_never_replaced() -> None:
+def test_init_never_overwrites_an_existing_config_file() -> None:
     init("--engine=kubeadm")
     before = written().text
     assert "was not changed" in init().output
@@ -59,7 +59,7 @@ def test_an_existing_file_is_never_replaced() -> None:
     assert written().text == before
 
 
-def test_init_writes_its_options_as_settings_without_looking_up_a_given_version(mirror: Releases) -> None:
+def test_init_saves_its_options_without_contacting_the_k3s_release_server(mirror: Releases) -> None:
     init("--nodes=300", "--masters=5", "--name=edge", "--dns", "--k3s-version=v1.30.1+k3s2")
     config = written()
     assert (config.summary.quorum, config.summary.masters, config.summary.network_id) == (151, 5, "edge")
@@ -86,7 +86,7 @@ def test_the_config_for_a_single_node_does_not_wait_for_a_second_node() -> None:
         (["--release-url=https://mirror.example"], "needs --cloud-init"),
     ],
 )
-def test_invalid_choices_write_no_file(arguments: list[str], message: str) -> None:
+def test_init_with_invalid_options_writes_no_config_file(arguments: list[str], message: str) -> None:
     result = init(*arguments)
     assert result.exit_code
     assert message in result.output
@@ -124,12 +124,12 @@ def test_the_vpn_subnet_avoids_the_networks_of_the_machines() -> None:
         "k3s:\n  args: []\n  install:\n    channel: stable\n",
     ],
 )
-def test_pinning_a_version_keeps_the_comments_of_a_file(section: str) -> None:
+def test_pinning_the_k3s_version_keeps_the_comments_in_the_config_file(section: str) -> None:
     pinned = ConfigFile.parse(Path("file"), f"# mine\n{section}{P2P}").with_k3s_version(VERSION)
     assert (pinned.install_setting("version"), pinned.install_setting("channel")) == (VERSION, "")
     assert pinned.text.startswith("# mine\n")
 
 
-def test_a_file_that_cannot_be_edited_safely_is_left_to_the_user() -> None:
+def test_pinning_k3s_asks_for_a_manual_edit_if_the_yaml_cannot_be_changed_safely() -> None:
     with pytest.raises(ConfigError, match=r"Set k3s\.install\.version to"):
         ConfigFile.parse(Path("file"), f"{P2P}k3s: {{args: [--disable=traefik]}}\n").with_k3s_version(VERSION)

@@ -32,7 +32,7 @@ def no_patience(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(readiness, name, 0.001)
 
 
-async def test_waiting_for_the_cluster_ends_with_the_escaped_error_of_a_failed_master(
+async def test_deploy_stops_waiting_and_prints_the_sanitized_error_if_a_master_fails(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     master = Reporting("master", role="master", phase="failed", message="no \x1b[2Jdisk", cluster_id="one")
@@ -46,7 +46,7 @@ async def test_waiting_for_the_cluster_ends_with_the_escaped_error_of_a_failed_m
     assert capsys.readouterr().out.splitlines() == [r"master  failed: no \x1b[2Jdisk", "worker  waiting"]
 
 
-async def test_too_few_machines_for_a_new_cluster_are_reported() -> None:
+async def test_deploy_fails_if_a_new_cluster_has_too_few_machines() -> None:
     with pytest.raises(DeployError, match="a new cluster needs 2 machines"):
         await readiness.wait_for_other_machines([Reporting("alone", phase="discovering")], 2)
     await readiness.wait_for_other_machines([Reporting("added", cluster_id="one")], 2)

@@ -1,4 +1,4 @@
-"""Builds k0s.yaml, the configuration file of a k0s controller, from the engine plan. No I/O.
+"""Builds k0s.yaml, the configuration file of a k0s controller, from the node's desired configuration. No I/O.
 
 Only `spec.api` and `spec.storage` are a node's own. All other parts must be equal on each controller of a cluster, so
 they depend only on facts that all controllers know. Source: docs.k0sproject.io, pages configuration,

@@ -115,7 +115,10 @@ class K0sDatastore(Datastore):
         )
 
     async def _create_data(self, files: SnapshotFiles, launch: Launch, work: Path) -> None:
-        """Stop k0s, and run it to restore etcd's data into `work/data`. After a failure, restart k0s unchanged."""
+        """Stop the k0s service, and restore etcd's data into the directory `work/data`.
+
+        After a failure, k0s is restarted with its old data.
+        """
         await finish_in_thread(shutil.rmtree, work, ignore_errors=True)
         files.check_space(work, _COPIES)
         await finish_in_thread(work.parent.mkdir, mode=0o755, parents=True, exist_ok=True)
@@ -180,7 +183,10 @@ class K0sDatastore(Datastore):
 
 
 def _pack(work: Path, config: str) -> str:
-    """Pack the snapshot in `work` with a k0s.yaml, which gives etcd its new address. Return the archive's path."""
+    """Create a k0s backup archive from the snapshot in the directory `work`, and return the archive's path.
+
+    The archive includes a k0s.yaml, which gives etcd its new address.
+    """
     (work / "k0s.yaml").write_text(config)
     with tarfile.open(work / "backup.tar.gz", "w:gz", compresslevel=0, format=tarfile.GNU_FORMAT) as archive:
         for name in ("k0s.yaml", "etcd-snapshot.db"):

@@ -261,7 +261,10 @@ class K0sEngine(Engine):
         return replace(launch, no_proxy=(*node_networks(plan.attachment), *launch.no_proxy))
 
     def _checked_launches(self, plan: NodePlan) -> tuple[Launch, Launch]:
-        """Return k0s's validated start settings twice; the second adds any token for rejoining. Raises EngineError."""
+        """Return the validated k0s start configuration in two forms: without and with the token for rejoining.
+
+        The two are equal if there is no such token. Raises EngineError.
+        """
         lasting = self._launch_of(plan)
         check_cluster(self._disk, lasting)
         may_add = lasting.is_first and not self._controller.in_force.replace_args
@@ -275,7 +278,7 @@ class K0sEngine(Engine):
         return (*files, launch.configuration) if launch.configuration else files
 
     def _retire_controller(self, data_directory: str) -> None:
-        """Move a former master's etcd data aside. With that data, k0s could not join as a master again."""
+        """Rename a former master's etcd directory, because the old data would stop k0s from rejoining as a master."""
         self._disk.remove(TOKENS)
         if retired := self._disk.retire(f"{data_directory}/etcd"):
             _log.warning("this machine is a worker now; its old etcd data is kept in %s", retired)
@@ -313,7 +316,10 @@ class K0sEngine(Engine):
         )
 
     async def _issued_tokens(self, plan: NodePlan, launch: Launch) -> dict[str, str]:
-        """Return this master's join tokens. On the first master, new tokens are also applied without restarting k0s."""
+        """Return the join tokens that this master has issued.
+
+        If the first master's tokens have changed, apply its configuration again. This does not restart k0s.
+        """
         tokens = await self._issuer.tokens(self._program, launch, plan)
         if launch.is_first and tokens != self._tokens:
             async with self._changing:

@@ -25,7 +25,9 @@ def moved_kubeconfig(disk: Disk, launch: Launch, plan: NodePlan) -> File | None:
 
 
 def kubeconfig_for(disk: Disk, data_directory: str, host: str) -> File | None:
-    """Return kubelet.conf updated to this API server, or None if it is missing or correct. Raises EngineError.
+    """Return a kubelet.conf that points to the API server at `host`. Raises EngineError.
+
+    Return None if the existing file is missing or already correct.
 
     Even a controller reads its kubelet's settings from the server in that file before it starts the kubelet.
     """
@@ -36,11 +38,13 @@ def kubeconfig_for(disk: Disk, data_directory: str, host: str) -> File | None:
     try:
         return File(name, with_server(text, host))
     except (ValueError, KeyError, TypeError):
-        raise EngineError(f"{name} is damaged. Delete it, and this node joins again.") from None
+        raise EngineError(f"{name} is damaged. Delete the file so that this node can join again.") from None
 
 
 async def restart_kube_proxy(disk: Disk, program: str, launch: Launch, plan: NodePlan) -> None:
-    """After a restore, replace kube-proxy's pods once k0s has given them the new address. Raises EngineError.
+    """After a restore, recreate the kube-proxy pods so that they use the master's new address.
+
+    This happens only after k0s has written that address to their configuration. Raises EngineError.
 
     kube-proxy reads the address only at its start. Services keep working while it restarts.
     """

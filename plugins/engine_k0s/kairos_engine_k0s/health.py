@@ -30,7 +30,10 @@ kubelet.conf names only the master through which the node first joined. Source: 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Health:
-    """A health check result: the status without credentials, API server readiness, and the pod networks if known."""
+    """The result of a k0s health check.
+
+    It has the status without credentials, the readiness of the API server, and the pod networks if they are known.
+    """
 
     status: EngineStatus
     is_serving: bool = False
@@ -91,7 +94,7 @@ class HealthChecker:
         return in_use if in_use.exists() else self._disk.path(f"{launch.data_directory}/{KUBELET_CONFIG}")
 
     async def _not_ready(self, launch: Launch, message: str, state: EngineState = EngineState.STARTING) -> Health:
-        """Return a not-ready status that includes any error from the k0s log. A permanent error makes it FAILED."""
+        """Return a not-ready status with any error from the k0s log. The state is FAILED if the error is permanent."""
         secrets = [secret.get_secret_value() for secret in launch.environment.values()]
         secrets += [launch.token.content] if launch.token else []
         status = JOURNAL.explained(EngineStatus(state, message), await self._supervisor.log(launch.service), secrets)

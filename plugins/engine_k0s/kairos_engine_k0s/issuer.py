@@ -33,7 +33,10 @@ class Issuer:
         self._labeled: dict[str, str] = {}
 
     async def tokens(self, program: str, launch: Launch, plan: NodePlan) -> dict[str, str]:
-        """Return a valid join token per role, or none for `k0s --single`. The API must be ready. Raises EngineError."""
+        """Return a valid k0s join token for each role. Raises EngineError.
+
+        The API server must be ready. A cluster started with `k0s --single` has no tokens.
+        """
         tokens = await asyncio.to_thread(saved_tokens, self._disk, launch)
         if not launch.is_joinable:
             if not self._disk.path(TOKENS).exists():
@@ -52,7 +55,10 @@ class Issuer:
         return tokens
 
     async def _label(self, program: str, data: str, tokens: dict[str, str], node_name: str) -> bool:
-        """Label the join tokens' Secrets with the node name, once per process. Return False if a Secret is gone."""
+        """Label the Secrets of the join tokens with this node's name. Return False if a Secret no longer exists.
+
+        This process labels the same tokens only once.
+        """
         if tokens != self._labeled:
             names = (f"bootstrap-token-{id_of(token)}" for token in tokens.values())
             try:

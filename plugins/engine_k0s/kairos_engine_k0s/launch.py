@@ -1,4 +1,6 @@
-"""Builds the k0s arguments, environment and files from the engine plan. No I/O. A golden file tests the output.
+"""Builds the k0s arguments, environment and files from this node's desired Kubernetes configuration. No I/O.
+
+A test compares the output with a saved copy (a golden file).
 
 Design decisions:
 
@@ -134,7 +136,10 @@ def launch_of(
     worker: WorkerSettings,
     read: Callable[[str], str | None] = lambda path: None,
 ) -> Launch:
-    """Build the k0s start configuration from an engine plan. The callback `read` loads k0s.yaml. Raises EngineError."""
+    """Build the k0s command line, environment and files for this node. Raises EngineError.
+
+    The callback `read` loads k0s.yaml.
+    """
     plan.check()
     block = block_of(plan, controller, worker)
     arguments = arguments_of(plan, block)
@@ -183,7 +188,7 @@ def block_of(plan: NodePlan, controller: ControllerSettings, worker: WorkerSetti
 
 
 def arguments_of(plan: NodePlan, block: ServiceSettings) -> tuple[str, ...]:
-    """Return the k0s subcommand (controller or worker) and flags for an engine plan. This needs no join token."""
+    """Return the k0s subcommand (controller or worker) and flags for this node. This needs no join token."""
     theirs = tuple(argument for argument in parse_arguments(block.args) if argument.name)
     merged = theirs if block.replace_args else merge_arguments(_arguments(plan, block), theirs)
     if _given_token(block) and not any(argument.name == _TOKEN_FILE.name for argument in merged):

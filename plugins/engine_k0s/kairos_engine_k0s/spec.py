@@ -57,7 +57,7 @@ def spec_of(config: Any, arguments: Sequence[str]) -> Spec:
 
 
 def parse_ranges(values: Iterable[Any]) -> tuple[str, ...]:
-    """Return those of the given values that are valid CIDRs."""
+    """Return the valid CIDRs among the given values."""
     ranges = []
     for value in values:
         with suppress(ValueError):

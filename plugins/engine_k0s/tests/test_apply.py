@@ -59,7 +59,7 @@ def _worker(token: str) -> NodePlan:
     return NodePlan(Role.WORKER, "a", Attachment(), join=Join("https://10.1.0.2:6443", SecretStr(token)))
 
 
-async def test_an_unchanged_configuration_starts_k0s_without_a_restart(machine: Machine) -> None:
+async def test_applying_an_unchanged_configuration_does_not_restart_k0s(machine: Machine) -> None:
     await machine.engine().apply(MASTER)
     assert machine.supervisor.orders() == ["restart k0scontroller"]
     await machine.engine().apply(MASTER)

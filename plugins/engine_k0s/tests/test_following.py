@@ -10,7 +10,7 @@ from kairos_testing.machines import begun, joined, reached
 
 
 @pytest.mark.system
-async def test_a_worker_is_restarted_only_when_its_master_has_another_address(machine):
+async def test_a_worker_is_restarted_only_when_its_masters_address_changes(machine):
     master, worker = machine("master"), machine("worker")
     _, join = await begun(master, role=Role.MASTER)
     engine = await joined(worker, Role.WORKER, join)

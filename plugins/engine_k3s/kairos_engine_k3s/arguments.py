@@ -37,7 +37,7 @@ def without_overridden(ours: Iterable[Argument], theirs: Iterable[Argument]) -> 
 
 
 def take_secrets(arguments: Iterable[Argument]) -> tuple[tuple[Argument, ...], dict[str, str]]:
-    """Split off the arguments that hold secrets; return the others, and the secrets as environment variables."""
+    """Move secret arguments into environment variables. Return the remaining arguments and the variables."""
     visible = []
     secrets = {}
     for argument in arguments:

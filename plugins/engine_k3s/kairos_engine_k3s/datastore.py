@@ -52,7 +52,10 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EngineParts:
-    """The objects that the k3s datastore shares with the engine. The lock `changing` guards the service and data."""
+    """The objects that the k3s datastore shares with the engine.
+
+    Hold the lock `changing` while you change the k3s service or its data.
+    """
 
     disk: Disk
     supervisor: Supervisor
@@ -159,7 +162,7 @@ class K3sDatastore(Datastore):
                 await self._parts.supervisor.start(launch.service)  # k3s uses the datastore that it finds
 
     async def _replace(self, files: SnapshotFiles, snapshot: Snapshot, launch: Launch) -> None:
-        """Stop k3s and replace the server's directory. SQLite data is converted if the server must use etcd."""
+        """Stop k3s, and restore its server directory from a snapshot. Convert SQLite data if k3s must use etcd."""
         if service := self._disk.state().service:
             await self._parts.supervisor.stop(service)
         await self._recover()

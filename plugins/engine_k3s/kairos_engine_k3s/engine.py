@@ -198,7 +198,7 @@ class K3sEngine(Engine):
             await kubectl.delete(node.name)
 
     async def drainer(self) -> Kubectl:
-        """Return the kubectl of k3s with administrator rights. Raises EngineError unless this node is a k3s server."""
+        """Return a kubectl client with administrator rights. Raises EngineError unless this node is a k3s server."""
         state = await asyncio.to_thread(self._disk.state)
         program = await asyncio.to_thread(find_program, self._root)
         if program is None or not state.kubeconfig:
@@ -214,7 +214,10 @@ class K3sEngine(Engine):
         return *found, *advice, examine_launches(self._root, launches)
 
     def _launch_of(self, plan: NodePlan, *, is_preview: bool = False) -> Launch:
-        """Build the k3s start configuration; a preview may use a placeholder IPv6 address. Raises EngineError."""
+        """Build the k3s command line, environment and files for this node. Raises EngineError.
+
+        With `is_preview`, a placeholder replaces a missing IPv6 address.
+        """
         place = plan.attachment
         configured = read_configuration(self._disk, block_of(plan, self._server, self._agent))
         ipv6 = stable_ipv6(self._disk, place.interface, place.endpoint)
@@ -224,7 +227,7 @@ class K3sEngine(Engine):
         return replace(launch, node_networks=node_networks(place))
 
     def _launches(self, plans: Sequence[NodePlan]) -> list[Launch]:
-        """Return the k3s start settings for each valid engine plan. If a service is installed, return only its own."""
+        """Return the k3s start settings for each possible role, or only for the role of the installed k3s service."""
         launches = []
         for plan in plans:
             with contextlib.suppress(EngineError, ValueError):  # an invalid plan has no requirements to check

@@ -44,7 +44,9 @@ def pod_networks(disk: Disk, launch: Launch) -> PodNetworks | None:
 
 
 def stale_files(disk: Disk, launch: Launch) -> tuple[str, ...]:
-    """Return the files to delete before k3s restarts: the subnet file, if k3s' own flannel will write it again.
+    """Return the path of flannel's subnet file if the file must be deleted before k3s restarts.
+
+    The file is deleted only if the flannel in k3s will write it again.
 
     A Node that was deleted may get another pod subnet when it registers again. The kubelet starts pods before flannel
     updates the file, so they would get unreachable addresses. Without the file, the CNI plugin fails and is retried.
@@ -55,7 +57,10 @@ def stale_files(disk: Disk, launch: Launch) -> tuple[str, ...]:
 
 
 def carrier_of(launch: Launch, attachment: Attachment) -> str:
-    """Describe the path of pod traffic to other nodes. Return "" if the VPN cannot route pods, or none run here."""
+    """Return a sentence that says how pod traffic reaches other nodes.
+
+    Return "" if the VPN cannot route pod traffic, or if this machine runs no pods.
+    """
     if not attachment.carries_pods or not launch.runs_node:
         return ""
     if _has_custom_routing(launch) or argument_value(launch.effective, "flannel-iface") != attachment.interface:
@@ -66,7 +71,7 @@ def carrier_of(launch: Launch, attachment: Attachment) -> str:
 
 
 def parse_subnets(text: str, interface: str) -> PodNetworks:
-    """Parse flannel's subnet file. An IP version is skipped unless its pod network contains the node's subnet."""
+    """Parse the pod networks in flannel's subnet file. Skip a network that does not contain this node's subnet."""
     values = _variables(text[:_LONGEST])
     own, ranges = [], []
     for wide, narrow in _FAMILIES:
@@ -86,7 +91,10 @@ def _has_custom_routing(launch: Launch) -> bool:
 
 
 def _read(disk: Disk, name: str) -> str:
-    """Return the text of a file, or "" if it is missing or unreadable; flannel then routes pod traffic itself."""
+    """Return the text of a file, or "" if the file is missing or unreadable.
+
+    Without flannel's files, the VPN leaves the routing of pod traffic to flannel.
+    """
     try:
         return disk.read(name) or ""
     except EngineError:

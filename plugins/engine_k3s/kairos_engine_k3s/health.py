@@ -119,7 +119,7 @@ class HealthChecker:
         return status
 
     async def _not_ready(self, launch: Launch, state: EngineState, message: str) -> EngineStatus:
-        """Return a not-ready status, or FAILED for a permanent error. An error in the k3s log replaces `message`."""
+        """Return a not-ready status with any error from the k3s log. The state is FAILED if the error is permanent."""
         log = await self._supervisor.log(launch.service)
         if self._log_at_ready in log:  # otherwise the marker has scrolled out of the log
             log = log[log.index(self._log_at_ready) + len(self._log_at_ready) :]

@@ -30,7 +30,10 @@ _WITH_AGENT = 'exec 3<&0; { read -r _ <&3; kill -KILL 0; } & exec "$@" </dev/nul
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IsolatedServer:
-    """A k3s server command. `arguments` begin with `server`. `kubeconfig` is the file that k3s writes."""
+    """A k3s server that runs once, outside the service.
+
+    `arguments` begin with `server`. `kubeconfig` is the file that k3s writes.
+    """
 
     program: str
     arguments: Sequence[str]
@@ -64,7 +67,7 @@ class IsolatedServer:
         return False
 
     def failure(self, what: str) -> EngineError:
-        """Return an error with the last line of the log, without secrets."""
+        """Return an EngineError that quotes the last line of the k3s log, with secrets redacted."""
         secrets = [value for name, value in self.environment.items() if "TOKEN" in name]
         last = JOURNAL.blotted(self._tail().strip().rpartition("\n")[2], secrets)
         return EngineError(f"{what}: {last[-300:] or 'no output'} (see {self.log})")

@@ -1,4 +1,6 @@
-"""Builds the k3s arguments, environment and files from the engine plan. No I/O. A golden file tests the output.
+"""Builds the k3s arguments, environment and files from this node's desired Kubernetes configuration. No I/O.
+
+A test compares the output with a saved copy (a golden file).
 
 Design decisions:
 
@@ -169,7 +171,7 @@ class Launch:
 
     @property
     def lasting(self) -> Service:
-        """The k3s service definition without the settings that only joining needs. k3s is restarted if this changes."""
+        """The part of the k3s service definition whose change requires a restart. Join settings are left out."""
         return replace(
             self.definition,
             guard=None,
@@ -218,7 +220,10 @@ def launch_of(
     *,
     ipv6: str | None = None,
 ) -> Launch:
-    """Build the k3s start configuration from an engine plan, config.yaml and the IPv6 address. Raises EngineError."""
+    """Build the k3s command line, environment and files for this node. Raises EngineError.
+
+    The inputs are the desired Kubernetes configuration, the flags from config.yaml, and the node's IPv6 address.
+    """
     plan.check()
     ours = without_overridden(our_arguments(plan, server), configured)
     secrets = _datastore(plan)
@@ -273,7 +278,7 @@ def block_of(plan: NodePlan, server: ServerSettings, agent: AgentSettings) -> Se
 
 
 def our_arguments(plan: NodePlan, server: ServerSettings) -> list[Argument]:
-    """Return the k3s arguments that Kairos derives from the engine plan, without the user's arguments."""
+    """Return the k3s arguments that Kairos generates for this node, without the user's arguments."""
     return _server_arguments(plan, server) if plan.role.is_master else _node_arguments(plan)
 
 
@@ -304,7 +309,10 @@ def _check_name(launch: Launch) -> None:
 
 
 def _check_join(plan: NodePlan, launch: Launch) -> None:
-    """Raise EngineError if this node must join a cluster but has no server or token, from a master or from the user."""
+    """Raise EngineError if this node must join a cluster, but has no server address or no join token.
+
+    Both can come from a master or from the user's settings.
+    """
     if plan.join is not None:
         return  # even if the user replaces our arguments or environment: that is deliberate
     server = argument_value(launch.effective, "server") or launch.environment.get("K3S_URL")
@@ -346,7 +354,10 @@ def _server_arguments(plan: NodePlan, server: ServerSettings) -> list[Argument]:
 
 
 def _passing(plan: NodePlan, arguments: set[str], environment: Mapping[str, str]) -> frozenset[str]:
-    """Return the names of the flags and variables that Kairos sets only for joining. User overrides are left out."""
+    """Return the names of the k3s flags and variables that are needed only to join a cluster.
+
+    A flag or variable that the user overrides is left out.
+    """
     ours = _join_environment(plan)
     variables = {name for name in ("K3S_TOKEN", AGENT_TOKEN) if name in ours and environment.get(name) == ours[name]}
     server = plan.join is not None and f"--server={plan.join.server}" in arguments
@@ -360,13 +371,13 @@ def _datastore(plan: NodePlan) -> dict[str, str]:
 
 
 def token_of(plan: NodePlan) -> str:
-    """Return the join token in an engine plan, or "" if the plan has no token."""
+    """Return the join token in a node's desired Kubernetes configuration, or "" if there is no token."""
     token = plan.join.token if plan.join else plan.cluster_token
     return token.get_secret_value() if token else ""
 
 
 def with_token(plan: NodePlan, token: str) -> NodePlan:
-    """Return a copy of the engine plan with a different join token."""
+    """Return a copy of a node's desired Kubernetes configuration with a different join token."""
     if plan.join:
         return replace(plan, join=replace(plan.join, token=SecretStr(token)))
     return replace(plan, cluster_token=SecretStr(token))

@@ -43,7 +43,10 @@ class PartialDownload:
         return self.is_resumed
 
     def restart(self, tag: str | None = None) -> None:
-        """Discard the bytes downloaded so far. Without a strong ETag, only the checksum detects a changed file."""
+        """Discard the bytes downloaded so far, and save the server's new ETag if it is a strong ETag.
+
+        Without a strong ETag, only the checksum can detect that the remote file has changed.
+        """
         self._file.truncate(0)
         self.size, self.is_resumed = self._file.seek(0), False
         self._tag.unlink(missing_ok=True)

@@ -17,7 +17,10 @@ _OURS = frozenset(("k3s",))
 
 
 def examine(root: Path, program: str | None, *, installs: bool) -> Iterator[Finding]:
-    """Yield a finding for each k3s requirement, met or not. `installs` is True if Kairos will install k3s itself."""
+    """Check this machine against k3s' requirements, and yield one finding for each requirement.
+
+    `installs` is True if Kairos will install k3s itself.
+    """
     if program is None and not installs:
         remedy = "put the k3s binary into /usr/local/bin, or set k3s.install"
         yield Finding("k3s", Severity.WRONG, "k3s is not installed", remedy)
@@ -28,7 +31,7 @@ def examine(root: Path, program: str | None, *, installs: bool) -> Iterator[Find
 
 
 def examine_launches(root: Path, launches: Iterable[Launch]) -> Finding:
-    """Check whether a process other than k3s uses a port that these k3s start configurations need."""
+    """Check whether another program already uses a port that k3s needs in any of the given configurations."""
     ports = dict.fromkeys(port for launch in launches for port in ports_of(launch))
     return check_ports("Kubernetes ports", tuple(ports), _OURS, root)
 

@@ -38,7 +38,9 @@ class ServerDirectory:
 
     @asynccontextmanager
     async def replacement(self) -> AsyncIterator[None]:
-        """Replace the server directory with a new one that has only the manifests. Undo this if the block fails.
+        """Replace the server directory with a new directory that contains only the manifests.
+
+        If the `with` block fails, the old directory is put back.
 
         Otherwise the old directory is kept under another name. Raises OSError, EngineError.
         """

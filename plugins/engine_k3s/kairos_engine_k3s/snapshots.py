@@ -49,7 +49,10 @@ async def fill_server(files: SnapshotFiles, server: Path, k3s: IsolatedServer) -
 
 
 async def reset_etcd(files: SnapshotFiles, server: Path, k3s: IsolatedServer) -> None:
-    """Create an etcd with the snapshot's data, whose only member is this server. Raises like `fill_server`."""
+    """Restore a snapshot into a new etcd cluster whose only member is this server.
+
+    Raises EngineError, OSError, ValueError.
+    """
     copy = server / "restored-snapshot"
     await files.export_data(copy)
     flags = ("--cluster-init", "--cluster-reset", f"--cluster-reset-restore-path={copy}")

@@ -21,7 +21,9 @@ _LENGTH = 64
 
 @dataclass(frozen=True, slots=True, repr=False)
 class TokenState:
-    """The last known join tokens: from Kairos (`given`), from k3s' token file (`found`), and in use (`written`).
+    """The last known values of the k3s join token.
+
+    `given` came from Kairos, `found` came from k3s' token file, and `written` is in use.
 
     `server` is the URL of the server to join. All may be empty. The repr shows nothing: three of the fields are tokens.
     """
@@ -57,7 +59,7 @@ def authority(token: str) -> str:
 
 
 def next_token(given: str, found: str, memory: TokenState) -> str:
-    """Choose the join token for the next k3s start. `given` comes from the engine plan, `found` from k3s' token file.
+    """Choose the join token for the next k3s start. `given` comes from Kairos, and `found` from k3s' token file.
 
     The token that changed since the last call wins. If both changed, the file wins, because the plan is only as recent
     as the last update from a peer. An unchanged file may be older than the plan, if another server rotated the token.

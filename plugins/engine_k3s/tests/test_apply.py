@@ -112,7 +112,7 @@ async def test_removing_the_engine_deletes_a_partial_download(tmp_path: Path) ->
     ("flags", "has_run_flannel", "is_kept"),
     [((), True, False), ((), False, True), (("--flannel-backend=none",), True, True)],
 )
-async def test_a_former_master_rejoins_without_its_old_pod_subnet_unless_another_flannel_wrote_it(
+async def test_the_old_subnet_file_is_deleted_only_if_k3s_runs_its_own_flannel(
     source: Path, tmp_path: Path, flags: tuple[str, ...], has_run_flannel: bool, is_kept: bool
 ) -> None:
     release(source, NEW)

@@ -37,7 +37,7 @@ def test_a_release_for_another_cpu_is_downloaded_once(releases: Releases, tmp_pa
 
 
 @pytest.mark.parametrize("name", ["k3s-arm64", IMAGES])
-def test_a_damaged_file_is_an_error_and_is_not_kept(releases: Releases, tmp_path: Path, name: str) -> None:
+def test_a_damaged_download_fails_the_command_and_is_deleted(releases: Releases, tmp_path: Path, name: str) -> None:
     releases.files[f"{PLACE}/{name}"] = b"damaged"
     result = download(releases, tmp_path)
     assert (result.exit_code, "is damaged" in result.output, list(tmp_path.glob(f"*{name}*"))) == (1, True, [])

@@ -26,7 +26,7 @@ def test_common_k3s_settings_produce_no_findings(tmp_path: Path) -> None:
     assert findings(tmp_path, launched("--disable=traefik", "--node-label=a=b")) == {}
 
 
-def test_supervisor_metrics_must_be_the_same_on_all_masters(tmp_path: Path) -> None:
+def test_doctor_warns_that_all_masters_need_the_same_supervisor_metrics_flag(tmp_path: Path) -> None:
     assert "the same --supervisor-metrics" in findings(tmp_path, launched("--supervisor-metrics"))["k3s flags"]
 
 

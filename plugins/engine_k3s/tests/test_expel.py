@@ -72,7 +72,7 @@ async def test_a_node_can_be_removed_before_the_engine_is_configured(server: Ser
     ]
 
 
-async def test_a_master_stuck_in_deletion_is_force_deleted_only_without_its_etcd_finalizer(server: Server) -> None:
+async def test_a_stuck_master_node_is_force_deleted_only_after_etcd_removes_its_finalizer(server: Server) -> None:
     master = NODE | {"metadata": {"name": "a", "labels": {"node-role.kubernetes.io/control-plane": "true"}}}
     released = server.root / "released"
     server.answer(master, delete=f"test -e {released}")  # the patch's test fails: etcd's finalizer is still there

@@ -42,7 +42,7 @@ class Bootstrap:
         self._disk.write(File(_RECORD, record.encode()))
 
     def next_action(self, plan: NodePlan, secrets: JoinSecrets) -> Action:
-        """Return what kubeadm must do next to give this machine its desired Kubernetes configuration."""
+        """Decide whether kubeadm must create a cluster, join a cluster, or do nothing on this machine."""
         return next_action(plan, secrets, self.record(), self._found())
 
     def check_is_ours(self) -> None:
@@ -57,7 +57,7 @@ class Bootstrap:
         )
 
     async def prepare(self, plan: NodePlan, secrets: JoinSecrets) -> None:
-        """Record a new kubeadm run, and clean up after the previous run. The caller must stop the kubelet first.
+        """Clean up after the previous kubeadm run, and save the state of the new run. Stop the kubelet first.
 
         The data and keys of a master are renamed, not deleted.
         """
@@ -87,7 +87,9 @@ class Bootstrap:
     async def init_with_data(
         self, plan: NodePlan, secrets: JoinSecrets, create_data: Callable[[], Awaitable[None]]
     ) -> None:
-        """Set up a master from a restored cluster's keys. The callback `create_data` starts the kubelet and etcd data.
+        """Run `kubeadm init` with the keys and the data of a restored cluster.
+
+        The callback `create_data` starts the kubelet, and creates etcd's data.
 
         The add-ons, CoreDNS and kube-proxy, stay as they are in that data.
         """

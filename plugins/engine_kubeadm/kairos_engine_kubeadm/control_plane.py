@@ -41,7 +41,10 @@ async def stop_control_plane(disk: Disk, supervisor: Supervisor) -> None:
 
 
 async def restart_control_plane(disk: Disk) -> None:
-    """End the processes of a master's static pods, and wait until the kubelet has started them. Raises EngineError."""
+    """Restart a master's static pods: kill their processes, and wait until the kubelet starts them again.
+
+    Raises EngineError.
+    """
     proc, programs = disk.path("/proc"), (*_API, "kube-controller-manager", "kube-scheduler")
     await _end(proc, programs, signal.SIGKILL)
     if not await _end(proc, ("etcd",), signal.SIGTERM):

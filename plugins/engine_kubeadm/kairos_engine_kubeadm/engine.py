@@ -176,7 +176,7 @@ class KubeadmEngine(Engine):
         return KubeadmUpgrader(self._disk, self._settings, lambda: self._work.plan.node_name if self._work else "")
 
     def _secrets(self, plan: NodePlan) -> JoinSecrets:
-        """Return the secrets to create or join the cluster. Raises EngineError if the engine plan is invalid."""
+        """Return the secrets to create or join the cluster. Raises EngineError for an invalid configuration."""
         _check(plan)
         if plan.attachment.node_ip is None or ":" in plan.attachment.node_ip:
             raise EngineError("this machine has no IPv4 address, which the kubeadm engine needs. Turn on the VPN.")
@@ -215,5 +215,5 @@ def _check(plan: NodePlan) -> None:
 
 
 def _identity(plan: NodePlan, secrets: JoinSecrets) -> tuple[object, ...]:
-    """Return the engine plan's essential fields. If one of these fields changes, a running kubeadm is cancelled."""
+    """Return the node settings whose change cancels a running kubeadm command, such as the name and the address."""
     return plan.role.is_master, plan.node_name, plan.attachment.node_ip, secrets.secret or secrets.ca_hash

@@ -90,7 +90,10 @@ class EtcdRestore:
         return sorted(logs.glob(f"kube-system_{self._name}-*/{container}/*.log"))
 
     def _pod(self, image: str) -> dict[str, Any]:
-        """Return the static pod that restores etcd. Its container `done` signals success; the image has no shell."""
+        """Return the static pod that restores etcd.
+
+        The image has no shell, so a separate container, `done`, signals that the restore succeeded.
+        """
         name, peer = self._plan.node_name, f"https://{self._plan.attachment.node_ip}:2380"
         flags = [f"--name={name}", f"--initial-cluster={name}={peer}", f"--initial-advertise-peer-urls={peer}"]
         # A new token gives a new etcd cluster ID, so the members of the old cluster cannot talk to this one.

@@ -61,7 +61,10 @@ class Health:
         return await self._node_status(work, "the kubelet runs as a worker of the cluster")
 
     async def _master_status(self, record: Membership, work: Reconciler | None) -> EngineStatus:
-        """Return a master's status with its join secrets, which other nodes may use before this master is ready."""
+        """Return this master's status, including the secrets that other nodes need to join.
+
+        Other nodes may use the secrets before this master is ready.
+        """
         endpoint = work.plan.attachment.endpoint if work else None
         admin = self._disk.read(paths.ADMIN_KUBECONFIG) or ""
         server = await server_health(admin)

@@ -48,7 +48,10 @@ def parse_node(node: Mapping[str, Any]) -> PodSubnet | None:
 
 
 class NodeWatch:
-    """Tracks the nodes' pod subnets in `subnets` (None at first). The callback `changed` runs after each change."""
+    """Watches the pod subnets of all nodes, and calls the callback `changed` after each change.
+
+    The attribute `subnets` holds the result. It is None at first.
+    """
 
     def __init__(self, disk: Disk, changed: Callable[[], None]) -> None:
         self.subnets: Mapping[str, PodSubnet] | None = None

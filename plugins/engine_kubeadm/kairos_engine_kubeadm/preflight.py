@@ -20,7 +20,7 @@ _NFTABLES_KERNEL = (5, 13)
 
 
 def examine(root: Path, settings: KubeadmSettings, plans: Sequence[NodePlan]) -> Iterator[Finding]:
-    """Yield a finding for each requirement, met or not."""
+    """Check this machine against kubeadm's requirements, and yield one finding for each requirement."""
     yield _programs(root)
     yield _runtime(root)
     if settings.pod_network == "bridge":
@@ -75,7 +75,7 @@ def _host(root: Path, settings: KubeadmSettings) -> Iterator[Finding]:
     swaps = root / "proc/swaps"
     if swaps.exists() and len(swaps.read_text().splitlines()) > 1 and settings.kubelet.get("failSwapOn", True):
         remedy = "run swapoff -a, and remove the swap from /etc/fstab"
-        yield Finding("swap", Severity.WRONG, "swap is on, and the kubelet refuses to start with it", remedy)
+        yield Finding("swap", Severity.WRONG, "swap is on, and the kubelet refuses to start with swap", remedy)
     kernel = tuple(map(int, re.findall(r"\d+", platform.release())[:2]))
     if kernel < _NFTABLES_KERNEL and settings.proxy.get("mode", "nftables") == "nftables":
         message = f"kube-proxy's nftables mode needs Linux 5.13 or later, and this is {platform.release()}"

@@ -22,7 +22,7 @@ _REASONS = {
 
 
 def steps(plan: NodePlan, settings: KubeadmSettings, service: WantedService) -> Iterator[Step]:
-    """Yield each setting that the kubeadm engine would apply for an engine plan."""
+    """Yield each setting that the kubeadm engine would apply on this node, for `kairos plan`."""
     for text in arguments(plan, settings):
         reason = "kubeadm.kubelet_args" if text in settings.kubelet_args else _REASONS[text.partition("=")[0]]
         yield Step(StepKind.ARGUMENT, text, reason)

@@ -188,7 +188,10 @@ class Reconciler:
         await (self._bootstrap.init if is_init else self._bootstrap.join)(self.plan, self.secrets)
 
     def _masters(self) -> list[Address]:
-        """Return the other live masters' API servers, or else the configured join server. Invalid hosts are skipped."""
+        """Return the API server addresses of the other live masters. Invalid addresses are skipped.
+
+        If no live master is known, use the server that this node was configured to join.
+        """
         named = urlsplit(self.plan.join.server if self.plan.join else self.plan.rejoin or "")
         masters = []
         for server in self.servers or [Address(named.hostname or "", named.port or API_PORT)]:

@@ -51,7 +51,7 @@ class JoinSecrets:
 
     @classmethod
     def of_plan(cls, plan: NodePlan) -> JoinSecrets:
-        """Return the join secrets from an engine plan's join token or cluster token. Raises EngineError."""
+        """Return the join secrets from the join token or cluster token that this node was given. Raises EngineError."""
         if plan.join is not None:
             return cls.parse(plan.join.token.get_secret_value())
         assert plan.cluster_token is not None

@@ -48,7 +48,7 @@ _CLUSTER_VERSION = re.compile(r"^kubernetesVersion: (\S+)", re.MULTILINE)
 
 
 class KubeadmUpgrader(BinaryUpgrader):
-    """Upgrades this node. `node_name` returns its name in Kubernetes."""
+    """Upgrades Kubernetes on this node with kubeadm. The callback `node_name` returns the Kubernetes node name."""
 
     engine, url, programs = "kubeadm", "https://dl.k8s.io/release", tuple(_VERSION_ARGUMENTS)
 
@@ -79,7 +79,7 @@ class KubeadmUpgrader(BinaryUpgrader):
         return min(versions, key=lambda version: version_numbers(version) or (), default=None)
 
     async def migrate(self, version: str) -> None:
-        """Run `kubeadm upgrade apply` on the first master of an upgrade, and `kubeadm upgrade node` everywhere else."""
+        """Run `kubeadm upgrade apply` on the first master to upgrade, and `kubeadm upgrade node` on other nodes."""
         query = (
             "--namespace=kube-system",
             "configmap/kubeadm-config",
@@ -134,7 +134,10 @@ class KubeadmUpgrader(BinaryUpgrader):
     async def _wait_for(
         self, expected: re.Pattern[str], problem: str, *query: str, is_admin: bool = False
     ) -> re.Match[str]:
-        """Repeat `kubectl get` until its output matches, with the kubelet's credentials unless `is_admin`."""
+        """Repeat `kubectl get` until its output matches the expected pattern.
+
+        kubectl uses the administrator's credentials if `is_admin` is set, and otherwise the kubelet's.
+        """
         kubeconfig = self.disk.path(paths.ADMIN_KUBECONFIG if is_admin else paths.KUBELET_KUBECONFIG)
         options = (f"--kubeconfig={kubeconfig}", "--request-timeout=10s")
         command = ("env", "NO_PROXY=*", require("kubectl", self.disk.root), *options, "get", *query)

@@ -62,7 +62,7 @@ def test_kubeadm_is_not_run_if_it_could_lose_data_or_split_the_cluster(plan, rec
         next_action(plan, JoinSecrets.of_plan(plan), record, found)
 
 
-def test_a_master_with_a_new_address_rejoins_once_its_etcd_data_is_moved():
+def test_a_master_with_a_new_address_rejoins_after_its_etcd_data_is_removed():
     assert next_action(FURTHER, SECRETS, replace(AS_MASTER, address="10.1.0.9"), KUBECONFIG) is Action.JOIN
 
 

@@ -15,7 +15,7 @@ PLAN = plan_of(Role.CLUSTER_INIT, NETWORKS["vpn"])
 MASTER = replace(JoinSecrets.of_plan(PLAN), ca_hash="c" * 64)
 
 
-def test_a_master_that_joins_gets_all_secrets():
+def test_the_master_join_token_contains_all_join_secrets():
     assert JoinSecrets.parse(MASTER.master_token().get_secret_value()) == MASTER
 
 

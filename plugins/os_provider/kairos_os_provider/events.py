@@ -29,7 +29,10 @@ def main() -> None:
 
 
 def respond(event: str, request: bytes) -> Response:
-    """Return the response to an event. Every provider gets every event, so an unknown one has an empty response."""
+    """Return the response to an event from kairos-agent. The response to an unknown event is empty.
+
+    Unknown events are normal, because kairos-agent sends every event to every provider.
+    """
     if event not in _HANDLERS:
         return {}
     try:

@@ -43,7 +43,10 @@ async def run_stage(stage: str) -> str:
 
 
 class RoleStages(Job):
-    """Runs `provider-kairos.bootstrap.before.ROLE` and `.after.ROLE`, once for each role that this machine gets."""
+    """Runs the cloud-config stages before and after Kubernetes starts, once for each role that this machine gets.
+
+    The stages are `provider-kairos.bootstrap.before.ROLE` and `provider-kairos.bootstrap.after.ROLE`.
+    """
 
     def __init__(self) -> None:
         self._running = ""

@@ -28,7 +28,7 @@ def test_an_event_that_needs_no_action_gets_an_empty_response(event):
 
 
 @pytest.mark.parametrize("config", ["", "#cloud-config\n\n{}\n", "users: []\np2p:\n", "k3s: {enabled: false}"])
-def test_bootstrap_changes_nothing_without_a_network_or_kubernetes(config):
+def test_bootstrap_does_nothing_if_neither_p2p_nor_kubernetes_is_configured(config):
     assert send("agent.bootstrap", {"config": config}) == {"state": "no p2p network or Kubernetes is configured"}
     assert not paths.STATE.exists()
 
