@@ -11,7 +11,8 @@ from typing import Any
 import click
 
 from kairos_core.api.client import AgentError, ApiClient, LeftError, NotFoundError
-from kairos_core.cli.options import api_option, checked_network, network_option
+from kairos_core.cli.options import api_option, checked_network, json_option, network_option
+from kairos_core.cli.output import print_json
 from kairos_core.cli.progress import Progress, duration_option
 from kairos_core.errors import ConfigError, ControlError
 
@@ -46,6 +47,7 @@ _LOCAL_ONLY = (
     help="With --user: limit the role to this namespace; repeatable.",
 )
 @click.option("--server", metavar="URL", help="With --user: the address at which the user reaches the API server.")
+@json_option
 def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
     api: str | None,
     network_id: str | None,
@@ -55,6 +57,7 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
     replace: bool,
     direct: bool = False,
     wait: float | None = None,
+    as_json: bool = False,
     **user_options: Any,
 ) -> None:
     """Print the kubeconfig of the cluster."""
@@ -63,7 +66,7 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
     if user_options.get("user") is not None:
         if merge:
             raise click.UsageError("--merge cannot be used with --user. To save the kubeconfig, add: > FILE")
-        _issue_for_user(api=api, network_id=network_id, wait=wait, **user_options)
+        _issue_for_user(api=api, network_id=network_id, wait=wait, as_json=as_json, **user_options)
         return
     if any(value not in (None, ()) for value in user_options.values()):
         raise click.UsageError("--role, --ttl, --namespace and --server require --user.")
@@ -75,6 +78,10 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
         context = context or checked_network(client, None)
         target = merge_into(file or default_file(), kubeconfig, context, replace=replace)
         click.echo(f"the kubeconfig was merged into {target}; kubectl uses the context {context!r} now", err=True)
+    elif as_json:
+        from kairos_core.yaml_loading import load_yaml
+
+        print_json(load_yaml(kubeconfig))
     else:
         click.echo(kubeconfig, nl=False)
 
@@ -103,7 +110,8 @@ def fetch_kubeconfig(
                 checked_network(client, network_id)
             return _fetch(client, {"direct": "true"} if direct else {}, progress)
         except (AgentError, NotFoundError) as error:
-            if progress is None or progress.is_over or isinstance(error, LeftError):
+            is_permanent = isinstance(error, LeftError) or isinstance(error.__cause__, PermissionError)
+            if progress is None or progress.is_over or is_permanent:
                 raise
             progress.report(f"Waiting for the kubeconfig: {error}")
             progress.pause()

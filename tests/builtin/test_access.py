@@ -65,6 +65,12 @@ def test_the_kubeconfig_of_a_user_has_a_token_and_no_admin_credentials(agent: Se
     assert "Warning" not in result.stderr
 
 
+def test_get_kubeconfig_prints_json_for_the_administrator_and_for_a_user(agent: ServedNode) -> None:
+    admin = yaml.safe_load(run(agent, "get-kubeconfig").stdout)
+    assert json.loads(run(agent, "get-kubeconfig", "-o", "json").stdout) == admin
+    assert json.loads(issue(agent, "alice", "-o", "json").stdout)["current-context"] == "alice@kairos"
+
+
 def test_the_default_access_is_the_view_role_for_30_days(agent: ServedNode) -> None:
     issue(agent, "alice")
     [access] = listed(agent)

@@ -47,7 +47,6 @@ WITHOUT_JSON = {
     "runs a service": "start, bridge, relay, forward, demo",
     "prints text for people or shells": "help, completion, logs, engine logs, self test",
     "prints a cloud-config, which must be YAML": "create-config, init",
-    "prints a kubeconfig": "get-kubeconfig",
     "opens a browser": "dashboard",
     "makes a change, and prints only progress": """
         install, uninstall, deploy, join, revoke, rotate, restore, apply, restart, upgrade agent, upgrade kubernetes,

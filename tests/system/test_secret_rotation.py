@@ -112,7 +112,7 @@ async def test_after_a_secret_rotation_the_old_token_alone_admits_no_new_machine
     install_engine(lab)
     [first] = await launch(machines[:1], network)
     await until([first], all_ready, STEP, "a cluster")
-    assert "no rotation" in await operate(first, "admit", "node-2", code=1)
+    assert "never been rotated" in await operate(first, "admit", "node-2", code=1)
 
     [deaf] = await launch(machines[1:2], network, operator=str(Identity(bytes(32)).peer_id), **GOSSIP_ONLY)
     await together([first, deaf], "a machine that heeds another key")

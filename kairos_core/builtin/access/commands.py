@@ -19,6 +19,7 @@ from kairos_core import (
     fetch_kubeconfig,
     format_columns,
     json_option,
+    load_yaml,
     print_json,
     printable,
 )
@@ -83,6 +84,7 @@ def issue_kubeconfig(  # noqa: PLR0913 - one parameter for each option of `kairo
     ttl: float | None,
     namespaces: tuple[str, ...],
     server: str | None,
+    as_json: bool = False,
 ) -> None:
     """Print a new kubeconfig for a user. The user's previous kubeconfig is revoked."""
     ttl = DEFAULT_TTL if ttl is None else ttl
@@ -96,7 +98,11 @@ def issue_kubeconfig(  # noqa: PLR0913 - one parameter for each option of `kairo
     advice = connection.connection_advice(client, user, cluster["server"])
     granted, token = asyncio.run(accounts.create(request))
     _make_stdout_private()
-    click.echo(connection.format_kubeconfig(cluster_name, cluster, granted, token), nl=False)
+    kubeconfig = connection.format_kubeconfig(cluster_name, cluster, granted, token)
+    if as_json:
+        print_json(load_yaml(kubeconfig))
+    else:
+        click.echo(kubeconfig, nl=False)
     click.echo(_summary(request, granted), err=True)
     if asyncio.run(accounts.revoke(user, keep=granted.service_account)):
         click.echo(f"The previous kubeconfig of {user} is revoked.", err=True)
