@@ -2,7 +2,7 @@
 site_name: Kairos in Python
 site_dir: build/manual
 strict: true
-hooks: [scripts/manual.py]
+hooks: [scripts/manual.py, scripts/reference.py]
 watch: [README.md]
 
 validation:

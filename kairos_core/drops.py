@@ -7,35 +7,69 @@ class Drop(StrEnum):
     """The reason why this node dropped a peer's datagram, ledger entry or stream."""
 
     # datagrams and blocks
-    TRUNCATED = "truncated"  # shorter than its format needs
-    OVERSIZED = "oversized"  # longer than its limit
-    VERSION = "version"  # an unsupported format version
-    UNKNOWN_KEY = "unknown_key"  # not encrypted with an accepted key: a non-member, or a very wrong clock
-    UNSEAL = "unseal"  # authentication failed: altered or forged
-    REPLAYED = "replayed"  # the same datagram was already received
-    MALFORMED = "malformed"  # authentic, but in the wrong format
-    UNKNOWN_KIND = "unknown_kind"  # authentic, but of an unknown message type
-    UNKNOWN_SENDER = "unknown_sender"  # authentic, but from a peer that is not known yet
-    LOOPED = "looped"  # our own message came back
-    REVOKED = "revoked"  # from a revoked machine
-    BAD_NEWS = "bad_news"  # a membership update with an incarnation that the peer cannot have reached
-    BAD_SKETCH = "bad_sketch"  # sketch cells that no set could produce
-    GREEDY = "greedy"  # the peer's requests exceed a size or rate limit
-    UNHANDLED = "unhandled"  # a discovery plugin failed to handle it; the first failure is logged
+    TRUNCATED = "truncated"
+    """A datagram or ledger entry was too short. Another application probably sends to this port."""
+    OVERSIZED = "oversized"
+    """A datagram or ledger entry was too long. Another application probably sends to this port."""
+    VERSION = "version"
+    """A datagram or ledger entry had an unknown format version. Upgrade all nodes."""
+    UNKNOWN_KEY = "unknown_key"
+    """A datagram had an unknown key. Compare tokens and clocks; `kairos admit` lists machines that missed a
+    rotation."""
+    UNSEAL = "unseal"
+    """A datagram or secret was altered on its way. The cause is an attack or a faulty NIC."""
+    REPLAYED = "replayed"
+    """A datagram arrived twice, or a reply was not requested. This is harmless."""
+    MALFORMED = "malformed"
+    """An authentic message was invalid. A member is faulty or hostile. Compare the versions of the nodes."""
+    UNKNOWN_KIND = "unknown_kind"
+    """An authentic message had an unknown type. Upgrade all nodes."""
+    UNKNOWN_SENDER = "unknown_sender"
+    """A message arrived before its sender's `peers` entry. This is normal while nodes meet."""
+    LOOPED = "looped"
+    """This node received its own message. This is harmless."""
+    REVOKED = "revoked"
+    """A revoked machine sent traffic. That machine is still running and connected."""
+    BAD_NEWS = "bad_news"
+    """A membership update had an impossible incarnation number. A member is faulty or hostile."""
+    BAD_SKETCH = "bad_sketch"
+    """A peer sent a ledger sketch that no set of entries could produce. A member is faulty or hostile."""
+    GREEDY = "greedy"
+    """A peer's requests exceeded a size or rate limit. That peer is flooding this node."""
+    UNHANDLED = "unhandled"
+    """A discovery plugin crashed on a datagram. The first failure is logged; report it to the plugin's authors."""
+
     # entries
-    NOT_CANONICAL = "not_canonical"  # an entry with more than one encoding
-    BAD_SIGNATURE = "bad_signature"  # not signed by its author
-    SHUNNED = "shunned"  # from a peer or address that is blocklisted for sending many forged entries
-    FORGED_AUTHOR = "forged_author"  # the bucket does not let this author write this key
-    EXPIRED = "expired"  # older than its lease
-    AHEAD = "ahead"  # signed by a clock too far ahead of ours
-    STALE = "stale"  # a newer entry exists: normal in gossip
-    TOO_FAST = "too_fast"  # its author exceeds the write rate limit
-    LEDGER_FULL = "ledger_full"  # over a limit of the ledger
-    BAD_CARGO = "bad_cargo"  # a republished entry that is forged or not persistent
-    BAD_ORDER = "bad_order"  # an order that the operator's key did not sign for this network
+    NOT_CANONICAL = "not_canonical"
+    """A ledger entry was not in the canonical encoding. A member is faulty or hostile."""
+    BAD_SIGNATURE = "bad_signature"
+    """A ledger entry was not signed by its author. A member is hostile."""
+    SHUNNED = "shunned"
+    """A sender is ignored for a minute, because it sent eight forged ledger entries. A member is hostile."""
+    FORGED_AUTHOR = "forged_author"
+    """A member wrote a ledger key that belongs to another member. A member is hostile."""
+    EXPIRED = "expired"
+    """A ledger entry was older than its lease. A machine was off for a long time, or its clock is behind."""
+    AHEAD = "ahead"
+    """A ledger entry was dated over ten minutes in the future. Correct the clock of its author."""
+    STALE = "stale"
+    """A ledger entry was older than this node's copy. This is harmless."""
+    TOO_FAST = "too_fast"
+    """A member wrote over 20 entries a second; the rest are fetched later. Find it with `kairos ledger get`."""
+    LEDGER_FULL = "ledger_full"
+    """The ledger was full. `kairos doctor` names the largest writer; run `kairos ledger delete values KEY`."""
+    BAD_CARGO = "bad_cargo"
+    """A republished entry was forged, or is not of an archived kind. Find its sender: `kairos ledger get carried`."""
+    BAD_ORDER = "bad_order"
+    """The operator key did not sign an order for this network. Compare `p2p.operator` on all machines, and look for a
+    hostile member with `kairos ledger get orders`."""
+
     # streams
-    STRANGER = "stranger"  # a TLS certificate that matches no accepted network key
-    BAD_HELLO = "bad_hello"  # the first message was not a valid hello
-    SLOW_PEER = "slow_peer"  # did not finish in time
-    TOO_MANY_SESSIONS = "too_many_sessions"  # over the limit of concurrent incoming or outgoing sessions
+    STRANGER = "stranger"
+    """A TLS certificate matched no key of this network. Compare tokens and clocks."""
+    BAD_HELLO = "bad_hello"
+    """A stream did not start with a valid greeting. It came from another program or version."""
+    SLOW_PEER = "slow_peer"
+    """A stream timed out. Check the link to that peer."""
+    TOO_MANY_SESSIONS = "too_many_sessions"
+    """Too many streams were open at the same time. A peer is flooding this node."""

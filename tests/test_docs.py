@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import inspect
 import re
+import runpy
 import shlex
 import tomllib
 from collections.abc import Iterator
@@ -272,10 +273,15 @@ def _documented_keys() -> set[str]:
 # -- names ------------------------------------------------------------------------------------------------------
 
 
+def rendered(page: Path) -> str:
+    """Return a page's prose as the site shows it, with the parts that are generated from the code."""
+    return runpy.run_path(str(ROOT / "scripts/reference.py"))["on_page_markdown"](prose(page))
+
+
 def rows(page: Path) -> dict[str, list[str]]:
     """Return the cells of each table row that begins with one name in backquotes."""
     found = {}
-    for line in re.sub(r"\[(`\w+`)\]\(#[\w-]+\)", r"\1", prose(page)).splitlines():  # a name may link to its section
+    for line in re.sub(r"\[(`\w+`)\]\(#[\w-]+\)", r"\1", rendered(page)).splitlines():  # a name may be a link
         cells = [cell.strip() for cell in line.strip("|").split(" | ")]
         if line.startswith("| `") and re.fullmatch(r"`[\w.()-]+`", cells[0]):
             found[cells[0].strip("`")] = [cell.rstrip("| ") for cell in cells[1:]]
@@ -304,11 +310,12 @@ def test_every_hook_is_in_the_reference() -> None:
     ],
 )
 def test_every_method_of_the_interfaces_is_in_the_reference(name: str) -> None:
-    (methods, *_) = rows(DOCS / "reference" / "plugins.md")[name]
+    page = DOCS / "reference" / ("engines.md" if name == "Engine" else "plugins.md")
+    section = rendered(page).split(f"\n### {name}\n")[1].split("\n#")[0]
     interface = getattr(interfaces, name)
     expected = interface.__abstractmethods__ | inspect.get_annotations(interface).keys()
-    assert {each for each in expected if not re.search(rf"`{each}\b", methods)} == set()
-    assert set(re.findall(r"`(\w+)\(", methods)) == set(interface.__abstractmethods__)
+    assert expected <= set(re.findall(r"^- `(?:async )?(\w+)", section, flags=re.MULTILINE))
+    assert set(re.findall(r"- `(?:async )?(\w+).*` \(abstract\)", section)) == interface.__abstractmethods__
 
 
 def test_the_reference_names_the_conformance_check_of_every_plugin_kind() -> None:
@@ -331,9 +338,8 @@ def test_the_limits_in_the_reference_are_those_of_the_code() -> None:
     documented = {name: cells[0] for name, cells in rows(DOCS / "reference" / "ledger.md").items() if "." in name}
     assert len(documented) > 8
     for name, value in documented.items():
-        module, _, constant = name.partition(".")
-        package = "ledger" if (ROOT / f"kairos_core/ledger/{module}.py").exists() else "gossip"
-        assert float(value) == getattr(import_module(f"kairos_core.{package}.{module}"), constant), name
+        module, _, constant = name.rpartition(".")
+        assert float(value) == getattr(import_module(f"kairos_core.{module}"), constant), name
 
 
 def test_every_source_path_named_in_a_page_exists() -> None:
@@ -362,6 +368,6 @@ def rows_of_links(page: Path) -> set[str]:
 
 
 def test_no_alias_or_command_is_left_out_of_the_command_reference() -> None:
-    text = (DOCS / "reference" / "cli.md").read_text()
+    text = rendered(DOCS / "reference" / "cli.md")
     for name in (*COMMANDS, *ALIASES):
         assert f"`kairos {name}" in text

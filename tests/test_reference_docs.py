@@ -1,6 +1,7 @@
 """The reference pages name each route, error code, metric, command and option."""
 
 import re
+import runpy
 from collections.abc import Iterator
 from importlib.util import find_spec
 from pathlib import Path
@@ -21,8 +22,9 @@ from kairos_testing.control import FakeControl
 OPERATIONS = [route for route in route_table(load_plugins()) if not route.is_static]
 
 REFERENCE = Path(__file__).parents[1] / "docs" / "reference"
-API = (REFERENCE / "api.md").read_text()
-CLI = (REFERENCE / "cli.md").read_text()
+HOOK = runpy.run_path(str(Path(__file__).parents[1] / "scripts/reference.py"))
+API = HOOK["on_page_markdown"]((REFERENCE / "api.md").read_text())
+CLI = HOOK["on_page_markdown"]((REFERENCE / "cli.md").read_text())
 
 
 def _commands() -> Iterator[tuple[str, click.Command]]:
@@ -65,16 +67,17 @@ def test_each_command_is_in_the_command_reference() -> None:
     assert [name for name in COMMANDS if f"`kairos {name}" not in CLI] == []
 
 
-def test_each_subcommand_and_option_is_in_the_paragraph_of_its_command() -> None:
+def test_each_subcommand_and_option_is_in_the_section_of_its_command() -> None:
+    sections = dict(re.findall(r"^#+ kairos ([^\n]+)\n(.*?)(?=^#|\Z)", CLI, flags=re.MULTILINE | re.DOTALL))
     missing = []
     for name, command in _commands():
-        paragraphs = [each for each in re.split(r"\n(?=- )|\n\n", CLI) if f"`kairos {name}" in each]
-        if not paragraphs:
-            missing.append(name)
+        listed = " ".join(re.findall(r"^- `(.+?)`", sections[name], flags=re.MULTILINE))
         for parameter in command.params:
-            if parameter.name in ("as_json", "output_format", "watch"):
-                continue  # the top of the page describes these options
-            for option in parameter.opts if isinstance(parameter, click.Option) else ():
-                if not any(re.search(rf"`{option}\b", each) for each in paragraphs):
-                    missing.append(f"{name} {option}")
+            if isinstance(parameter, click.Option) and not parameter.hidden:
+                missing += [f"{name} {flag}" for flag in parameter.opts if flag not in re.findall(r"[\w-]+", listed)]
     assert missing == []
+
+
+def test_help_text_is_not_interpreted_as_markdown_or_html() -> None:
+    text = HOOK["inline"]("Shows *** for\n  <NAME> or `<a_b>`. [default: a|b]")
+    assert text == r"Shows \*\*\* for &lt;NAME> or `<a_b>`. \[default: a\|b]"

@@ -23,7 +23,11 @@ from kairos_core.model import PeerId
 
 FORMAT = 1
 MAX_BUCKET = 32
+"""Maximum characters in the name of a bucket."""
+
 MAX_KEY = 128
+"""Maximum characters in the key of a ledger entry."""
+
 MAX_VALUE = 16 * 1024
 """Maximum bytes in a value. Bounds the memory and bandwidth that one entry costs every node."""
 

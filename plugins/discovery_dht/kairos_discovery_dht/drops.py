@@ -6,7 +6,11 @@ from enum import StrEnum
 class DhtDrop(StrEnum):
     """The reason why this node has dropped a datagram of the DHT."""
 
-    MALFORMED = "dht_malformed"  # not a KRPC message
-    UNASKED = "dht_unasked"  # a reply that matches no query of this node, or comes too late
-    READ_ONLY = "dht_read_only"  # a query in the public DHT, where this node is read-only
-    FLOODED = "dht_flooded"  # a query over the per-host or total reply limit
+    MALFORMED = "dht_malformed"
+    """A DHT message was invalid. This is harmless: every DHT node gets some."""
+    UNASKED = "dht_unasked"
+    """A DHT response was late or not requested. The link to the DHT is slow."""
+    READ_ONLY = "dht_read_only"
+    """A query arrived from the public DHT, in which this node is read-only. This is harmless."""
+    FLOODED = "dht_flooded"
+    """Over 200 queries of one host, or 2000 in all, arrived in 10 s. For a large site, add a second DHT address."""

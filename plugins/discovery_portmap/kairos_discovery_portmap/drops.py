@@ -6,5 +6,7 @@ from enum import StrEnum
 class PortmapDrop(StrEnum):
     """The reason why a datagram from the router was dropped."""
 
-    MALFORMED = "portmap_malformed"  # not a valid PCP or NAT-PMP response
-    UNASKED = "portmap_unasked"  # a response that matches no request of this node
+    MALFORMED = "portmap_malformed"
+    """The router sent a datagram that is neither PCP nor NAT-PMP. Update the router's firmware."""
+    UNASKED = "portmap_unasked"
+    """The router's response matched no pending request. This is harmless: the response was late."""

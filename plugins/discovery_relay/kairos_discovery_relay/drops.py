@@ -6,17 +6,31 @@ from enum import StrEnum
 class RelayDrop(StrEnum):
     """The reason why a relay or its client dropped a frame or a connection."""
 
-    MALFORMED = "relay_malformed"  # bytes that violate the relay protocol
-    STRANGER = "relay_stranger"  # a hello that is not signed with the room's key
-    CROWDED = "relay_crowded"  # a connection over the per-host or total limit
-    LATE = "relay_late"  # a connection whose hello timed out
-    NO_ROOM = "relay_no_room"  # a hello for a new room when the room limit is reached
-    ROOM_FULL = "relay_room_full"  # a member over the limit of its room
-    REPLACED = "relay_replaced"  # the old connection of a member that has reconnected
-    SILENT = "relay_silent"  # a member that exceeded the idle timeout
-    ABSENT = "relay_absent"  # a frame or a stream for a member that is not in the room
-    SLOW = "relay_slow"  # a frame for a member whose send queue is full
-    STUCK = "relay_stuck"  # the connection of a member that has stopped reading
-    MEMORY = "relay_memory"  # a frame or a connection for which the relay has no memory left
-    BUSY = "relay_busy"  # a stream over the limit of its room
-    UNANSWERED = "relay_unanswered"  # a stream that was not accepted in time, or an ANSWER without a CALL
+    MALFORMED = "relay_malformed"
+    """A client did not use the relay protocol. This is harmless, and usually a port scan or a browser."""
+    STRANGER = "relay_stranger"
+    """A client's greeting was not signed with the key of the network that it asked to join. This is harmless."""
+    CROWDED = "relay_crowded"
+    """The relay had too many connections. For a large site behind one address, raise `--host-connections`."""
+    LATE = "relay_late"
+    """A client sent no greeting within ten seconds. That client holds connections open without using them."""
+    NO_ROOM = "relay_no_room"
+    """The relay already served its maximum number of networks. Raise `--rooms`, or run a second relay."""
+    ROOM_FULL = "relay_room_full"
+    """A network had its maximum number of members at the relay. Raise `--members`."""
+    REPLACED = "relay_replaced"
+    """A member reconnected, so its old connection was closed. If this persists, two machines share an identity."""
+    SILENT = "relay_silent"
+    """A member did not respond for a minute. This is harmless: its machine or link is down."""
+    ABSENT = "relay_absent"
+    """A frame or stream was addressed to a disconnected member. This is normal just after a member leaves."""
+    SLOW = "relay_slow"
+    """A member read its frames too slowly. This is ordinary congestion; if it persists, check that member's link."""
+    STUCK = "relay_stuck"
+    """A member stopped reading from its connection. Check that machine."""
+    MEMORY = "relay_memory"
+    """The relay reached its memory limit. Raise `--memory`, if possible."""
+    BUSY = "relay_busy"
+    """A network already had 256 streams at the relay. A member is flooding the relay."""
+    UNANSWERED = "relay_unanswered"
+    """A member did not accept a stream within ten seconds. Read that member's log."""

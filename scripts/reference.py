@@ -1,0 +1,147 @@
+"""An MkDocs hook that fills the reference pages with text from the code, so that each fact is written only once.
+
+A line such as `<!-- generated: classes Engine Datastore -->` calls one of the `GENERATORS` with these arguments.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import re
+import typing
+from collections.abc import Callable, Iterator
+from importlib import import_module
+from itertools import pairwise
+from types import ModuleType
+
+import click
+
+import kairos_core
+from kairos_core.api.app import route_table
+from kairos_core.cli import kairos
+from kairos_core.registry.registry import load_plugins
+
+
+def inline(text: str) -> str:
+    """Return a help text or docstring as one line of Markdown, in which only code spans have a special meaning."""
+    parts = " ".join(text.split()).split("`")
+    parts[::2] = (re.sub(r"[\\*_\[|]", r"\\\g<0>", part).replace("<", "&lt;") for part in parts[::2])
+    return "`".join(parts)
+
+
+def paragraphs(text: str) -> Iterator[str]:
+    """Yield the paragraphs of a help text or docstring as Markdown."""
+    for paragraph in inspect.cleandoc(text).partition("\f")[0].split("\n\n"):
+        if paragraph.startswith(("\b", "    ")):  # click marks preformatted text with \b
+            yield "```text\n" + paragraph.lstrip("\b\n") + "\n```\n"
+        else:
+            yield inline(paragraph) + "\n"
+
+
+def attribute_docstrings(source: ModuleType | type) -> dict[str, str]:
+    """Return the docstring below each assignment in a module or class, by the assigned name."""
+    tree = ast.parse(inspect.getsource(source))
+    body = tree.body[0].body if isinstance(source, type) else tree.body
+    found = {}
+    for statement, following in pairwise(body):
+        if isinstance(statement, ast.Assign | ast.AnnAssign) and isinstance(following, ast.Expr):
+            for node in ast.walk(statement):
+                if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
+                    found[node.id] = ast.literal_eval(following.value)
+    return found
+
+
+def commands(context: click.Context | None = None) -> Iterator[str]:
+    """Yield a section with the usage, help and options of each command, in the order of `kairos --help`."""
+    context = context or click.Context(kairos, info_name="kairos")
+    command = context.command
+    yield f"{'###' if context.command_path.count(' ') < 2 else '####'} {context.command_path}\n"
+    yield f"`{' '.join((context.command_path, *command.collect_usage_pieces(context)))}`\n"
+    yield from paragraphs(command.help or "")
+    for option in command.params:
+        if isinstance(option, click.Option) and (record := option.get_help_record(context)):
+            yield f"- `{record[0]}`: {inline(record[1])}"
+    yield ""
+    if isinstance(command, click.Group):
+        for name in command.list_commands(context):
+            child = command.get_command(context, name)
+            yield from commands(click.Context(child, info_name=name, parent=context))
+
+
+def routes() -> Iterator[str]:
+    """Yield a table of all routes of the HTTP API, with the fields of their responses."""
+    yield "| method and path | purpose | fields of the response |\n|---|---|---|"
+    for route in sorted(route_table(load_plugins()), key=lambda each: (not each.path.startswith("/api/v1"), each.path)):
+        if not route.is_static:
+            fields = ", ".join(f"`{name}`" for name in field_names(route.answer))
+            token = " (needs the token)" if route.is_secret else ""
+            yield f"| `{route.method} {route.path}` | {inline(route.summary)}{token} | {fields} |"
+
+
+def field_names(shape: object) -> list[str]:
+    """Return the fields of a response type, or those of its items if it is a list or mapping."""
+    if items := typing.get_args(shape):
+        return [name for item in items for name in field_names(item)]
+    return list(getattr(shape, "__annotations__", ()))
+
+
+def drops(module: str, name: str, prefix: str = "") -> Iterator[str]:
+    """Yield a table of an enum's drop reasons. A docstring's first sentence is the event, and the rest is advice."""
+    reasons = getattr(import_module(module), name)
+    docstrings = attribute_docstrings(reasons)
+    yield "| name | what happened | cause or fix |\n|---|---|---|"
+    for reason in reasons:
+        event, _, advice = inline(docstrings[reason.name]).partition(". ")
+        yield f"| `{prefix}{reason}` | {event}. | {advice} |"
+
+
+def limits(*names: str) -> Iterator[str]:
+    """Yield a table of constants, such as `ledger.entry.MAX_KEY` of `kairos_core`, with their values and docstrings."""
+    yield "| constant | value | meaning |\n|---|---|---|"
+    for name in names:
+        path, _, constant = name.rpartition(".")
+        module = import_module(f"kairos_core.{path}")
+        meaning = inline(attribute_docstrings(module)[constant])
+        yield f"| `{name}` | {getattr(module, constant):.10g} | {meaning} |"
+
+
+def classes(*names: str) -> Iterator[str]:
+    """Yield a section for each public class, with its attributes and methods, including the inherited ones."""
+    for name in names:
+        interface = getattr(kairos_core, name)
+        yield f"### {name}\n"
+        yield from paragraphs(interface.__doc__)
+        for base in interface.__mro__:
+            if base.__module__.startswith("kairos_core."):
+                yield from members(base)
+        yield ""
+
+
+def members(interface: type) -> Iterator[str]:
+    """Yield a list item for each public attribute and method that a class defines."""
+    docstrings = attribute_docstrings(interface)
+    for name, annotation in inspect.get_annotations(interface).items():
+        yield f"- `{name}: {annotation}` {inline(docstrings.get(name, ''))}"
+    for node in ast.parse(inspect.getsource(interface)).body[0].body:
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and not node.name.startswith("_"):
+            decorators = " ".join(map(ast.unparse, node.decorator_list))
+            arguments = re.sub(r"^(self|cls)(, )?", "", ast.unparse(node.args))
+            signature = f"{node.name}: " if "property" in decorators else f"{node.name}({arguments}) -> "
+            keyword = "async " if isinstance(node, ast.AsyncFunctionDef) else ""
+            note = " (abstract)" if "abstractmethod" in decorators else ""
+            yield f"- `{keyword}{signature}{ast.unparse(node.returns)}`{note}<br>{inline(ast.get_docstring(node))}"
+
+
+GENERATORS: dict[str, Callable[..., Iterator[str]]] = {
+    generator.__name__: generator for generator in (commands, routes, drops, limits, classes)
+}
+
+
+def on_page_markdown(markdown: str, **_: object) -> str:
+    """Return a page in which each `generated` comment is replaced with its generator's text."""
+
+    def generate(comment: re.Match[str]) -> str:
+        name, *arguments = comment[1].split()
+        return "\n".join(GENERATORS[name](*arguments))
+
+    return re.sub(r"^<!-- generated: (.+?) -->$", generate, markdown, flags=re.MULTILINE | re.DOTALL)
