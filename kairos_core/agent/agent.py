@@ -252,7 +252,7 @@ class Node:
                 self._state.release()
 
     async def _run_tasks(self, sessions: Sessions, serve: Callable[[Node], Work]) -> None:
-        """Run all tasks of the node. Gossip stops last, so it can send and save the others' last ledger entries."""
+        """Run all tasks of the node. Gossip stops last, so that it can send and save the other tasks' final entries."""
         driver = asyncio.create_task(self.driver.run(sessions))
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -335,7 +335,10 @@ class Node:
         return partial(run_client, self.job_host, Address(server.endpoint, server.port))
 
     async def _has_kubernetes(self) -> bool:
-        """Return whether Kubernetes is installed on this machine. Assume so for `kairos bridge` and after an error."""
+        """Return True if Kubernetes is installed on this machine.
+
+        Also return True in `kairos bridge`, and if the check fails.
+        """
         try:
             engine = self.parts.engine
             return self.kind == "operator" or (engine is not None and await engine.service() is not None)
@@ -343,7 +346,10 @@ class Node:
             return True
 
     async def _discover(self, name: str, discovery: Discovery, beacon: NodeDiscoveryHost) -> None:
-        """Run one discovery plugin, and restart it after a failure. The status shows the error until a run lasts."""
+        """Run one discovery plugin, and restart it after a failure.
+
+        The status shows the error until the plugin has run for DISCOVER_AGAIN seconds without failing.
+        """
         while True:
             recovery = asyncio.get_running_loop().call_later(DISCOVER_AGAIN, self.discovery_errors.pop, name, None)
             try:

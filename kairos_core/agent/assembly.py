@@ -125,7 +125,10 @@ def make_engine(config: Config | None, plugins: PluginRegistry) -> Engine | None
 
 
 def _unused_engines(config: Config, plugins: PluginRegistry, names: Sequence[str]) -> list[str]:
-    """Return a warning for each third-party engine that is enabled but not used. `parse_config` checks ours."""
+    """Return a warning for each third-party engine that is enabled but not used.
+
+    `parse_config` does the same for the built-in engines.
+    """
     return [
         f"{section}.enabled is true, but the engine is {', '.join(names)}. Set p2p.plugins.engine: {offer.name}"
         for offer in plugins.offers(Kind.ENGINE).values()

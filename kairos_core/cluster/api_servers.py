@@ -50,7 +50,10 @@ def needs_balancer(view: View, decision: Decision) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class ApiAddresses:
-    """The API addresses of live masters and of dead ones. `remote` has one for each live master on another machine."""
+    """The API server addresses of the live masters and of the dead masters.
+
+    `remote` has one address for each live master on another machine.
+    """
 
     live: frozenset[Address] = frozenset()
     dead: frozenset[Address] = frozenset()

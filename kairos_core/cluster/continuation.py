@@ -75,7 +75,9 @@ def withdrawn_secrets(view: View, decision: Decision) -> list[Publication]:
 
 
 def draft(view: View, decision: Decision, change: Change, serial: int) -> Decision:
-    """Return the cluster's description with the change applied. If two changes compete, the higher `serial` wins.
+    """Return the cluster's description with a change, such as a restore, applied.
+
+    If two changes conflict, the change with the higher `serial` wins.
 
     Raises ControlError if a node could not take its new role.
     """

@@ -274,12 +274,12 @@ def _wait_for_earlier_masters(base: Actions, view: View, decision: Decision, mom
 
 
 def _is_other_disk(decision: Decision, durable: DurableState) -> bool:
-    """Return True if the first master's disk was replaced after its election, so it must never initialise again."""
+    """Return True if the first master's disk was replaced after the election. It must then not create the cluster."""
     return durable.incarnation != decision.incarnation
 
 
 def _why_held(decision: Decision, role: Role, durable: DurableState) -> str:
-    """Return why an administrator must agree before this machine discards its control plane; "" if not needed."""
+    """Return a message if deleting this machine's control plane needs an administrator's consent, otherwise ""."""
     served = durable.served
     if not served or (served == decision.cluster_id and role is not Role.WORKER):
         return ""

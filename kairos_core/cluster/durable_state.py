@@ -56,9 +56,11 @@ class DurableState:
 
 
 def in_generation(durable: DurableState, generation: int) -> DurableState:
-    """Return the node's state for a new election (cluster generation), without its earlier votes and intentions.
+    """Return the node's state for the election of a new cluster generation.
 
-    The node never votes or initialises in those again. The cluster on its disk stays until it joins another.
+    The node forgets its earlier votes, and any earlier intention to create a cluster.
+
+    It never takes part in an earlier generation again. The cluster on its disk stays until it joins another.
     """
     if generation <= durable.generation:
         return durable
@@ -70,7 +72,7 @@ def in_generation(durable: DurableState, generation: int) -> DurableState:
 
 
 def forgotten(durable: DurableState, published_incarnation: str) -> DurableState:
-    """Return the node's state. If the ledger shows that the node's disk was replaced, start recovering its votes.
+    """Return the node's state, switched to vote recovery if the ledger shows that its disk was replaced.
 
     With a fresh election file the promises of the earlier disk are lost, and the node must recover. Otherwise the state
     does not change.

@@ -51,7 +51,10 @@ class Standing(NamedTuple):
 
     @property
     def precedence(self) -> tuple[bool, bool]:
-        """The part of an address claim's rank that does not depend on confirmations from other nodes."""
+        """The first criteria for resolving a VPN address conflict: whether the peer is a master, and is a node.
+
+        They do not depend on confirmations from other nodes.
+        """
         return self.is_master, self.is_node
 
 
@@ -193,7 +196,10 @@ def free_address(pool: IPv4Network, peer: PeerId, held: Mapping[IPv4Address, Pee
 
 
 def renewed(entry: Entry) -> Entry:
-    """Return the renewed form of a ledger entry. Each renewal makes an address claim stronger against rival claims."""
+    """Return a ledger entry for renewal. For an address lease, increment its renewal count.
+
+    A higher count gives the lease priority if two nodes want the same address.
+    """
     if entry.bucket != LEASES or not isinstance(entry.content, dict):
         return entry
     renewals = entry.content.get("renewals")

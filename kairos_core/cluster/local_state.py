@@ -14,7 +14,10 @@ from kairos_core.settings import SecretStr
 
 @dataclass(frozen=True, slots=True)
 class Restore:
-    """A snapshot restore; `origin` is its ID. After the restore, `plan` contains the snapshot's join tokens."""
+    """A request to restore a snapshot. `origin` is the ID of the restore.
+
+    `plan` is the node's Kubernetes configuration. After the restore, it contains the snapshot's join tokens.
+    """
 
     origin: str
     plan: NodePlan

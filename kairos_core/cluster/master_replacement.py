@@ -112,7 +112,7 @@ def last_request(view: View, durable: DurableState) -> Entry:
 
 
 def withdrawn(view: View, decision: Decision) -> tuple[Entry, ...]:
-    """Return ledger deletions for the leave requests of a replaced master that has now become a worker."""
+    """Return the ledger deletions that cancel a replaced master's requests to leave, once it has become a worker."""
     asked = (place for place, departure in view.departures.items() if place[1] == view.me and departure.stays)
     entries = [(buckets.DEPARTURES, f"{cluster_id}/{peer}", None) for cluster_id, peer in asked]
     if view.me not in roles.masters(view, decision):

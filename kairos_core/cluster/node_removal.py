@@ -67,7 +67,10 @@ def request(view: View, durable: DurableState, *, stopped: bool = False) -> tupl
 
 
 def deletion_order(bucket: str) -> int:
-    """Return the sort key for deleting a leaving node's ledger entries: `peers` comes late, the leave request last."""
+    """Return the sort key that decides in which order a leaving node deletes its ledger entries.
+
+    The `peers` entry is deleted second to last, and the request to leave is deleted last.
+    """
     return {buckets.PEERS: 1, buckets.DEPARTURES: 2}.get(bucket, 0)
 
 
@@ -78,7 +81,10 @@ def _withdrawn(view: View) -> Iterator[Entry]:
 
 
 def is_out(view: View, decision: Decision | None, durable: DurableState) -> bool:
-    """Return True if a leaving node may stop Kubernetes: it was removed from the cluster, or need not wait."""
+    """Return True if a leaving node may stop Kubernetes now.
+
+    It may if a master has removed it from the cluster, or if it does not have to wait for a master.
+    """
     if durable.runs is None or durable.leaving is Leaving.AT_ONCE:
         return True
     if decision is None or decision.cluster_id != durable.runs:
@@ -196,7 +202,10 @@ def _is_done(view: View, cluster_id: str, peer: PeerId, asked: Departure) -> boo
 
 
 def with_secrets_of(farewell: RemovalStatus, earlier: RemovalStatus | None) -> RemovalStatus:
-    """Copy the list of Secrets that a removed node could read from its earlier status, since its pods are gone."""
+    """Return a node's removal status, with the Secrets from its earlier status added.
+
+    These are the Secrets that the node could read. They cannot be listed again, because its pods are gone.
+    """
     lists = [each.secrets for each in (farewell, earlier) if each and each.secrets is not None]
     if not lists:
         return farewell

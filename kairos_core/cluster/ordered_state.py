@@ -17,7 +17,7 @@ _Value = TypeVar("_Value")
 
 
 class OrderedStateReader:
-    """Reads one cluster's `OrderedState` from an `OrderBook`, and caches it until the book changes."""
+    """Reads one cluster's settings from the signed orders, and caches the result until the orders change."""
 
     def __init__(self, book: OrderBook, network_id: str) -> None:
         self._book, self._network_id = book, network_id

@@ -198,7 +198,10 @@ def vote(state: Ballots, prepares: Iterable[Ballot], proposals: Iterable[tuple[B
 
 
 def next_ballot(me: PeerId, state: Ballots, seen: Iterable[Ballot]) -> Ballot:
-    """Return a ballot above all known ones, ignoring any over MAX_ROUND_LEAP rounds ahead. It may exceed LAST_ROUND."""
+    """Return a Paxos ballot that is higher than all known ballots.
+
+    Ballots more than MAX_ROUND_LEAP rounds ahead are ignored. The result may exceed LAST_ROUND.
+    """
     last = state.max_round + MAX_ROUND_LEAP
     return Ballot(max([state.max_round, *(ballot.round for ballot in seen if ballot.round <= last)]) + 1, me)
 

@@ -37,7 +37,10 @@ class PeerFilter:
         return self.hidden != before
 
     def entries(self, entries: Iterable[Entry]) -> Iterable[Entry]:
-        """Filter out the ledger entries of hidden peers. Shared entries stay, except values from revoked machines."""
+        """Return the given ledger entries without those that hidden peers wrote.
+
+        Entries in shared buckets are kept, except for values that a revoked machine wrote.
+        """
         if not self.hidden:
             return entries
         return (

@@ -50,7 +50,7 @@ def authorized_view(view: View, decision: Decision | None) -> View:
 
 
 def following_confirmed_cluster(local: LocalState, view: View) -> LocalState:
-    """Switch this node to the cluster that the administrator has confirmed, unless the node runs another cluster."""
+    """Switch this node to the cluster that the administrator has confirmed, unless it already runs another cluster."""
     durable, confirmed = local.durable, view.confirmed
     decided = durable.ballots.decided
     if confirmed is None or confirmed == decided or confirmed.generation != durable.generation:
@@ -70,7 +70,10 @@ def leaving_if_revoked(local: LocalState, view: View) -> LocalState:
 
 
 def operators(view: View) -> frozenset[PeerId]:
-    """Return the `kairos bridge` peers that get the kubeconfig. If an operator key is set, they need a signed grant."""
+    """Return the `kairos bridge` peers that may receive the kubeconfig.
+
+    If the network has an operator key, a signed order must name them.
+    """
     if view.mandate is not None:
         return view.mandate.operators
     return frozenset(peer for peer, node in view.nodes.items() if node.kind == "operator")

@@ -45,7 +45,9 @@ def _rank(public_key: bytes, generation: int) -> bytes:
 
 
 def initialisers(view: View, generation: int) -> list[PeerId]:
-    """Rank the candidates for first master. If no node has the role master, nodes without a set role qualify.
+    """Return the candidates for first master, best first.
+
+    The candidates are the nodes configured as masters or, if there are none, the nodes without a configured role.
 
     The site with the most machines comes first, because the other masters are chosen from the same site.
     """
@@ -116,7 +118,10 @@ def is_without_disk(view: View, decision: Decision, peer: PeerId) -> bool:
 
 
 def joining_before(view: View, decision: Decision, me: PeerId) -> list[PeerId]:
-    """Return the live masters that must start before a given master: the first master and those earlier in the list."""
+    """Return the live masters that are still starting, and that the given master must wait for before it joins.
+
+    A master waits for the first master, and for the masters that come before it in the list of HA masters.
+    """
     ha = ha_masters(view, decision)
     engines = {peer: report.engine for peer, report in view.reports.items()}
     is_starting = decision.init in view.alive - {me} and engines.get(decision.init) == EngineState.STARTING
@@ -141,7 +146,9 @@ def masters(view: View, decision: Decision) -> set[PeerId]:
 def assignment(
     view: View, decision: Decision, expelled: Collection[PeerId] = (), barred: Collection[PeerId] = ()
 ) -> tuple[PeerId, ...]:
-    """Return the list of HA masters with its vacancies filled. Nodes that are not yet workers are preferred.
+    """Return the list of HA masters, with new nodes in place of missing masters.
+
+    Nodes that are not yet workers are preferred.
 
     A removed (`expelled`) or leaving master is replaced by a node without a role, or else by a worker. If the first
     master is gone, the list grows by one. Nodes in `barred` are never added.

@@ -111,7 +111,7 @@ class RemovalStatus:
 
 @dataclass(frozen=True, slots=True)
 class OrderedState:
-    """The settings that signed orders have made for one cluster; see `ordered_state`."""
+    """The settings of one cluster that result from the administrator's signed orders. See `ordered_state`."""
 
     roles: Mapping[PeerId, Role] = field(default_factory=dict)
     spares: frozenset[PeerId] = frozenset()  # may replace a lost master
@@ -168,12 +168,15 @@ class View:
 
     @property
     def confirmed(self) -> Decision | None:
-        """The cluster that is set without an election, by a signed order or a change such as a restore; else None."""
+        """The cluster that a signed order or a change such as a restore has chosen without an election, or None."""
         cluster = self.mandate.cluster if self.mandate else self.continued
         return cluster if cluster and cluster.generation == self.generation else None
 
     def wish_of(self, peer: PeerId) -> Role | None:
-        """Return a node's requested role: from `role set`, otherwise from its config. Role.NONE for a leaving node."""
+        """Return the role requested for a node by `kairos role set`, or else by its configuration.
+
+        For a leaving node, return Role.NONE.
+        """
         return self._requested_roles.get(peer)
 
     def candidates(self) -> tuple[PeerId, ...]:

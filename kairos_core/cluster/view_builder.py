@@ -49,7 +49,7 @@ EVER = float("inf")
 
 @dataclass(frozen=True, slots=True)
 class Electorate:
-    """Defines who may replace the cluster with a new one: a quorum of members, or any one master.
+    """Defines who may start a new cluster generation: either a quorum of members, or a single master.
 
     With an `OrderedState` (the network has an operator key), only signed orders start generations and set roles.
     """

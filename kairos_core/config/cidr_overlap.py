@@ -16,7 +16,10 @@ Network: TypeAlias = IPv4Network | IPv6Network
 
 @dataclass(frozen=True, slots=True)
 class KubernetesRange:
-    """A pod or service CIDR of Kubernetes. `who` says which of the two; `way_out` is the setting that changes it."""
+    """The pod CIDR or the service CIDR of Kubernetes.
+
+    `who` says whether pods or services use it. `way_out` is the setting that changes it.
+    """
 
     engine: str
     who: str

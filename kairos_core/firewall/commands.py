@@ -16,7 +16,11 @@ Ruleset = Sequence[Mapping[str, Any]]
 
 @dataclass(frozen=True, slots=True)
 class Allowance:
-    """The traffic to allow: `ports` ("2379-2380/tcp") on interface `lan`; anything from `interface` and `networks`."""
+    """The traffic that a firewall must allow.
+
+    The `ports` (such as "2379-2380/tcp") are allowed on the interface `lan`. All traffic is allowed from `interface`
+    and from `networks`.
+    """
 
     ports: tuple[str, ...] = ()
     interface: str = ""

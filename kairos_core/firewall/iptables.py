@@ -116,7 +116,7 @@ def _match(option: str, value: str, family: str) -> tuple[Entry, Any] | None:
 
 
 def _replaced(ruleset: Sequence[Entry], converted: Sequence[Entry]) -> list[Entry]:
-    """Replace the chains that nft has listed with the versions from iptables, where iptables manages them."""
+    """In an nft ruleset, replace each chain that iptables manages with the version read from iptables."""
     managed = set(map(_chain_of, converted))
     return [*(entry for entry in ruleset if _chain_of(entry) not in managed), *converted]
 

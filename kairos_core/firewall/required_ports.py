@@ -66,7 +66,10 @@ def examine_firewall(ruleset: Ruleset | None, ufw: str, openings: RequiredPorts,
 def examine_packets(
     check: str, ruleset: Ruleset, packets: Sequence[tuple[str, Packet]], allowed: Allowance, ufw: str = ""
 ) -> Finding:
-    """Test sample packets against the firewall rules. The suggested fix covers every chain that drops one."""
+    """Check whether the firewall rules accept the sample packets, and return the result as a finding.
+
+    The suggested fix covers every chain that drops a packet.
+    """
     names: dict[Passage, dict[str, None]] = {each: {} for each in Passage}
     blockers: list[Blocker] = []
     for name, packet in packets:

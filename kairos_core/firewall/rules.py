@@ -152,7 +152,10 @@ def _address(host: str) -> IPv4Address | IPv6Address:
 
 
 def _is_outside(host: str, networks: Iterable[IPv4Network | IPv6Network]) -> bool:
-    """Return True if an address suggests an external interface: it is neither link-local nor a pod gateway."""
+    """Return True if an address probably belongs to an external interface.
+
+    Link-local addresses and pod gateways do not.
+    """
     address = _address(host)
     return not address.is_link_local and not any(address in network for network in networks)
 

@@ -37,7 +37,10 @@ class Fingerprint:
         return hashlib.sha256(" ".join((self.system, *sorted(self.cards))).encode()).hexdigest()[:16]
 
     def is_like(self, other: Fingerprint) -> bool:
-        """Return True if two fingerprints have the same machine ID and, if both have MAC addresses, a common one."""
+        """Return True if two fingerprints belong to the same machine.
+
+        The machine IDs must be equal. If both fingerprints have MAC addresses, at least one address must match.
+        """
         is_unknown = not self.cards or not other.cards
         return self.system == other.system and (is_unknown or bool(self.cards & other.cards))
 

@@ -273,7 +273,10 @@ def add_rule(rule: Rule) -> None:
 
 
 def delete_rule(rule: Rule) -> None:
-    """Delete the first matching routing rule that Kairos added, if any. None fields and a /0 source are wildcards."""
+    """Delete the first matching routing rule that Kairos added, if there is such a rule.
+
+    A field that is None matches any value, and so does a /0 source.
+    """
     with suppress(FileNotFoundError):
         _request(_RULE, _DELETE, **_rule_fields(rule))
 
@@ -489,7 +492,10 @@ def _message_class(kind: int) -> Any:
 
 
 def _request(kind: int, operation: tuple[int, int], **values: Any) -> list[bytes]:
-    """Send a netlink request; return the replies. Upper-case keys set attributes, unless None; others set fields."""
+    """Send a netlink request, and return the replies.
+
+    Upper-case keyword arguments set netlink attributes, and are skipped if None. The others set message fields.
+    """
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as kernel:
         message = _message_class(kind)()
         message["header"].update(type=kind + operation[0], flags=operation[1])

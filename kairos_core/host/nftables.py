@@ -148,7 +148,10 @@ class _Walk:
         return found | {_CONTINUE}
 
     def _outcomes(self, expressions: Sequence[Any], chain: Chain) -> Iterator[tuple[bool | None, str, str]]:
-        """Yield each verdict that a rule may give: whether it applies (None if unknown), its kind and its target."""
+        """Yield each verdict that an nftables rule may give for the packet.
+
+        Each item has whether the verdict applies (None if unknown), the kind of verdict, and the chain to jump to.
+        """
         applies: bool | None = True
         is_hidden = False
         for expression in expressions:

@@ -22,7 +22,10 @@ ENVIRONMENT_TEXT = """\
 
 @dataclass(frozen=True, slots=True)
 class ServiceFile(File):
-    """A file of the service. If `yours` is set, the user may edit it: Kairos later corrects only its mode."""
+    """A file that belongs to the Kairos service.
+
+    If `yours` is set, the user may edit the file. Kairos then corrects only its permissions, never its content.
+    """
 
     mode: int = 0o644
     yours: bool = False

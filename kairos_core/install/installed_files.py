@@ -27,7 +27,7 @@ class ServiceFiles:
         return tuple(part for part in parts if not self._is_up_to_date(part))
 
     def write(self, part: Part) -> None:
-        """Write a file or link atomically. Even temporary files get no wider permissions. Raises ServiceError."""
+        """Write a file or link atomically. The temporary file also has the file's permissions. Raises ServiceError."""
         path = self.path(part.path)
         try:
             if not isinstance(part, ServiceFile):

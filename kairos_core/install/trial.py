@@ -40,7 +40,9 @@ class TrialStep(StrEnum):
 
 
 class Trial:
-    """A change to the agent that is rolled back unless confirmed. One at a time. Methods block, and raise OSError.
+    """A change to the agent that is rolled back unless it is confirmed.
+
+    Only one change can be tested at a time. The methods block, and raise OSError.
 
     Call `begin`, make the change, and call `restart_agent`. Then call `confirm` or `fail`, and finally `close`.
     """
@@ -84,7 +86,7 @@ class Trial:
         write_whole(self._directory / TrialStep.PENDING, b"")
 
     def report(self, problem: str) -> None:
-        """Record why the change is not confirmed yet. A full disk is ignored."""
+        """Save the reason why the tested change is not confirmed yet. Write errors (a full disk) are ignored."""
         if self.step is TrialStep.PENDING and problem != self.reason:
             with suppress(OSError):
                 write_whole(self._directory / "reason", problem.encode())
@@ -94,7 +96,10 @@ class Trial:
         return self._advance(TrialStep.PENDING, TrialStep.CONFIRMED)
 
     def fail(self, problem: str = "") -> None:
-        """Trigger a rollback of the tested change and an agent restart, unless it is confirmed or rolled back."""
+        """Roll back the change that is being tested, and restart the agent.
+
+        Does nothing if the change is already confirmed or rolled back.
+        """
         self.reject(problem)
         if self.step is TrialStep.FAILED:
             # `kairos uninstall` may have removed the watchdog during the trial.
@@ -144,7 +149,10 @@ class Trial:
 
 @contextmanager
 def watched(state: Path) -> Iterator[None]:
-    """Roll back an unconfirmed change if the agent fails. An agent that is not a service also acts as the watchdog."""
+    """Roll back an unconfirmed change if the agent fails inside this context.
+
+    If the agent does not run as a service, it also enforces the time limit itself, in place of the watchdog.
+    """
     trial = Trial(state)
     is_own_watchdog = trial.is_open and not is_service()
     if is_own_watchdog and trial.step is TrialStep.FAILED:

@@ -389,7 +389,10 @@ class Engine(ABC):
         return None
 
     def use_arguments(self, arguments: SecretStr) -> None:  # noqa: B027 - optional
-        """Make the next `apply` use Kubernetes settings that `arguments` returned earlier, even before a restart."""
+        """Make the next `apply` use the given Kubernetes arguments, which the method `arguments` returned earlier.
+
+        They may have been saved before the agent restarted.
+        """
 
     def certificates(self) -> Certificates | None:
         """Return the object that reads and renews this machine's certificates, or None if the engine cannot."""

@@ -41,7 +41,9 @@ class ActionParameter:
 
 @dataclass(frozen=True, slots=True)
 class DashboardAction:
-    """A command that the dashboard may run. `command` has the fixed words; `{config}` is the cloud-config file.
+    """A `kairos` command that the dashboard may run.
+
+    `command` is the fixed part of the command line. In it, `{config}` stands for the cloud-config file.
 
     - `has_plan`: the command has `--dry-run` and `--yes`. The dashboard shows the dry run as its confirmation.
     - `checks_plan`: the bridge omits `--yes`, and confirms only if the command prints the same plan as its dry run.

@@ -26,7 +26,7 @@ class Certificates(ABC):
 
     @abstractmethod
     async def renew(self) -> None:
-        """Renew all certificates that expire within 80 days (maybe more), and restart their services. Idempotent.
+        """Renew at least the certificates that expire within 80 days, and restart their services. Idempotent.
 
         Returns when Kubernetes is starting. A master's status then has a kubeconfig with the new certificate.
         """

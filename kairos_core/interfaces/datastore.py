@@ -77,7 +77,9 @@ class Datastore(ABC):
 
     @abstractmethod
     async def check(self, snapshot: Snapshot, plan: NodePlan, size: int = 0) -> None:
-        """Raise EngineError if this machine cannot restore the snapshot, such as a newer version's. Changes nothing.
+        """Raise EngineError if this machine cannot restore the snapshot. Changes nothing.
+
+        For example, the snapshot may come from a newer Kubernetes version.
 
         `plan` is a first master's, as for `restore`. If `size` (the bytes of the snapshot's files) is given, also check
         the free space in the engine's data directory.

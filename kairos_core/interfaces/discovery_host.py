@@ -128,7 +128,9 @@ class DiscoveryResources:
         """
 
     def lane(self, receive: Receive) -> AbstractContextManager[Send]:
-        """Share the node's UDP socket with the BitTorrent DHT (KRPC, BEP 5), so the DHT sees its external address.
+        """Let the BitTorrent DHT use the node's UDP socket, so that DHT peers see that socket's external address.
+
+        The DHT's protocol is KRPC (BEP 5).
 
         The context manager yields the send function. Inside it, `receive` gets each datagram whose first byte is `d`;
         it may raise ProtocolError, which is counted.

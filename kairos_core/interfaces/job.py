@@ -113,15 +113,20 @@ class JobHost(ABC):
 
     @property
     def master_plan(self) -> NodePlan:
-        """This node's engine plan if it were the only master, without tokens. It is only for `Datastore.check`."""
+        """The Kubernetes configuration that this node would have as the only master, without tokens.
+
+        Use it only for `Datastore.check`.
+        """
         return NodePlan(Role.MASTER, self.me.name, Attachment(node_ip=self.me.address))
 
     def engine_maintenance(self, message: str) -> AbstractAsyncContextManager[None]:
-        """Return a context manager that holds back Kubernetes configuration changes. The node reports `starting`.
+        """Return a context manager that postpones Kubernetes configuration changes while it is open.
+
+        Meanwhile, the node reports the state `starting`.
 
         Entering waits until the engine has a configuration. Leaving applies it again, and waits for that.
         """
-        raise PluginError("this host cannot put its Kubernetes engine into maintenance")
+        raise PluginError("the agent that runs this job cannot pause its Kubernetes engine for maintenance")
 
     @property
     def arguments_error(self) -> str:
@@ -143,7 +148,10 @@ class JobHost(ABC):
         raise PluginError(f"the agent that runs this job cannot derive the secret {purpose!r}")
 
     def offer_snapshot(self, origin: str, directory: Path, snapshot: Snapshot) -> None:
-        """Provide a snapshot for the restore with the ID `origin`. It is used only if that restore is ordered."""
+        """Provide the snapshot for the restore with the ID `origin`.
+
+        The node uses the snapshot only if an administrator requests that restore.
+        """
         raise PluginError("the agent that runs this job cannot restore snapshots")
 
     async def prepare_growth(self) -> None:
@@ -152,10 +160,12 @@ class JobHost(ABC):
 
     def redact(self, text: str) -> str:
         """Return a text without the secrets of this node's configuration, and without anything that looks like one."""
-        raise PluginError("this host cannot remove secrets from a text")
+        raise PluginError("the agent that runs this job cannot remove secrets from a text")
 
     def announce_maintenance(self, is_on: bool) -> None:  # noqa: B027 - optional
-        """Announce that this machine may go offline on purpose. A master is then replaced an hour later than usual.
+        """Announce that this machine may go offline for maintenance.
+
+        If this machine is a master, the cluster then waits an hour longer before it replaces the machine.
 
         The announcement ends when the agent starts again.
         """

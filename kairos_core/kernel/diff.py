@@ -65,7 +65,10 @@ def describe(piece: Piece) -> str:
 
 
 def diff(desired: DesiredState, observed: ObservedState, history: History) -> list[Change]:
-    """Return the kernel changes to make, in order. Some depend on others, so call this again until none remain."""
+    """Return the changes that bring the kernel to the desired state, in order.
+
+    Some changes become possible only after others, so apply them and call this again until the list is empty.
+    """
     sysctls = desired_sysctls(desired, observed, history.sysctls)
     return [
         *(Change(Action.SET, each) for each in sysctls if observed.sysctls.get(each.path, each.value) != each.value),
@@ -122,7 +125,10 @@ def _address_routes(desired: DesiredState, observed: ObservedState) -> Iterator[
 
 
 def _usable_routes(desired: DesiredState, observed: ObservedState) -> Iterator[Route]:
-    """Yield the desired routes that can be added now. If this machine lacks a source address, omit that address."""
+    """Yield the desired routes that can be added now.
+
+    If this machine does not have a route's source address, the route is yielded without a source address.
+    """
     indexes = {link.name: link.index for link in desired.links}
     names = {"", *(each.name for each in observed.interfaces if indexes.get(each.name, each.index) == each.index)}
     sources = {address.own.ip for each in observed.interfaces for address in each.addresses if address.is_stable}

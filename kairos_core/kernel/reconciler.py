@@ -64,7 +64,10 @@ class KernelReconciler:
         self._subscription: Subscription | None = None
 
     def want(self, part: str, state: DesiredState) -> None:
-        """Set and apply one part of the desired state. nftables tables load later, in `running` or `load_tables`."""
+        """Set one named part of the desired network configuration, and apply it to the kernel.
+
+        nftables tables are loaded later, by `running` or `load_tables`.
+        """
         if state == self._parts.get(part, DesiredState()):
             return
         before, self._parts[part] = self._desired, state
@@ -162,7 +165,10 @@ class KernelReconciler:
                 self._note_repair("", [describe(change.piece) for change in repaired])
 
     def _note_repair(self, table: str, subjects: Sequence[str]) -> None:
-        """Log a repair of network settings. Count only the first one: a link that goes down also loses its routes."""
+        """Log that network settings were repaired, and count the repair to detect a conflict with another program.
+
+        Only the first setting is counted, because an interface that goes down also loses its routes.
+        """
         contention, now = self._contention[table], time.monotonic()
         if subjects[0] not in contention.conflicts(now):
             _log.warning("repaired %s after a change by another program", _summary(subjects))

@@ -109,7 +109,7 @@ class Dialer:
         return next((address for address, is_heard in self._dialling if not is_heard), None)
 
     def connected(self, dial: Dial, peer: PeerId) -> None:
-        """Remember the peer that has answered a dial."""
+        """Remember which peer answered at the dialled address."""
         remember(self._leads_to, dial.address, peer)
 
     def failed(self, dial: Dial, now: float) -> None:

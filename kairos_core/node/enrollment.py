@@ -39,7 +39,10 @@ class Enrollment:
     def __init__(
         self, replica: Replica, charter: TrustState, name: str, random: Random, take: Callable[[Iterable[bytes]], None]
     ) -> None:
-        """Start with the network secret from the saved signed orders. Orders fetched from peers go to `take`."""
+        """Set up enrollment with the network secret from the saved signed orders.
+
+        The callback `take` receives the orders that are fetched from peers.
+        """
         self.holder = holder = charter.holder
         self.door = EnrollmentProtocol(
             holder.keyring, random, replica.gossip.drops, lambda bundle: take(decode_bundle(bundle))
@@ -69,7 +72,10 @@ class Enrollment:
         return is_taken
 
     def follow_orders(self, introduce: Callable[[], None]) -> None:
-        """If signed orders set a new network secret, use it, notify peers, and call `introduce` to republish."""
+        """Switch to a new network secret if the signed orders set one, and notify the peers.
+
+        The callback `introduce` then republishes this node's `peers` entry.
+        """
         if not self._read_orders():
             return
         replica, now = self._replica, self._replica.now
@@ -124,7 +130,10 @@ class Enrollment:
             self._request_at, self._join_by = inf, now + INTRODUCTION
 
     def _join_at(self) -> float:
-        """Return when a newly approved machine may act. It must first sync the ledger, to see any existing cluster."""
+        """Return the time at which a newly approved machine may take part in the cluster.
+
+        The machine must first sync the ledger, so that it sees any existing cluster.
+        """
         return -inf if self._join_by < inf and self._replica.is_introduced else self._join_by
 
     def _update_members(self) -> None:

@@ -49,7 +49,10 @@ class JoinTokens:
 
 
 def _of_worker(vault: SealedSecrets, cluster_id: str, masters: Sequence[PeerId]) -> str | None:
-    """Return the worker join token of the first listed master that shares tokens; None if that master has none."""
+    """Return the worker join token from the first master in the list that shares any token.
+
+    Return None if that master shares no worker token.
+    """
     for author in masters:
         text = vault.open(cluster_id, WORKER_TOKEN, [author])
         if text or vault.open(cluster_id, JOIN_TOKEN, [author]):

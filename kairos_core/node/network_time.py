@@ -87,7 +87,10 @@ class NetworkTime:
         return abs(self.offset - before) > TOLERANCE
 
     def take_jump(self) -> bool:
-        """Return True once after a clock change or a system sleep. All peers must then be asked for the time again."""
+        """Return True if the clock was changed or the system slept since the last call.
+
+        The caller must then ask all peers for the time again.
+        """
         has_jumped, self._has_jumped = self._has_jumped, False
         return has_jumped
 
@@ -101,7 +104,9 @@ class NetworkTime:
         return is_due
 
     def unheard(self, peers: Iterable[PeerId]) -> Iterator[PeerId]:
-        """Yield the peers to ask for their time: peers whose last reading is old, and others if the clocks disagree.
+        """Yield the peers that this node should ask for the current time.
+
+        These are the peers whose last clock reading is old and, if the clocks disagree, peers not asked yet.
 
         After a disagreement, MORE_CLOCKS are collected, because the few known so far might be the wrong ones.
         """

@@ -109,7 +109,10 @@ class Reconciler:
     # -- save before publish --------------------------------------------------------------------------------------
 
     def _after_save(self, durable: DurableState, effects: Callable[[], None]) -> None:
-        """Ask the driver to save a state, and defer the effects until it is saved. All durable changes use this."""
+        """Ask the driver to save the node's state, and call `effects` only after the state is saved.
+
+        Every change of the durable state goes through this method.
+        """
         if self._deferred is not None:
             raise RuntimeError("another save of the node's state is in progress. First call `saved` or `save_failed`")
         self._replica.output.durable, self._deferred = durable, effects
@@ -166,7 +169,10 @@ class Reconciler:
             self._replica.output.is_changed = True
 
     def recall(self) -> None:
-        """Check this node's old ledger entries for signs that it lost its disk, before new entries replace them."""
+        """Check whether this node's old ledger entries show that its disk was replaced.
+
+        Call this before new entries overwrite the old ones.
+        """
         before, node = self.actions.local.durable, self.look().nodes.get(self._replica.me)
         durable = forgotten(before, node.incarnation if node else "")
         if durable != before:
@@ -297,7 +303,10 @@ class Reconciler:
 
 
 def _essentials(report: Any) -> tuple[object, ...]:
-    """Return the parts of a status report that are published without delay: ready or failed, and a master's role."""
+    """Return the fields of a status report whose change must be published immediately.
+
+    These are a master's role, and whether Kubernetes is ready or has failed.
+    """
     if not isinstance(report, dict):
         return ()
     role, engine = report.get("role"), report.get("engine")

@@ -169,7 +169,10 @@ class Replica:
             self.hail(address)
 
     def greeted(self, peer: PeerId, unix_ms: int, address: Address | None) -> None:
-        """Handle a peer's HELLO: mark the peer alive. If its time corrects our clock, renew our ledger entries."""
+        """Mark a peer as alive after its HELLO message.
+
+        If the peer's time corrects this node's clock, also renew this node's ledger entries.
+        """
         before, self.dialler.has_greeted = self.clock.offset, True
         has_time_changed = self.clock.heard(peer, unix_ms, self.gossip.membership.alive_peers)
         self.unix_now = self.clock.unix_now
@@ -228,7 +231,10 @@ class Replica:
         self.gossip.handle_timer(self.now, self.unix_now)
 
     def keep_house(self) -> None:
-        """Drop expired entries, republish those of offline authors, renew our own. Call every HOUSEKEEPING seconds."""
+        """Delete expired ledger entries, republish the entries of offline nodes, and renew this node's entries.
+
+        Call this every HOUSEKEEPING seconds.
+        """
         over = self.gossip.expire(self.unix_now)
         self.output.entries.update(dict.fromkeys([*((entry.bucket, entry.key) for entry in over), *self._late]))
         self.output.is_changed |= bool(over)
@@ -239,7 +245,10 @@ class Replica:
             self._query_clocks()
 
     def _republish_offline(self) -> None:
-        """Republish this node's share of the offline authors' entries, and delete copies that are no longer needed."""
+        """Republish ledger entries on behalf of offline nodes, and delete the copies that are no longer needed.
+
+        Each live node republishes only a part of these entries.
+        """
         if self.carrier is None:
             return
         live = [member.tag for member in self.gossip.membership.alive()]
@@ -247,7 +256,10 @@ class Replica:
             self.publish_or_log(CARRIED, key, value)
 
     def _renew(self, lag: float = 0.0) -> None:
-        """Renew this node's entries that are due. Add `lag` seconds to write times that came from a slow clock."""
+        """Renew this node's ledger entries that are due for renewal.
+
+        If entries were written while the clock was `lag` seconds slow, their timestamps are corrected.
+        """
         for entry in self.ledger.renewals(self.me, self.unix_now):
             is_younger = (entry.bucket, entry.key) in self._written
             again = replace(renewed(entry), author=self.me, epoch=entry.epoch + ceil(lag * is_younger))
@@ -258,7 +270,7 @@ class Replica:
 
 
 def _left_behind(entry: Entry) -> Mapping[str, Any] | None:
-    """Return what must stay of a leaving node's ledger entry: its list of permanently removed WireGuard clients."""
+    """Return the part of a ledger entry that stays after its node leaves: the list of removed WireGuard clients."""
     content = entry.content
     gone = content.get("dismissed") if entry.bucket == VPN_PEERS and isinstance(content, dict) else None
     return {"peers": {}, "dismissed": gone} if gone else None

@@ -35,7 +35,10 @@ class SyncSession:
         return Hello(port, self._replica.clock.own_ms())
 
     def receive_hello(self, message: Message, locate: Callable[[int], Address | None]) -> None:
-        """Handle the peer's HELLO. `locate` turns the port in the message into an address. Raises ProtocolError."""
+        """Handle the peer's HELLO message. Raises ProtocolError.
+
+        The callback `locate` returns the peer's address for the port that the message gives.
+        """
         if not isinstance(message, Hello):
             raise ProtocolError(Drop.BAD_HELLO)
         self._replica.greeted(self._peer, message.unix_ms, locate(message.port))

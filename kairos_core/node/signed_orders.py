@@ -22,7 +22,7 @@ class SignedOrders:
     """Stores, publishes and applies the signed orders of one node."""
 
     def __init__(self, replica: Replica, book: OrderBook, obey: Callable[[], None]) -> None:
-        """Start with the saved signed orders in `book`. The callback `obey` runs after each later change to them."""
+        """Load the saved signed orders from `book`. The callback `obey` is called whenever the orders change."""
         self.book, self._replica, self._apply = book, replica, obey
         self._saved = self._applied = book.version
         self._paused_until, self._is_due = -inf, True
@@ -31,7 +31,10 @@ class SignedOrders:
         self._ban()
 
     def take(self, raws: Iterable[bytes]) -> None:
-        """Verify and store untrusted signed orders. Stop at the first invalid one, to limit signature checks."""
+        """Verify and store signed orders from an untrusted source.
+
+        Stop at the first invalid order, to limit the number of signature checks.
+        """
         try:
             for raw in raws:
                 self.book.take(raw)

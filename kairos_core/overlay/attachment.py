@@ -95,14 +95,20 @@ def check_routes(settings: VpnSettings, routes: Iterable[netlink.Route]) -> Iter
 
 
 def _blocks_pool(network: ConnectedNetwork, pool: Prefix) -> bool:
-    """Return True if a network conflicts with the VPN address pool. A wider route into a tunnel is no conflict."""
+    """Return True if a network conflicts with the VPN address pool.
+
+    A network behind another tunnel is no conflict if it is larger than the pool.
+    """
     if not network.overlaps(pool) or is_almost_default(network.prefix):
         return False
     return is_within(network.prefix, pool) or not is_tunnel(network.interface)
 
 
 def require_free_pool(settings: VpnSettings, networks: Iterable[ConnectedNetwork]) -> None:
-    """Raise NetworkError if the VPN address pool overlaps a connected network. For a routed network, only log."""
+    """Raise NetworkError if the VPN address pool overlaps a directly connected network.
+
+    An overlap with a network behind a gateway only logs a warning.
+    """
     for finding in check_pool(settings, networks):
         raise NetworkError(f"{finding.message}. Set another p2p.vpn.subnet, the same on all nodes.")
     for finding in check_routes(settings, netlink.all_routes()):  # refusing would cut a running cluster off

@@ -39,7 +39,10 @@ NAME = re.compile(r"[a-z0-9](?:[a-z0-9.-]{0,61}[a-z0-9])?")
 
 @dataclass(frozen=True, slots=True)
 class Guest:
-    """A standard WireGuard client and the subnets behind it (`routes`). Without an endpoint, it must connect first."""
+    """A standard WireGuard client, and the subnets behind it (`routes`).
+
+    If the client has no known endpoint, the client must open the connection.
+    """
 
     key: bytes
     address: IPv4Address
@@ -92,7 +95,10 @@ def parse_guests(value: Mapping[str, Any]) -> dict[str, Guest]:
 
 
 def dismissed(entries: Mapping[PeerId, Mapping[str, Any]]) -> set[bytes]:
-    """Return the WireGuard clients that other nodes removed, each as its adding node's ID plus its public key."""
+    """Return the IDs of the WireGuard clients that were removed by a node other than the node that added them.
+
+    Each ID is the peer ID of the adding node, followed by the client's public key.
+    """
     found: set[bytes] = set()
     for entry in entries.values():
         listed = entry.get("dismissed")

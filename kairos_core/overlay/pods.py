@@ -45,7 +45,10 @@ NO_PODS = PodPrefixes()
 
 @dataclass(frozen=True, slots=True)
 class PodClaim:
-    """The pod networks that a peer claims (`shares`). `denied` lists those that flannel routes to a different node."""
+    """The pod networks (`shares`) that a peer has published as its own.
+
+    `denied` lists the networks among them that flannel routes to a different node.
+    """
 
     peer: PeerId
     shares: tuple[Prefix, ...]
@@ -55,7 +58,10 @@ class PodClaim:
 
 @dataclass(frozen=True, slots=True)
 class PodAssignment:
-    """Each peer's pod networks: those routed to it (`routes`), and those only accepted as sources (`standby`)."""
+    """The pod networks of each peer.
+
+    Traffic to the networks in `routes` is sent to the peer. Traffic from those in `standby` is only accepted from it.
+    """
 
     routes: Mapping[PeerId, tuple[Prefix, ...]] = field(default_factory=dict)
     standby: Mapping[PeerId, tuple[Prefix, ...]] = field(default_factory=dict)
@@ -96,8 +102,10 @@ def assign_pods(ours: PodPrefixes, claims: Iterable[PodClaim]) -> PodAssignment:
 
 
 def halves(prefixes: Iterable[Prefix]) -> frozenset[Prefix]:
-    """Split each network into two halves. Routes to the halves win by longest-prefix match, while flannel's route to
-    the whole network stays as the fallback."""
+    """Split each pod network into two halves.
+
+    Routes to the halves win by longest-prefix match, while flannel's route to the whole network stays as the fallback.
+    """
     return frozenset(half for prefix in prefixes for half in prefix.subnets())
 
 

@@ -25,7 +25,10 @@ takes 15 us whenever the ledger changes."""
 
 @dataclass(frozen=True, slots=True)
 class SubnetOffer:
-    """The subnet routes that one node advertises. `is_router` is True if this node's `env.ROUTER` points to it."""
+    """The subnet routes that one node advertises.
+
+    `is_router` is True if the local setting `env.ROUTER` names the advertising node.
+    """
 
     peer: PeerId
     routes: tuple[Prefix, ...]
@@ -35,8 +38,11 @@ class SubnetOffer:
 
 @dataclass(frozen=True)
 class RouteFilter:
-    """The rules for accepting a subnet route. It must be within `accepted`, must not overlap a prefix in `barred` (each
-    has a reason), and must not contain a peer's `underlay` address."""
+    """The conditions under which this node accepts a subnet route.
+
+    The route must be within `accepted`. It must not overlap a prefix in `barred`, which also gives the reason for each
+    prefix. It must not contain a peer's address outside the VPN (`underlay`).
+    """
 
     accepted: tuple[Prefix, ...]
     barred: tuple[tuple[Prefix, str], ...] = ()
@@ -53,8 +59,11 @@ class RouteFilter:
 
 @dataclass(slots=True)
 class SubnetAssignment:
-    """Each peer's subnet routes. Traffic to `routes` is sent to the peer. Traffic from `standby` is accepted from the
-    peer, but not routed to it. `refused` gives the reason for each rejected route."""
+    """The subnet routes of each peer.
+
+    Traffic to `routes` is sent to the peer. Traffic from `standby` is accepted from the peer, but not routed to it.
+    `refused` gives the reason for each rejected route.
+    """
 
     routes: dict[PeerId, tuple[Prefix, ...]] = field(default_factory=dict)
     standby: dict[PeerId, tuple[Prefix, ...]] = field(default_factory=dict)

@@ -140,7 +140,10 @@ class Provider:
 
 
 def can_join(section: str, models: Sequence[Model]) -> bool:
-    """Return True if plugins may share a configuration section. Only `p2p` can be shared, with distinct keys."""
+    """Return True if several plugins may read the same configuration section.
+
+    Only the section `p2p` can be shared, and only if the plugins use different keys.
+    """
     if section != "p2p" or not all(issubclass(model, Settings) for model in models):
         return False
     names = [field.name for model in models for field in settings_fields(cast("type[Settings]", model))]

@@ -92,7 +92,9 @@ class LocalPort:
 
 
 class Failover:
-    """Keeps local Kubernetes API clients connected to a live master. `look` returns the cluster's current state.
+    """Keeps the Kubernetes API clients on this machine connected to a live master.
+
+    The callback `look` returns the cluster's current state.
 
     With `closes_all` it closes every process's connections to a dead master, else only the load balancer's.
     `find_forward` returns a function that serves the listener if this machine has no route to a server, else None.
@@ -145,7 +147,10 @@ class Failover:
             self._port = None
 
     async def _serve(self) -> None:
-        """Serve the local API port until the cluster changes. A port forward also ends if a better master appears."""
+        """Accept connections on the local API port until the cluster changes.
+
+        If the port is forwarded to one master, also return when a better master appears.
+        """
         view, decision = self._read_view()
         if self._port is not None and (decision is None or decision.cluster_id != self._port.cluster_id):
             self._release()
@@ -172,7 +177,10 @@ class Failover:
         return server in servers and (is_ready(view, server) or server == servers[0])
 
     async def _close_lost(self) -> None:
-        """Close connections to dead masters whose API is down. Also watch revoked or replaced masters for a while."""
+        """Close the connections to each dead master whose API server is down.
+
+        Revoked and replaced masters are also checked for a while.
+        """
         seen: dict[Address, float] = {}  # when each address was last live, or first known
         relaxed_at = 0.0
         while True:

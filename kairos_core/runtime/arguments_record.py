@@ -17,7 +17,10 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Working:
-    """Arguments with which Kubernetes was ready. `setup` identifies the role, the boot and the network interface."""
+    """The Kubernetes arguments with which this node last became ready.
+
+    `setup` identifies the node's role, the boot and the network interface at that time.
+    """
 
     arguments: SecretStr
     is_master: bool

@@ -40,7 +40,7 @@ APPLY_AGAIN = 10.0
 
 @dataclass(frozen=True, slots=True)
 class _Maintenance:
-    """The events of a maintenance window: it may begin, it has ended, and the configuration was applied again."""
+    """The asyncio events that signal the three steps of engine maintenance: begun, ended, and reconfigured."""
 
     begun: asyncio.Event = field(default_factory=asyncio.Event)
     ended: asyncio.Event = field(default_factory=asyncio.Event)
@@ -78,7 +78,7 @@ class EngineRunner:
 
     @property
     def outlives_agent(self) -> bool:
-        """True if Kubernetes is on this machine, and so keeps running after the agent exits."""
+        """True if Kubernetes is installed or configured on this machine. It keeps running after the agent exits."""
         return self._plan is not None or self._restore is not None or (self._was_installed and not self._is_dismissing)
 
     def follow(self, plan: NodePlan) -> None:
@@ -125,7 +125,10 @@ class EngineRunner:
 
     @contextlib.asynccontextmanager
     async def maintenance(self, message: str) -> AsyncIterator[None]:
-        """Hold back Kubernetes configuration changes while the context is open, then reapply. See `JobHost`."""
+        """Postpone Kubernetes configuration changes while the context is open, and apply the configuration at its end.
+
+        See `JobHost.engine_maintenance`.
+        """
         while self._plan is None or self.status.state is EngineState.ABSENT:  # noqa: ASYNC110 - rare, and short
             await asyncio.sleep(LOOK_STARTING)
         maintenance = _Maintenance()
@@ -288,7 +291,10 @@ class EngineRunner:
             await asyncio.gather(watching, return_exceptions=True)
 
     async def _watch(self) -> None:
-        """Report the engine's status only while it is `starting`; other states may be from the old configuration."""
+        """While a configuration is being applied, poll the engine's status, and report it if it is `starting`.
+
+        Other states are ignored, because they may still describe the old configuration.
+        """
         while True:
             await asyncio.sleep(LOOK_APPLYING)
             with contextlib.suppress(Exception):  # engine errors are reported when the plan is applied

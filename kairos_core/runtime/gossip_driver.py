@@ -137,7 +137,10 @@ class GossipDriver:
         return self.gossip.is_shunned(peer, time.monotonic())
 
     def flush(self) -> Ready:
-        """Do the node's pending ledger work. Return the list of work (`Ready`), so that the caller can do the rest."""
+        """Send the node's pending gossip, and queue its changed entries for saving.
+
+        Return all pending work (`Ready`), so that the caller can handle the other parts.
+        """
         ready = self.replica.ready()
         if ready.entries:
             self._unsaved.update(ready.entries)
@@ -201,7 +204,10 @@ class GossipDriver:
                     await asyncio.sleep(rest)
 
     async def until(self, next_timer: Callable[[], float]) -> None:
-        """Wait until the time from `next_timer()`, rereading it after each change. Always lets other tasks run."""
+        """Wait until the time that the callback `next_timer` returns.
+
+        The callback is called again after each change. Other tasks always get to run, even if the time has passed.
+        """
         await asyncio.sleep(0)
         with self._listening() as listener:
             while (delay := next_timer() - time.monotonic()) > 0.0:

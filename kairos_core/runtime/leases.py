@@ -156,7 +156,10 @@ class Leases:
         )
 
     def last_resort(self, pool: IPv4Network) -> IPv4Address:
-        """Return a VPN address to take from a dead `kairos bridge`, or else an offline worker. Raises NetworkError."""
+        """Choose a VPN address to take from another machine, because the pool is full. Raises NetworkError.
+
+        The address of a dead `kairos bridge` is taken first, otherwise that of an offline worker.
+        """
         if abandoned := self.abandoned(pool):
             return abandoned[0]
         masters, reserved = self._masters(), self.reserved(pool)
@@ -174,7 +177,10 @@ class Leases:
         return address
 
     def outweigh(self, mine: Claim, rivals: Iterable[Claim]) -> None:
-        """Publish this node's claim to a VPN address with the highest weight. Older versions compare only weights."""
+        """Republish this node's lease on a VPN address with a higher weight than all competing leases.
+
+        This is for older Kairos versions, which resolve a conflict only by weight.
+        """
         epoch = max(claim.epoch for claim in (mine, *rivals)) + 1
         value = replace(mine, renewals=mine.renewals + 1).value
         self._driver.publish(LEASES, mine.holding.key, value, epoch=min(epoch, leases.MAX_EPOCH))
@@ -211,7 +217,10 @@ class Leases:
         return standings
 
     def _grace_periods(self, disputes: Collection[IPv4Address]) -> set[IPv4Address]:
-        """Record when each address conflict began, and return the addresses whose conflict is newer than GRACE."""
+        """Return the disputed VPN addresses whose conflict began less than GRACE seconds ago.
+
+        Also record the start time of each new conflict.
+        """
         now = time.monotonic()
         self._disputed_since = {address: self._disputed_since.get(address, now) for address in disputes}
         return {address for address, since in self._disputed_since.items() if now - since < GRACE}
@@ -219,7 +228,10 @@ class Leases:
     def _holder_during_grace(
         self, winner: PeerId, rivals: Sequence[Claim], standings: Mapping[Holding, Standing]
     ) -> PeerId:
-        """Return who holds a disputed VPN address: the known holder during the grace period, then the best claimant."""
+        """Return the peer that holds a disputed VPN address during the conflict's grace period.
+
+        This is usually the earlier holder. Otherwise it is `winner`, the peer with the highest priority.
+        """
         known = self._earliest(rivals)
         if known is None or winner == self._driver.me:
             return winner
@@ -233,7 +245,10 @@ class Leases:
         return next((each for each in self._remembered if each in holdings), None)
 
     def _defend(self, disputes: Mapping[IPv4Address, Sequence[Claim]]) -> None:
-        """Raise this node's priority for a disputed VPN address. Do it once per rival claim, so that disputes end."""
+        """Raise the priority of this node's lease if another node requests the same VPN address.
+
+        This happens only once for each competing lease, so that the conflict ends.
+        """
         ours = {address: rivals for address, rivals in disputes.items() if self._driver.me in (c.peer for c in rivals)}
         standings = self._standings(ours)
         self._outweighed &= standings.keys()
@@ -290,14 +305,20 @@ class Leases:
         return leases.free_address(self.pool, self._driver.me, self.holders() | self.reserved(self.pool)) is None
 
     def _release_check(self, claims: Sequence[Claim]) -> Callable[[Holding], bool]:
-        """Return a function that tests whether a former holder gave up its address, moved, left or was revoked."""
+        """Return a function that tests whether a peer no longer needs a VPN address that it once held.
+
+        That is so if the peer released the address, moved to another address, left, or was revoked.
+        """
         gone = {claim.peer for claim in claims if not claim.guest}.union(self._revoked())
         return lambda each: (
             each.peer in gone or self._is_deleted(LEASES, each.key) or self._is_deleted(PEERS, str(each.peer))
         )
 
     def _publish(self, claims: Sequence[Claim], disputes: Mapping[IPv4Address, Sequence[Claim]]) -> None:
-        """Publish the first known holder of each disputed VPN address, and reserved addresses that few peers list."""
+        """Publish which peer first held each disputed VPN address, and which addresses are reserved.
+
+        A reserved address is published only if too few other peers already publish it.
+        """
         me, claimed = self._driver.me, {claim.holding for claim in claims}
         witnessed = (self._earliest(rivals) for address, rivals in disputes.items() if self._is_witness(address))
         listed = [known for known in witnessed if known and known.peer != me]

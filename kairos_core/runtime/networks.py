@@ -29,7 +29,7 @@ LAN_CHECK = 600.0
 
 @dataclass
 class Attachments:
-    """The networks that this node has attached so far. `used` has only those that Kubernetes should use."""
+    """The network interfaces and addresses that this node has set up so far. `used` is for Kubernetes."""
 
     used: Attachment | None = None
     lan: tuple[str, ...] = ()  # this machine's address in its LAN, once it is known
@@ -51,7 +51,7 @@ class NetworkRunner:
         state: Path,
         around: NodeCallbacks = BARE,
     ) -> None:
-        """Create the runner. `networks` lists the networks in order, each with a flag for use by Kubernetes."""
+        """Create the runner. `networks` has the network plugins in order, each with True if Kubernetes uses it."""
         self.attachments = Attachments(changed=driver.wake, settle=self._settle)
         self._callbacks = around
         self._driver, self._keyring, self._networks, self._state = driver, keyring, networks, state
@@ -90,7 +90,7 @@ class NetworkRunner:
             follower.cancel()
 
     async def _follow_lan(self) -> None:
-        """If Kubernetes uses the LAN address and DHCP replaces it, give Kubernetes and the other nodes the new one."""
+        """If DHCP changes the LAN address that Kubernetes uses, pass the new address to Kubernetes and to the peers."""
         with closing(netlink.Monitor()) as monitor:
             while (used := self.attachments.used) is not None and used.node_ip in self.attachments.lan:
                 if lan := self.node_address.successor(used):
@@ -112,7 +112,7 @@ class NetworkRunner:
         self._complete(lan)
 
     def _complete(self, lan: Attachment) -> None:
-        """Add the node's LAN address to its network attachment, and store the result."""
+        """Combine the node's LAN address with the addresses from its network plugins, and store the result."""
         assert self._given is not None
         used, address = self._given
         self.attachments.lan = (lan.node_ip,) if lan.node_ip else ()

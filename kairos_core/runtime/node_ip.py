@@ -56,11 +56,17 @@ class NodeAddress:
         return chosen
 
     def is_outdated(self) -> bool:
-        """Return True if the node IP must be chosen again: live peers changed before Kubernetes began to use it."""
+        """Return True if the node IP must be chosen again because the live peers have changed.
+
+        Once Kubernetes uses the node IP, this returns False.
+        """
         return self._driver.gossip.membership.alive_peers is not self._seen and not self._is_in_use()
 
     def successor(self, current: Attachment) -> Attachment | None:
-        """Return the new address of the node IP's interface if the node IP is gone, as after a new DHCP lease."""
+        """Return a replacement for the node IP if that IP is no longer on this machine, as after a new DHCP lease.
+
+        The replacement is another address of the same interface.
+        """
         if current.node_ip is None or attachment_of(current.node_ip).interface:
             return None
         is_ipv6 = ":" in current.node_ip
@@ -85,7 +91,10 @@ class NodeAddress:
         return saved_node_ip(self._file.parent) or self._reported()
 
     def _reported(self) -> str:
-        """Return the node IP from this node's last report (older agents saved no file); "" if a peer has that IP."""
+        """Return the node IP from this node's last status report in the ledger, or "" if a peer now has that IP.
+
+        This is needed because older agents did not save the node IP in a file.
+        """
         report = self._driver.get(REPORTS, str(self._driver.me))
         content = report.content if report is not None and isinstance(report.content, dict) else {}
         host = str(content.get("address", "")) if content.get("engine") in ("starting", "ready") else ""

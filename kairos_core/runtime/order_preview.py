@@ -57,9 +57,11 @@ class OrderPreview:
         return self._described(view, decision)
 
     async def continue_cluster(self, change: continuation.Change, *, after: int, dry_run: bool) -> dict[str, Any]:
-        """Describe the cluster with a change, such as a restore. `after` must be its current generation number.
+        """Return a description of the cluster as it will be after a change, such as a restore.
 
-        Without an operator key it begins now, unless `dry_run` is set. Raises ControlError, StoreError.
+        `after` must be the cluster's current generation number.
+
+        Without an operator key the change begins now, unless `dry_run` is set. Raises ControlError, StoreError.
         """
         view, decision = self._reconciler.look(), self._reconciler.actions.decision
         if decision is None or is_disputed(view, decision) or self._reconciler.actions.fenced_by is not None:
@@ -96,7 +98,7 @@ class OrderPreview:
         return self._described(view, draft)
 
     def _latest_claim(self, peer: PeerId) -> Decision | None:
-        """Return the last cluster that the given node joined, even one from before the operator key was set."""
+        """Return the last cluster that the given node joined, even if it joined before the operator key was set."""
         claims = []
         for entry in self._driver.entries(DECISIONS):
             if (entry.author, entry.key.partition("/")[0]) == (peer, self._network_id):

@@ -95,7 +95,7 @@ BARE = NodeCallbacks()
 
 
 class NodeDiscoveryHost(DiscoveryHost):
-    """The node's `DiscoveryHost`: gives discovery plugins the port and the current rendezvous names to announce."""
+    """Gives a discovery plugin this node's port, and the names that it must announce so that peers find this node."""
 
     def __init__(  # noqa: PLR0913 - the last two are optional
         self,
@@ -239,7 +239,10 @@ class NodeTransportHost(TransportHost):
 
 
 class NodeNetworkHost(NetworkHost):
-    """The node's interface to one network plugin (`NetworkHost`). `guard` returns when an address lease is lost."""
+    """Gives one network plugin access to the node (see `NetworkHost`).
+
+    Its method `guard` returns when an address lease is lost.
+    """
 
     def __init__(
         self, driver: GossipDriver, keyring: Keyring, state_directory: Path, around: NodeCallbacks = BARE
@@ -341,7 +344,10 @@ class NodeNetworkHost(NetworkHost):
                 await self._driver.introduced.wait()
 
     def _candidate(self, pool: IPv4Network, wanted: IPv4Address | None, guest: str) -> IPv4Address:
-        """Give up the VPN addresses that other nodes have won, and return the next one to try. Raises NetworkError."""
+        """Return the next VPN address that this node should try to lease. Raises NetworkError.
+
+        First, withdraw this node's requests for addresses that other nodes have won.
+        """
         me, held = self._driver.me, self.leases(pool)
         for address in self._claimed(pool, guest):
             if held.get(address) != me:

@@ -106,7 +106,10 @@ class ReconcilerDriver:
         return self.steering.look()
 
     async def recall(self) -> None:
-        """Check this node's old ledger entries for signs of a lost disk before replacing them. Raises StoreError."""
+        """Check whether this node's old ledger entries show that its disk was replaced. Raises StoreError.
+
+        Call this before new entries overwrite the old ones.
+        """
         async with self._lock:
             self._driver.tick()
             self.steering.recall()

@@ -30,7 +30,10 @@ _NO_ARGUMENTS = SecretStr("")
 
 
 class SafeRestarts:
-    """Applies Kubernetes configurations for `EngineRunner`. Calls `apply_again` if one must be applied once more."""
+    """Applies Kubernetes configurations so that masters restart one at a time, and failing arguments are rolled back.
+
+    It works for `EngineRunner`, and calls `apply_again` when the configuration must be applied once more.
+    """
 
     def __init__(
         self,
@@ -82,7 +85,10 @@ class SafeRestarts:
         await self._apply_with(plan, self._previous)
 
     async def observe(self, status: EngineStatus) -> None:
-        """Record the status of Kubernetes after a configuration change. Switch arguments if the start has failed."""
+        """Track whether Kubernetes starts after a configuration change.
+
+        If the start has failed, switch between the new and the previous Kubernetes arguments.
+        """
         if not self._setup or self._is_waiting or self._startup.has_succeeded:
             return
         if status.state is EngineState.FAILED and await self._is_running():
@@ -98,7 +104,7 @@ class SafeRestarts:
             await self.end_turn()
 
     async def end_turn(self) -> None:
-        """Release this master's permission to restart, or stop waiting for it. Later restarts happen at once."""
+        """End this master's turn to restart, or stop waiting for the turn. Later restarts do not wait."""
         turn, self._turn = self._turn, None
         self._is_waiting = self._gate.is_closed = False
         if turn is not None:
@@ -117,7 +123,10 @@ class SafeRestarts:
         return working.arguments if working and working.is_master == self._is_master else None
 
     async def _follow(self, plan: NodePlan) -> None:
-        """When the agent starts, postpone a master's restart, except after a reboot or a new role or interface."""
+        """Decide whether this master must wait for its turn before it restarts Kubernetes.
+
+        It waits only when the agent starts. It does not wait after a reboot, or with a new role or network interface.
+        """
         setup = f"{plan.role} {boot_id()} {plan.attachment.node_ip} {plan.attachment.made}"
         before, self._setup, self._is_master = self._setup, setup, plan.role.is_master
         if not before:
@@ -137,7 +146,10 @@ class SafeRestarts:
         await self._engine.apply(plan)
 
     async def _take_turn(self) -> None:
-        """Wait until this master may restart, reapply the configuration, and hold that permission until `end_turn`."""
+        """Wait for this master's turn to restart, then apply the configuration again.
+
+        The master keeps the turn until `end_turn` is called.
+        """
         async with contextlib.AsyncExitStack() as turns:
             for job in self._jobs:
                 try:
@@ -180,5 +192,5 @@ class SafeRestarts:
         await self.end_turn()
 
     def _is_in_rollout(self) -> bool:
-        """Return True while a rolling update tests a change on this node. The update does its own rollback."""
+        """Return True while a rollout is testing a change on this node. The rollout handles any rollback itself."""
         return self._trial.is_dir()

@@ -282,7 +282,10 @@ class Sessions:
         return None
 
     def _bounded(self, outgoing: Message, stream: Stream) -> Message:
-        """Limit large entry requests to one peer at a time. Later ledger comparisons find entries still missing."""
+        """Allow only one large request for ledger entries at a time; replace other large requests with empty ones.
+
+        A later ledger sync fetches the entries that are still missing.
+        """
         if not isinstance(outgoing, Want) or len(outgoing.ids) <= MUCH * SHORT_ID:
             return outgoing
         if self._joining is not None or self._offering.locked():

@@ -103,7 +103,7 @@ class SignedOrdersDriver:
             raise StoreError(f"the signed order was accepted, but {self.save_error}")
 
     def flush(self) -> None:
-        """Do the node's pending work (`Ready`) after an input that may have contained signed orders."""
+        """Run the node's pending ledger work, and save any newly received signed orders to disk."""
         if (raws := self._driver.flush().orders) is not None:
             is_on_disk = self._file.save(raws)
             self._driver.tick()

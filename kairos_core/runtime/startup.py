@@ -24,7 +24,7 @@ class Startup:
     _first_failure: float | None = None
 
     def observe(self, status: EngineStatus, now: float) -> None:
-        """Record the engine's status. The time in which an administrator has stopped the engine does not count."""
+        """Record the engine's status. Time during which an administrator has stopped the engine is not counted."""
         if status.state is EngineState.STOPPED:
             self._began = self._ready_since = self._first_failure = None
             return

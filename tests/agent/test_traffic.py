@@ -25,7 +25,7 @@ def test_bytes_are_counted_by_traffic_class_and_by_peer() -> None:
     assert (carried.received, carried.sent) == (5, 10)
 
 
-def test_traffic_rates_cover_only_the_recent_window() -> None:
+def test_traffic_rates_are_computed_only_from_recent_traffic() -> None:
     now = 0.0
     meter = Meter(lambda: now)
     for _ in range(100):

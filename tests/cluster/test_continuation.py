@@ -122,7 +122,7 @@ def test_adding_masters_keeps_the_first_master_but_a_restore_replaces_all_master
     assert Decision.decode(restored.encode()) == restored
 
 
-def test_adding_masters_overrides_a_configured_worker_role_but_not_kairos_role_set() -> None:
+def test_a_worker_can_be_added_as_master_unless_an_administrator_set_its_role() -> None:
     grown = draft(view(A), FIRST, Change(add=(B, C)), 1)
     state = view(A, grown)
     state = replace(state, nodes={**state.nodes, B: replace(state.nodes[B], wish=Role.WORKER)})
@@ -146,7 +146,7 @@ def test_a_restore_is_refused_if_a_required_node_is_unsuitable(changes: dict[str
         draft(view(C, **changes), FIRST, Change(restore=(B, "x1")), 1)
 
 
-def test_a_signed_restore_works_with_outdated_workers_and_an_outdated_lost_master() -> None:
+def test_a_signed_restore_works_if_workers_and_the_lost_master_run_an_older_kairos() -> None:
     state = view(B, old=(A, C, D), alive=frozenset((B, C, D)))
     assert draft(state, FIRST, Change(restore=(B, "x1")), 1).init == B
 

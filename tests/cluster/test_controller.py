@@ -143,7 +143,7 @@ def joined_through(server: str, *servers: ApiServer) -> str:
     return reconcile(view(B, servers=servers), spec(), first.local, MOMENT).plan.join.server
 
 
-def test_a_worker_follows_its_only_api_server_to_a_new_address() -> None:
+def test_a_worker_uses_the_new_address_of_its_only_api_server() -> None:
     assert joined_through("10.1.0.5", ApiServer(A, "kairos-1", "10.1.0.9")) == "https://10.1.0.9:6443"
 
 

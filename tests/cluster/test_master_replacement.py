@@ -212,7 +212,7 @@ def test_a_replaced_master_is_promoted_again_if_no_other_node_is_eligible(again:
     assert assigned(back)["ha"] == value["ha"]
 
 
-def test_a_master_that_a_crash_dropped_from_the_role_assignment_is_added_again() -> None:
+def test_a_master_missing_from_the_list_of_masters_after_a_crash_is_added_again() -> None:
     """The first master crashed before its last assignment was saved, and restarted with a shorter list."""
     state = view(A, assignments={(ID, A): (B,)}, epochs={(ID, A): 1})
     state = replace(state, reports=state.reports | {C: Report(engine="ready")})

@@ -237,7 +237,7 @@ def test_a_first_master_that_leaves_is_replaced_immediately() -> None:
     assert len(value["ha"]) == 3
 
 
-def test_every_master_republishes_the_assignment_of_node_roles() -> None:
+def test_every_master_republishes_the_list_of_ha_masters() -> None:
     state = view(C, assignments={(ID, A): (B, C, D)}, epochs={(ID, A): 4})
     [value] = published(actions_for(state, running(C)), "assignments").values()
     assert value == {"ha": [B.public_key, C.public_key, D.public_key], "generation": 1, "epoch": 4}

@@ -232,7 +232,7 @@ def test_votes_for_different_values_in_one_ballot_are_counted_separately() -> No
     assert paxos.decided(registers, 2) == one
 
 
-def test_a_recovering_voter_does_not_vote_if_a_peer_claims_the_highest_rounds() -> None:
+def test_a_voter_recovering_lost_state_ignores_a_peer_with_the_maximum_round_number() -> None:
     claimed = {PEERS[1]: VoterRegister(Ballot(paxos.LAST_ROUND, PEERS[1]))}
     state = Ballots(recovery=Recovery())
     assert voter_recovery.recover(PEERS[0], state, claimed, [], 1) == state
@@ -375,10 +375,10 @@ def hidden_promise() -> set[Decision]:
     return {value for value in (first, paxos.decided(leader.registers, 3)) if value}
 
 
-def test_a_wiped_voter_honours_a_promise_that_only_the_proposer_has_seen() -> None:
+def test_a_voter_that_lost_its_disk_keeps_a_promise_known_only_to_the_proposer() -> None:
     assert len(hidden_promise()) == 1
 
 
-def test_paxos_can_decide_twice_if_a_wiped_voter_skips_no_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_paxos_is_unsafe_if_a_voter_that_lost_its_disk_does_not_skip_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(voter_recovery, "RECOVERY_GAP", 1)
     assert len(hidden_promise()) == 2

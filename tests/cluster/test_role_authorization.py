@@ -21,7 +21,7 @@ VIEW = View(FIRST, nodes=NODES, alive=frozenset(NODES))
 
 
 @pytest.mark.parametrize("setter", [FIRST, SECOND, BRIDGE, GONE])
-def test_any_role_may_be_set_by_masters_kairos_bridge_or_former_members(setter: PeerId) -> None:
+def test_masters_bridges_and_former_members_may_set_any_role(setter: PeerId) -> None:
     assert may_set(VIEW, MASTERS, setter, WORKER, Role.HA)
     assert may_set(VIEW, MASTERS, setter, SECOND, Role.NONE)
 
@@ -40,7 +40,7 @@ def test_an_unauthorized_role_change_leaves_the_configured_role_in_effect() -> N
     assert authorized_view(view, DECISION).wish_of(OTHER) is Role.WORKER
 
 
-def test_a_configured_master_role_counts_only_for_an_elected_master() -> None:
+def test_a_node_cannot_become_a_master_through_its_own_config_after_the_election() -> None:
     nodes = {**NODES, SECOND: NodeEntry(SECOND, wish=Role.HA), WORKER: NodeEntry(WORKER, wish=Role.HA)}
     view = authorized_view(replace(VIEW, nodes=nodes), DECISION)
     assert (view.wish_of(SECOND), view.wish_of(WORKER)) == (Role.HA, None)

@@ -41,7 +41,7 @@ def test_the_schema_rejects_unknown_keys_in_kairos_config_blocks() -> None:
     assert KEYS["kairos"]["additionalProperties"] == {"type": "object"}, "bundles have their settings there"
 
 
-def test_every_key_has_a_description() -> None:
+def test_every_configuration_key_has_a_description_in_the_schema() -> None:
     missing = [path for path, node in KEYS.items() if not path.startswith("kairos.") and "description" not in node]
     assert missing == []
 

@@ -81,7 +81,7 @@ def test_a_port_used_by_our_own_process_is_not_a_conflict(proc: Proc, command: s
     assert examined(proc).verdict is Severity.OK
 
 
-def test_ports_of_child_processes_are_no_conflict_unless_kubernetes_is_pid_1(proc: Proc) -> None:
+def test_ports_used_by_kubernetes_child_processes_are_not_reported_as_conflicts(proc: Proc) -> None:
     proc.process(1, "k3s server", parent=0)
     proc.process(7, "k3s server")
     proc.process(8, "sh -c x", parent=7)

@@ -129,7 +129,7 @@ def test_nftables_jumps_that_depend_on_interface_or_source_address_are_followed(
         ('iifname "eth*" accept', OPEN),
     ],
 )
-def test_verdict_maps_and_interface_patterns_cause_no_false_alarm(rule: str, expected: Passage) -> None:
+def test_rules_with_verdict_maps_or_interface_wildcards_are_evaluated_correctly(rule: str, expected: Passage) -> None:
     ruleset = listed(f"chain input {{ type filter hook input priority 0; policy drop; {rule}; }}")
     assert passage(ruleset, Packet("udp", 7373, "eth0")) is expected
 

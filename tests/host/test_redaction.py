@@ -61,7 +61,7 @@ WORDS = ["x", "a-", "://:", ":", "secret", "token ", "K10a", "bearer ", "-----BE
 
 
 @pytest.mark.parametrize("word", WORDS)
-def test_redacting_one_long_word_is_not_slower_than_many_short_words(word: str) -> None:
+def test_redacting_a_very_long_word_is_fast(word: str) -> None:
     began = time.process_time()
     redacted(f"://{word * 100_000}")
     assert time.process_time() - began < 5, "took seconds of CPU time instead of milliseconds"

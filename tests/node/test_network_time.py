@@ -144,7 +144,7 @@ def test_clocks_of_offline_peers_affect_network_time_only_if_they_are_ahead(abse
     assert clocks.time.unix_now == used
 
 
-def test_only_clocks_of_the_given_peers_that_were_heard_and_agree_are_counted() -> None:
+def test_count_agreeing_counts_only_peers_whose_known_clock_matches_ours() -> None:
     clocks, peers = Clocks(NOW), [PeerId(bytes([n]) * 32) for n in range(1, 5)]
     assert clocks.time.count_agreeing(peers) == 0
     clocks.hear(NOW, NOW + 1, NOW - DAY)

@@ -65,7 +65,7 @@ def test_only_routes_allowed_by_the_accept_routes_setting_are_accepted() -> None
         ("192.0.2.0/24", "which would cause a routing loop"),
     ],
 )
-def test_routes_that_would_capture_other_traffic_are_rejected_under_any_policy(route: str, reason: str) -> None:
+def test_routes_that_overlap_the_vpn_or_a_peers_address_are_always_rejected(route: str, reason: str) -> None:
     pool = (ip_network("10.1.0.0/24"), "the VPN's own addresses")
     route_filter = replace(ALL, barred=(pool,), underlay={ip_address("192.0.2.7"): HIGH})
     assignment = assign_subnets([offer(LOW, route)], route_filter)

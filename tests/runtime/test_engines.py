@@ -154,7 +154,7 @@ async def test_an_engine_that_is_no_longer_needed_is_removed_once(run):
     await until(EngineState.READY)
 
 
-async def test_kubernetes_is_marked_to_outlive_the_agent_until_its_removal_is_requested(run):
+async def test_the_agent_expects_kubernetes_to_keep_running_until_its_removal_is_requested(run):
     fresh, _, _ = run(FakeEngine())
     before = FakeEngine()
     await before.apply(PLAN)

@@ -70,7 +70,7 @@ async def test_a_new_entry_is_forwarded_to_peers_that_its_author_cannot_reach(wo
         await peer.until(lambda peer=peer: peer.reads("reports", key) == {"role": "master"})
 
 
-async def test_an_entry_too_large_for_a_datagram_arrives_too(world):
+async def test_an_entry_too_large_for_a_datagram_still_reaches_the_peer(world):
     one, two = await world.peer("one"), await world.peer("two")
     await world.meet(one, two)
     key = one.write("reports", {"message": "x" * 10_000})
@@ -153,7 +153,7 @@ async def test_entries_that_expired_while_the_agent_was_stopped_are_deleted_from
         assert peer.reads(*again) == {"n": 2}
 
 
-async def test_entries_that_expired_through_a_wrong_clock_return_after_time_synchronization(world):
+async def test_entries_expired_by_a_wrong_clock_are_restored_after_the_time_is_corrected(world):
     disk: dict[tuple[str, str], bytes] = {}
     async with world.running("one", MemoryStore(disk)) as peer:
         key = peer.write("clusters", "kept")
@@ -232,7 +232,7 @@ async def test_corrupted_saved_entries_are_reported_and_restored_from_peers(worl
         assert [one.reads(*place) for place in places] == list(range(15))
 
 
-async def test_a_member_without_any_address_does_not_keep_the_loop_busy(world):
+async def test_a_member_without_an_address_causes_no_busy_loop(world):
     one, two = await world.peer("one"), await world.peer("two")
     two.write("peers", {"addresses": [], "name": "nowhere"})
     three = await world.peer("three")
@@ -310,7 +310,7 @@ async def test_reading_related_entries_does_not_scan_the_whole_ledger(world, mon
         assert read_topic(one.driver, "reports") == {one.id: {"role": "master"}}
 
 
-async def test_a_slow_reader_gets_batched_change_notifications_unless_it_is_marked_urgent(world, monkeypatch):
+async def test_change_notifications_for_a_slow_reader_are_batched_unless_urgent(world, monkeypatch):
     monkeypatch.setattr(driver_module, "SMALL_NETWORK", -1)
     peer = await world.peer("one")
     seen = {True: [], False: []}

@@ -51,7 +51,7 @@ async def test_a_job_that_fails_during_cancellation_is_not_restarted(tmp_path: P
     assert task.cancelled()
 
 
-async def test_members_of_other_clusters_are_shown_with_only_valid_addresses_and_roles(tmp_path: Path) -> None:
+async def test_invalid_addresses_and_roles_of_other_clusters_members_are_not_shown(tmp_path: Path) -> None:
     plugins = load_plugins(["store_sqlite", "store_files"])
     config = parse_config([("test", Network.new(2).cloud_config())], plugins.sections())
     ours, theirs = (Node(config, plugins, tmp_path / name) for name in "ab")

@@ -270,7 +270,7 @@ async def test_a_malformed_list_of_address_holders_is_ignored(site, value):
         assert one.leases.reserved(POOL) == {}
 
 
-async def test_without_lease_confirmation_only_lasting_address_conflicts_are_reported(site, monkeypatch):
+async def test_a_node_not_chosen_to_confirm_leases_reports_only_lasting_address_conflicts(site, monkeypatch):
     monkeypatch.setattr(leases_module, "WITNESSES", 0)
     async with site.member("witness") as witness, site.member("holder", witness) as holder:
         await holder.host.lease(POOL, FIRST)

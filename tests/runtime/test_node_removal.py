@@ -145,7 +145,7 @@ async def test_the_secrets_of_a_revoked_node_are_reported_before_it_is_drained(
     assert [(await reported.get())[1] for _ in range(3)] == [listed, done, done]
 
 
-async def test_pods_are_deleted_before_a_revoked_node_and_again_after_it(
+async def test_a_revoked_nodes_pods_are_deleted_both_before_and_after_its_removal(
     cluster: str, remover: NodeRemovalDriver, engine: RemovingEngine, reported, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     objects, at_removal = ClusterObjects(cluster, "test"), []

@@ -106,7 +106,7 @@ async def test_the_lease_watcher_returns_when_another_node_wins_the_address(worl
     assert await host_of(one, tmp_path).lease(POOL) != address
 
 
-async def test_a_network_plugin_stays_in_use_while_kubernetes_runs_on_its_address(world, tmp_path):
+async def test_a_network_is_marked_as_needed_while_kubernetes_uses_its_address(world, tmp_path):
     one, two = await world.peer("one"), await world.peer("two")
     runs = [False]
     host = NodeNetworkHost(one.driver, KEYRING, tmp_path, NodeCallbacks(goes_on=lambda: runs[0]))
@@ -163,7 +163,7 @@ async def test_a_network_plugin_gets_a_different_secret_for_each_purpose(world, 
     assert one.drops["spoofed"] == 3
 
 
-async def test_an_isolated_node_also_announces_a_discovery_name_that_ignores_the_clock(world, monkeypatch):
+async def test_a_node_without_peers_also_announces_a_time_independent_discovery_name(world, monkeypatch):
     one, two = await world.peer("one"), await world.peer("two")
     discovery_host = NodeDiscoveryHost(KEYRING, one.driver, 1, lambda _: None)
     assert discovery_host.names().announce == KEYRING.rendezvous(time.time()).announce

@@ -189,7 +189,7 @@ async def test_a_long_status_message_is_truncated_only_in_the_published_copy(nod
     assert reconciler.report.message == said
 
 
-async def test_a_secret_too_large_for_the_ledger_is_logged_once(node, caplog):
+async def test_the_error_for_a_secret_too_large_for_the_ledger_is_logged_once(node, caplog):
     peer, reconciler, _, start = node
     status = reconciler.engine._engine.status
 

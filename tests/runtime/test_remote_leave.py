@@ -68,7 +68,7 @@ def test_a_master_can_be_removed_if_the_remaining_masters_keep_the_datastore_run
     assert describe(view_of(BRIDGE, THIRD), HA, SECOND, has_etcd=False)["refusal"] == ""
 
 
-def test_the_first_master_with_a_current_version_deletes_the_node_of_an_offline_machine() -> None:
+def test_an_offline_machines_node_is_deleted_by_one_master_with_a_recent_kairos() -> None:
     removals = [nodes_to_remove(with_request(view_of(me, WORKER, old=(FIRST,)), WORKER), HA) for me in (SECOND, THIRD)]
     assert removals == [(NodeRemoval("c1", WORKER, "worker"),), ()]
 
@@ -83,7 +83,7 @@ def test_the_removal_of_an_offline_machine_is_complete_only_after_a_master_repor
     assert nodes_to_remove(done, HA) == forgotten(done, HA) == ()
 
 
-def test_a_master_keeps_a_node_whose_name_another_machine_uses() -> None:
+def test_a_kubernetes_node_is_not_deleted_if_another_machine_uses_its_name() -> None:
     view = view_of(FIRST, WORKER)
     view = replace(view, nodes={**view.nodes, OTHER: replace(view.nodes[OTHER], node="Worker")})
     assert nodes_to_remove(with_request(view, WORKER), HA) == ()
@@ -95,7 +95,7 @@ def test_a_removal_request_from_a_worker_neither_hides_nor_deletes_a_machine() -
     assert nodes_to_remove(view, HA) == ()
 
 
-def test_the_removal_of_a_machine_with_an_older_kairos_ends_when_it_has_left_kubernetes() -> None:
+def test_a_machine_with_an_older_kairos_counts_as_removed_once_it_leaves_kubernetes() -> None:
     view = with_request(view_of(FIRST, old=(WORKER,)), WORKER)
     removal = describe(view, HA, WORKER)
     assert (removal["state"], removal["stays_in_network"]) == ("removing", False)

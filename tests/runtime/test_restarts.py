@@ -124,7 +124,7 @@ async def test_a_master_applies_a_new_kubernetes_configuration_only_in_its_turn_
 
 
 @pytest.mark.parametrize("reason", ["boot", "not running", "failed", "new role", "upgrade", "rollout"])
-async def test_a_master_does_not_wait_for_its_turn_if_it_must_restart_anyway(node, reason, monkeypatch):
+async def test_a_master_restarts_without_waiting_if_a_restart_is_unavoidable(node, reason, monkeypatch):
     node.supervisor.runs, node.is_broken = reason != "not running", reason == "failed"
     if reason == "boot":
         monkeypatch.setattr("kairos_core.runtime.restarts.boot_id", lambda: "another")
@@ -186,7 +186,7 @@ def test_one_crash_or_a_long_stop_is_not_a_failed_start():
     assert (startup.error, startup.has_succeeded) == ("", False)
 
 
-async def test_crashes_in_the_log_do_not_count_against_a_service_that_is_running(node):
+async def test_old_crashes_in_the_log_do_not_fail_a_running_kubernetes_service(node):
     node.granted.set()
     await node.start_agent("--bad", seconds=20)
     node.stale_until = node.now + 40

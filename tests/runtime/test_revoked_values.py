@@ -25,7 +25,7 @@ async def test_the_ledger_values_of_a_machine_are_hidden_only_if_it_is_revoked(p
 
 
 @pytest.mark.parametrize("value", [["192.0.2.66"], None])
-async def test_a_value_hidden_by_a_revocation_can_be_set_again_or_deleted(pair, value):
+async def test_a_member_can_overwrite_or_delete_a_value_written_by_a_revoked_machine(pair, value):
     member, stolen = pair
     member.driver.screen.hide(REVOKE, [stolen.id])
     assert member.driver.publish("values", "names/db", value)

@@ -79,7 +79,10 @@ class Repaired:
 
 
 def repair(text: str, only: Collection[int] | None = None) -> Repaired:
-    """Return the repaired YAML text. If `only` is given, repair just the white space on those lines (from 1)."""
+    """Return the repaired YAML text.
+
+    If `only` lists line numbers (counted from 1), repair only the white space on those lines.
+    """
     parts = _BREAKS.split(text)
     if len(parts) > 2 * MAX_LINES:
         return Repaired(text, {})
