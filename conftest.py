@@ -41,7 +41,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Set the examples and seeds before test modules read them. Workers inherit the controller's choice."""
+    """Set the number of test examples and the first random seed, before test modules read these values.
+
+    The pytest-xdist workers inherit the values of the main process.
+    """
     if config.getoption("thorough"):
         settings.load_profile("thorough")
         os.environ[repeats.VARIABLE] = "all"

@@ -33,7 +33,7 @@ class CustomMetadataHook(MetadataHookInterface):
     """Fills in the dynamic metadata of kairos-core, for hatchling."""
 
     def update(self, metadata: dict[str, Any]) -> None:
-        """Add the extras to the metadata."""
+        """Add the optional dependencies `default` and `testing` to the package metadata."""
         source = repository(Path(self.root))
         metadata["optional-dependencies"] = {
             "default": [requirement(f"plugins/{plugin}", source) for plugin in BUNDLE],
@@ -45,7 +45,7 @@ class CustomBuildHook(BuildHookInterface):
     """Adds kairos_core/commit.txt to wheels and source distributions that are built in a clone."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Write the file to a temporary directory, so that the clone stays unchanged."""
+        """Write commit.txt to a temporary directory, so that the git clone stays unchanged."""
         self._directory = tempfile.TemporaryDirectory()
         commit = runpy.run_path(f"{self.root}/kairos_core/version.py")["commit_of_clone"]()
         if commit and version != "editable":
@@ -59,7 +59,7 @@ class CustomBuildHook(BuildHookInterface):
 
 
 def requirement(directory: str, source: str | None) -> str:
-    """Return the requirement for the project in a directory, by version range or from a repository."""
+    """Return the pip requirement for the package in a directory: a git URL if `source` is set, else a version range."""
     name = f"kairos-{Path(directory).name.replace('_', '-')}"
     return f"{name} @ {source}#subdirectory={directory}" if source else f"{name}{VERSIONS}"
 

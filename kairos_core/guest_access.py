@@ -70,17 +70,17 @@ class GuestAccess:
 
     @property
     def is_restricted(self) -> bool:
-        """Whether nodes must filter the packets of this WireGuard client."""
+        """True if nodes must filter the packets of this WireGuard client."""
         return self.rules is not None
 
     @property
     def texts(self) -> list[str]:
-        """The rules as strings that `parse` accepts."""
+        """The guest's access rules, as strings that the method `parse` accepts."""
         return ["all"] if self.rules is None else list(map(str, self.rules))
 
     @property
     def document(self) -> dict[str, Any]:
-        """The rules as fields of a ledger entry, which `of` can read."""
+        """The guest's access rules, as fields of a ledger entry. `GuestAccess.of` reads these fields."""
         return {"allow": self.texts} if self.is_restricted else {}
 
     def check_routes(self, routes: Iterable[str]) -> None:

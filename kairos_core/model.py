@@ -338,7 +338,9 @@ class AddressRange:
 
 
 def _with_first_argument_order(cls: type[_Status]) -> type[_Status]:
-    """Let the `EngineStatus` constructor also accept its old order: `(state, message, join_token, kubeconfig, nodes)`.
+    """Let the `EngineStatus` constructor also accept its positional arguments in their old order.
+
+    The old order is `(state, message, join_token, kubeconfig, nodes)`.
 
     In that order the fifth argument is a sequence, not a secret. With only four, the fourth is the kubeconfig if it
     looks like one, or if the state is ready and no kubeconfig keyword is given: a ready master always reports one.

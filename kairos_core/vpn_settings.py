@@ -158,7 +158,7 @@ class VpnSettings(Settings):
 
     @property
     def leases(self) -> bool:
-        """Whether this node gets its VPN address automatically (`env.DHCP`)."""
+        """True if this node gets its VPN address automatically (`env.DHCP`)."""
         return self.env.get("DHCP", "true").strip().lower() not in ("false", "0", "f")
 
     @cached_property

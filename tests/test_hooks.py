@@ -43,7 +43,7 @@ def test_each_hook_has_a_docstring_and_takes_only_the_register_argument(name: st
 
 
 @pytest.mark.parametrize(("kind", "name"), BUILT_IN.items())
-def test_a_built_in_plugin_uses_each_hook(kind: Kind, name: str) -> None:
+def test_each_hook_is_used_by_a_built_in_plugin(kind: Kind, name: str) -> None:
     plugins = load_plugins()
     assert name in plugins.offers(kind), [record for record in plugins.records if record.state != "loaded"]
 

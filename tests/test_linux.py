@@ -91,7 +91,7 @@ def test_creating_a_memfd_works_without_a_libc_wrapper(monkeypatch: pytest.Monke
 
 
 @pytest.mark.usefixtures("any_python")
-def test_a_spawned_process_leads_a_session_with_default_signals(tmp_path: Path) -> None:
+def test_a_spawned_process_has_its_own_session_and_default_signal_handling(tmp_path: Path) -> None:
     command = ["/bin/cat", "-", "/proc/self/environ", "/proc/self/status", "/missing"]
     handler = signal.signal(signal.SIGINT, signal.SIG_IGN)
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])

@@ -106,7 +106,7 @@ def definitions_in(tree: ast.Module) -> dict[str, list[ast.AST]]:
     return found
 
 
-def test_every_command_in_a_remedy_is_in_the_inventory() -> None:
+def test_every_command_that_doctor_suggests_is_listed_as_tested_or_exempt() -> None:
     trees = {path: ast.parse(path.read_text()) for path in SOURCES}
     constants = {name: nodes for t in trees.values() for name, nodes in definitions_in(t).items() if name.isupper()}
     known = {*CLEARED_BY, *ONLY_SHOW, *CANNOT_RUN, *WORKAROUNDS}
@@ -121,6 +121,6 @@ def test_every_command_in_a_remedy_is_in_the_inventory() -> None:
     assert missing == {}, "write a test that runs the command and sees the finding clear, and add it to CLEARED_BY"
 
 
-def test_every_test_in_the_inventory_exists() -> None:
+def test_every_test_that_is_listed_for_a_suggested_command_exists() -> None:
     for file, name in (each.split("::") for each in (CLEARED_BY | WORKAROUNDS).values()):
         assert f"def {name}(" in (ROOT / "tests/system" / file).read_text()

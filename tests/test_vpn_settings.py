@@ -93,7 +93,7 @@ def test_subnet_and_route_settings_are_parsed_from_json_in_strict_mode() -> None
     assert settings.accept_routes == DEFAULT_ROUTES
 
 
-def test_the_router_variable_is_accepted_with_or_without_a_prefix_length() -> None:
+def test_the_env_router_address_is_accepted_with_or_without_a_prefix_length() -> None:
     for text in ("10.1.0.1", "10.1.0.1/24"):
         assert VpnSettings.checked({"env": {"ROUTER": text}}).router == IPv4Address("10.1.0.1")
 

@@ -43,7 +43,7 @@ class Endpoint:
 
     @property
     def is_loopback(self) -> bool:
-        """Whether the endpoint is on this machine."""
+        """True if the API endpoint is on this machine."""
         return self.address is None or self.address.is_loopback
 
     def connection(self, timeout: float) -> HTTPConnection:

@@ -88,7 +88,7 @@ class Connection(H11Protocol):
 
     @property
     def is_local(self) -> bool:
-        """Whether this connection came through the unix socket."""
+        """True if this connection came through the unix socket."""
         return self.app_state["local"] is True
 
     def _others(self) -> Iterator[Connection]:

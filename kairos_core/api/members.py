@@ -32,7 +32,10 @@ class VisitorShape:
 
 @shape(title="Members")
 class MembersShape:
-    """The network's members and secret versions (`eras`). `is_introduced` is True once this node synced with a peer."""
+    """The API response that lists the network's members, and the versions of the network secret (`eras`).
+
+    `is_introduced` is True once this node has synchronized with a peer.
+    """
 
     me: str
     eras: list[str]

@@ -32,7 +32,10 @@ class RemovalShape:
 
 
 def _find(call: Call) -> PeerId:
-    """Find the machine of a request. A listed machine takes precedence over an absent one with the same name."""
+    """Return the peer id of the machine that a request names.
+
+    If a removed or long-offline machine has the same name, the machine that the status lists is chosen.
+    """
     listed = {machine.peer: machine.name for machine in call.control.status().machines}
     text, absent = call.parameters["node"], call.control.absent_machines()
     is_listed = any(text in (name, peer.short) for peer, name in listed.items())

@@ -45,7 +45,7 @@ class Call:
 
     @property
     def is_signed_in(self) -> bool:
-        """Whether the client is a browser on this machine that has signed in with `kairos dashboard`."""
+        """True if the client is a browser on this machine that has signed in with `kairos dashboard`."""
         return bool(self.caller and self.caller.grant and self.caller.grant.is_session)
 
 

@@ -150,7 +150,7 @@ class ErrorShape:
 
 
 def machine_document(machine: MachineStatus) -> dict[str, Any]:
-    """Return a machine as JSON types."""
+    """Convert a machine's status to a JSON-serializable dictionary."""
     return {**_fields_of(machine, MachineShape), "peer": str(machine.peer), "reach": machine.reach.encode() or {}}
 
 

@@ -89,7 +89,7 @@ class Sessions:
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """The client of one request: whether it uses the Unix socket, and its verified sign-in code or session."""
+    """Describes how the client of an API request is authenticated: by the Unix socket, a sign-in code or a session."""
 
     sessions: Sessions
     is_local: bool

@@ -47,7 +47,10 @@ class SignedOrders:
 
 @shape(title="ClusterDraft")
 class ClusterDraft:
-    """A cluster's details, with the subject and body (msgpack in base64) of a signed order to confirm the cluster."""
+    """The data that a command needs to sign an order that confirms a cluster as the valid one.
+
+    `subject` and `body` (msgpack in base64) are the parts of that order. The other fields describe the cluster.
+    """
 
     cluster_id: str
     generation: int
@@ -77,7 +80,9 @@ class SubjectShape:
 
 @shape(title="ClusterChange", extra="forbid")
 class ClusterChange:
-    """A request to restore, pause or add masters to a cluster at generation `after`. Nodes are names or peer IDs.
+    """A request to restore a cluster, pause its API servers, or add masters.
+
+    `after` is the current cluster generation. Nodes are given as names or peer IDs.
 
     `restore` becomes the only master, with the snapshot that a job offers as `origin`. The nodes in `add` become
     additional masters. `pause` stops all API servers until the next generation.

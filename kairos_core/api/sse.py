@@ -28,7 +28,7 @@ class EventStream:
         self._events, self._stopping = events, stopping
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Send the response."""
+        """Send the events to the client as an HTTP response."""
         tasks: list[asyncio.Task[bytes | None]] = [
             asyncio.create_task(_wait_for_disconnect(receive)),
             asyncio.create_task(_set(self._stopping)),

@@ -20,7 +20,10 @@ SEALING_TIMEOUT, POLL_INTERVAL = 15.0, 0.1
 def fetch_granted(
     client: ApiClient, query: Mapping[str, str] | None = None, progress: Progress | None = None
 ) -> str | None:
-    """Sign a permission for `kairos bridge` and fetch the kubeconfig. None if that cannot help. Raises ControlError."""
+    """Sign an order that lets `kairos bridge` receive the kubeconfig, and then fetch the kubeconfig.
+
+    Return None if such an order would not help. Raises ControlError.
+    """
     status, book = client.get("status"), read_book(client)
     me = status["me"]
     if book is None or me["kind"] != "operator" or not status["cluster_id"] or book.get(OPERATOR, me["peer"]):

@@ -31,7 +31,8 @@ class RootlessMember:
     """Joins the network temporarily, for a command that accepts options such as --token (see `joining_options`)."""
 
     def __init__(self, command: str, options: dict[str, Any]) -> None:
-        """Read the configuration. `options` are the command's parameters, and may have `log_level`.
+        """Read the configuration for joining the network. `options` are the command's flags, and may include
+        `log_level`.
 
         Raises ConfigError.
         """

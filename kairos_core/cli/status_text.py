@@ -58,7 +58,7 @@ def _findings(status: Document) -> Iterator[str]:
 
 
 def _machine_messages(status: Document) -> Iterator[str]:
-    """Yield the messages of the machines that answer but are not ready. Machines with one message share a line."""
+    """Yield the status messages of online machines that are not ready. Machines with the same message share a line."""
     names = _names(status)
     groups: dict[str, list[str]] = {}
     for machine in machines_of(status):
@@ -74,7 +74,7 @@ def _machine_messages(status: Document) -> Iterator[str]:
 
 
 def machines_of(status: Document) -> list[Document]:
-    """Return the machines of a status. This machine is included even before it has joined the network."""
+    """Return the machines in a status response, including this machine even before it has joined the network."""
     is_listed = any(machine["peer"] == status["me"]["peer"] for machine in status["machines"])
     return list(status["machines"]) if is_listed else [status["me"], *status["machines"]]
 

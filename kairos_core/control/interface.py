@@ -186,7 +186,7 @@ class Control(ABC):
         return text
 
     def job_host(self) -> JobHost | None:
-        """Return the access to the node that its jobs have, or None if this node cannot run jobs."""
+        """Return the interface through which background jobs use this node, or None if this node cannot run jobs."""
         return None
 
     def dashboard_actions(self) -> Sequence[DashboardAction]:

@@ -86,7 +86,10 @@ def look(documents: Sequence[Document], state: Path) -> MachineFacts:
 def examine_machine(
     machine: MachineFacts, config: Config, previews: Sequence[tuple[NodePlan, Preview]] = ()
 ) -> Iterator[Finding]:
-    """Run the core's checks on this machine; yield the findings. `previews` has each role's Kubernetes settings."""
+    """Run the built-in checks on this machine, and yield the findings.
+
+    `previews` has the Kubernetes settings for each role that this machine could get.
+    """
     yield _lan(machine)
     yield from _node_ip(machine, config, previews)
     yield _clock(machine)

@@ -249,7 +249,7 @@ def _engine(it: ClusterFacts) -> Finding | None:
 
 
 def _forced(it: ClusterFacts) -> Finding | None:
-    """Check whether p2p.role asks for a master role that this node cannot get because the election is over."""
+    """Report that p2p.role requests a master role, but this node is a worker because it was not elected."""
     wish, decision = it.spec.wish, it.actions.decision
     if decision is None or wish is None or not wish.is_master or it.actions.role is not Role.WORKER:
         return None

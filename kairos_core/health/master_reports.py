@@ -16,7 +16,10 @@ MAX_DELETED = 256
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MasterReport:
-    """A master's report: the offline machines whose Kubernetes Node was deleted, and if the datastore is external."""
+    """The facts that a master publishes for the health checks of other members.
+
+    `deleted` lists the offline machines whose Kubernetes Node was deleted.
+    """
 
     deleted: frozenset[PeerId] = frozenset()
     has_external_datastore: bool = False
@@ -41,7 +44,7 @@ class MasterReport:
 
 
 class DeletedNodes:
-    """Finds the offline machines that are deleted from Kubernetes, from successive lists of its Node names.
+    """Finds the offline machines whose Kubernetes Node was deleted, by comparing lists of Node names over time.
 
     An engine's arguments can give a Node a name that Kairos does not know. So a missing name proves a deletion only if
     it was listed earlier, or if every Node belongs to a known machine.

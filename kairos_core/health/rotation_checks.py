@@ -47,5 +47,8 @@ def examine_eras(holder: SecretRotation, visitors: Sequence[PendingMachine]) -> 
         names = ", ".join(f"{each.name} ({each.peer.short})" for each in visitors[:MAX_NAMED])
         more = f" and {len(visitors) - MAX_NAMED} more" if len(visitors) > MAX_NAMED else ""
         yield Finding(
-            DOOR, Severity.NOTE, f"machines pending approval: {names}{more}", "kairos admit NODE, if it is yours"
+            DOOR,
+            Severity.NOTE,
+            f"machines pending approval: {names}{more}",
+            "kairos admit NODE, if the machine is yours",
         )

@@ -107,7 +107,7 @@ def test_nan_and_infinity_from_a_peer_become_null(agent: ServedNode) -> None:
     assert agent.get("/api/ledger/b/k") == '[null,{"x":null},1.0]'
 
 
-def test_a_refused_write_gets_409_and_a_storage_failure_503(agent: ServedNode) -> None:
+def test_the_api_returns_409_for_a_refused_write_and_503_for_a_storage_failure(agent: ServedNode) -> None:
     agent.control.refusal = ControlError("the bucket 'role' is closed.")
     assert agent.ask("PUT", "/api/v1/ledger/role/k", b"1").code == "refused"
     agent.control.refusal = StoreError("cannot save: the disk is full.")

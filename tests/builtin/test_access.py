@@ -143,7 +143,7 @@ def test_an_invalid_option_leaves_the_existing_access_unchanged(agent: ServedNod
 
 
 @pytest.mark.parametrize("option", ["--role=view", "--ttl=0", "--namespace=default", "--server=https://a"])
-def test_a_user_option_without_a_user_does_not_print_the_admin_kubeconfig(agent: ServedNode, option: str) -> None:
+def test_get_kubeconfig_rejects_user_specific_options_if_no_user_is_given(agent: ServedNode, option: str) -> None:
     result = run(agent, "get-kubeconfig", option, code=2)
     assert (result.stdout, "require --user" in result.stderr) == ("", True)
 
@@ -155,7 +155,7 @@ def test_the_server_option_sets_the_address_and_a_tls_server_name(agent: ServedN
     assert "must be able to reach https://k8s.example:443" in result.stderr
 
 
-def test_the_advice_for_a_vpn_address_adds_a_wireguard_guest_only_once(agent: ServedNode) -> None:
+def test_adding_a_wireguard_guest_is_suggested_only_if_the_user_has_none(agent: ServedNode) -> None:
     me = agent.control.node.me
     agent.control.buckets["vpn"] = {str(me.peer): {"address": VPN_ADDRESS}}
     assert f"run on {me.name}:\n  kairos vpn peer add alice " in issue(agent, "alice").stderr
@@ -167,7 +167,7 @@ def test_the_advice_for_a_vpn_address_adds_a_wireguard_guest_only_once(agent: Se
     assert f"kairos vpn peer remove alice --via {me.name}\n" in run(agent, "access", "revoke", "alice").stdout
 
 
-def test_the_advice_on_a_master_names_the_computer_that_has_the_operator_key(
+def test_a_master_advises_adding_the_guest_on_the_computer_with_the_operator_key(
     agent: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     me = agent.control.node.me

@@ -43,7 +43,7 @@ def test_every_dashboard_file_refers_only_to_existing_local_files(agent: ServedN
 
 
 @pytest.mark.parametrize("path", ["/sky.js", "/words.js", "/hero.js", "/sheet.js"])
-def test_the_released_paths_of_renamed_scripts_still_work(agent: ServedNode, path: str) -> None:
+def test_renamed_dashboard_scripts_are_still_served_at_their_old_paths(agent: ServedNode, path: str) -> None:
     assert agent.ask("GET", path).status == 200
 
 

@@ -113,7 +113,7 @@ def test_the_api_token_the_unix_socket_and_an_unused_code_cannot_run_actions(bri
 
 
 @pytest.mark.parametrize("path", ["sign-in-links", "session"])
-def test_neither_the_api_token_nor_a_session_token_can_create_a_sign_in(bridge: Bridge, path: str) -> None:
+def test_api_tokens_and_session_tokens_cannot_be_used_to_sign_in_again(bridge: Bridge, path: str) -> None:
     for token in (bridge.node.token, bridge.token):
         assert bridge.ask("POST", path, token, {"uid": 0}).code == "sign_in"
 
@@ -130,7 +130,7 @@ def test_a_sign_in_code_works_once_and_expires(bridge: Bridge, monkeypatch: pyte
     assert bridge.ask("POST", "session", bridge.code()).status == 401
 
 
-def test_new_sign_in_codes_replace_the_oldest_code_but_no_session(bridge: Bridge) -> None:
+def test_too_many_sign_in_codes_invalidate_the_oldest_code_but_not_sessions(bridge: Bridge) -> None:
     codes = [bridge.code() for _ in range(sessions.MAX_GRANTS + 1)]
     assert [bridge.ask("POST", "session", code).status for code in codes[:2]] == [401, 200]
     assert bridge.ask("PUT", "ledger/values/colour", bridge.token, 1).status == 200
@@ -151,7 +151,7 @@ def test_another_local_user_cannot_use_a_sign_in_code_or_a_session_token(bridge:
     assert post(4242, "actions/put", token)["error"]["code"] == "bad_body"
 
 
-def test_a_closed_connection_has_no_owner() -> None:
+def test_the_socket_owner_lookup_returns_no_user_for_a_closed_connection() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as client:
         addresses = client.getsockname(), server.getsockname()
         assert socket_owner(*addresses) == Path("/proc/self").stat().st_uid
@@ -159,7 +159,7 @@ def test_a_closed_connection_has_no_owner() -> None:
         assert socket_owner(*addresses) is None
 
 
-def test_actions_need_the_operator_key_of_a_network_that_has_one(bridge: Bridge, tmp_path: Path) -> None:
+def test_dashboard_actions_require_the_operator_key_if_the_network_has_one(bridge: Bridge, tmp_path: Path) -> None:
     assert "revoke" not in bridge.ask("GET", "actions", bridge.token).json["actions"]
     bridge.host.operator = Identity(SEED).peer_id
     (tmp_path / "operator.key").write_text(format_phrase(b"x" * 32))
@@ -213,7 +213,7 @@ def test_a_command_is_stopped_at_the_time_limit(bridge: Bridge, monkeypatch: pyt
     assert (code, "was stopped" in lines[-1], bridge.children()) == (1, True, [])
 
 
-def test_a_question_is_answered_with_no_if_the_plan_has_changed(bridge: Bridge) -> None:
+def test_a_confirmation_prompt_is_declined_if_the_changes_differ_from_the_preview(bridge: Bridge) -> None:
     code, lines = bridge.run("ask", {"plan": "another plan"})
     assert (code, any("The plan differs" in line for line in lines)) == (1, True), lines
 
@@ -230,7 +230,7 @@ def test_each_action_names_an_existing_command_and_existing_options(action: Dash
 
 
 @pytest.mark.filterwarnings("ignore:subprocess:ResourceWarning")
-def test_kairos_dashboard_opens_a_link_without_a_lasting_secret(bridge: Bridge, tmp_path: Path) -> None:
+def test_kairos_dashboard_opens_a_link_with_a_single_use_code(bridge: Bridge, tmp_path: Path) -> None:
     opened, environment = tmp_path / "opened", {"SUDO_UID": None}
     environment["BROWSER"] = f"sh -c 'echo \"$0\" >{opened}' %s"
     result = CliRunner().invoke(dashboard, ["--api", bridge.node.unix], env=environment)

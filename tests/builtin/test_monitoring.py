@@ -102,7 +102,7 @@ async def test_a_configured_metrics_token_replaces_the_default_token(host, port)
     assert CUSTOM not in repr(host.topics)
 
 
-async def test_the_metrics_port_follows_the_address_of_the_node(host, port):
+async def test_the_metrics_server_moves_to_the_nodes_new_address(host, port):
     job, host.me = MetricsJob(MetricsSettings(enable=True, port=port)), replace(host.me, address=None)
     async with running(job, host):
         for address in ("127.0.0.1", "127.0.0.2"):

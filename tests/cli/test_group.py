@@ -196,7 +196,7 @@ def test_each_declared_command_exists_and_has_the_declared_help(point: EntryPoin
         ("x = 1", "acme_gone", True),
     ],
 )
-def test_a_plugin_that_declares_no_commands_is_imported_only_if_it_might_provide_some(
+def test_a_plugin_without_declared_commands_is_imported_only_if_it_may_register_commands(
     install: Any, source: str, value: str, expected: bool
 ) -> None:
     (point,) = install("acme-x", source, value=value)

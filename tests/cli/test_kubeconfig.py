@@ -54,7 +54,7 @@ def test_the_merge_option_adds_the_cluster_to_the_kubectl_config_file(agent: Ser
     assert [each.name for each in real.parent.iterdir()] == ["config"], "no lock or temporary file remains"
 
 
-def test_a_kubeconfig_that_uses_the_load_balancer_comes_with_a_hint_about_direct(agent: ServedNode) -> None:
+def test_get_kubeconfig_suggests_the_direct_flag_if_the_server_is_the_local_load_balancer(agent: ServedNode) -> None:
     agent.control.config, agent.control.direct_config = "server: https://127.0.0.1:61234\n", KUBECONFIG
     local, direct = get(agent), get(agent, "--direct")
     assert (local.stdout, "--direct" in local.stderr) == (agent.control.config, True)

@@ -80,6 +80,6 @@ def test_every_command_that_prints_data_has_both_json_flags() -> None:
     assert commands_with("--json") - commands_with("-o") <= {"demo"}  # its --json names a file
 
 
-def test_every_watch_flag_has_the_short_form() -> None:
+def test_every_command_with_a_watch_flag_also_accepts_dash_w() -> None:
     assert "status" in commands_with("--watch")
     assert commands_with("--watch") == commands_with("--watch", "-w")

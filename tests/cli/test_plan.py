@@ -121,7 +121,7 @@ def test_a_worker_uses_the_flannel_backend_that_is_set_for_masters(tmp_path: Pat
     assert "pod traffic is routed by flannel" in said
 
 
-def test_kairos_plan_shows_only_the_forced_role_if_one_is_configured(tmp_path: Path) -> None:
+def test_kairos_plan_shows_only_one_role_if_the_configuration_sets_the_role(tmp_path: Path) -> None:
     documents = json.loads(planned(tmp_path, f"{P2P}  role: worker\n", "--json").stdout)
     assert [document["role"] for document in documents] == ["worker"]
 

@@ -22,7 +22,7 @@ def test_a_node_publishes_only_its_unreachable_and_relayed_peers() -> None:
 
 @settings(max_examples=50, derandomize=True)
 @given(ITEMS | st.dictionaries(st.sampled_from(["unreached", "relayed", "x"]), ITEMS | st.lists(ITEMS)))
-def test_decoding_any_connectivity_report_gives_a_value_that_can_be_encoded_again(content: object) -> None:
+def test_any_decoded_connectivity_report_survives_an_encoding_round_trip(content: object) -> None:
     reach = Connectivity.decode(content)
     assert Connectivity.decode(reach.encode()) == reach
 

@@ -22,7 +22,7 @@ def test_a_machine_counts_as_deleted_only_if_offline_and_without_a_kubernetes_no
     assert DeletedNodes().find(replace(VIEW, reports={C: Report(role="none")}), ("a",)) == set()
 
 
-def test_if_node_names_are_ambiguous_only_a_previously_listed_node_counts_as_deleted() -> None:
+def test_with_unknown_node_names_a_node_counts_as_deleted_only_if_it_was_seen_before() -> None:
     nodes = DeletedNodes()
     assert nodes.find(VIEW, ("a", "b", "other")) == set()
     nodes.find(VIEW, ("a", "b", "c", "other"))

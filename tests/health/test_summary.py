@@ -137,7 +137,7 @@ def test_no_worker_counts_as_ready_while_no_master_is_available() -> None:
         assert "so the cluster has no master" in judge(it, ()).message
 
 
-def test_workers_with_manual_roles_depend_on_a_master_only_if_one_is_in_the_network() -> None:
+def test_manually_configured_workers_need_a_live_master_only_if_a_master_is_known() -> None:
     view = replace(VIEW, alive=frozenset((B, C, D, E)))
     assert machine_states(Situation(view))[B] == "ready"
     assert machine_states(Situation(replace(view, reports={**READY, A: Report(role="master")})))[B] == "no-master"

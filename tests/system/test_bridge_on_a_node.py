@@ -32,7 +32,7 @@ def all_ok(seen: list[Status]) -> bool:
     return all(each["verdict"]["verdict"] == "ok" and not each["warnings"] for each in seen)
 
 
-async def test_kairos_bridge_on_a_worker_shares_the_workers_tunnel_under_its_own_name(lab: Lab) -> None:
+async def test_kairos_bridge_on_a_worker_uses_the_workers_tunnel_but_a_different_name(lab: Lab) -> None:
     install_engine(lab)
     machines = [await lab.add("node-1"), await lab.add("node-2")]
     agents = await launch(machines, Network.new(2), dns=True, transport={"port": 7373}, vpn={"port": 7400})

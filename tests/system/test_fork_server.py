@@ -55,7 +55,7 @@ async def test_a_forked_process_runs_on_the_machine_with_its_own_arguments_and_e
     assert said.stdout == f"one / [] a word {count}\nbye\n"
 
 
-async def test_a_forked_process_exits_like_a_script(machine: Machine) -> None:
+async def test_a_forked_process_reports_exit_codes_and_errors_like_a_python_script(machine: Machine) -> None:
     refused = await machine.run("tell", "a reason", check=False)
     assert (refused.code, refused.stderr) == (1, "a reason\n")
     failed = await machine.run("fail", check=False)

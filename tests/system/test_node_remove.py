@@ -95,7 +95,7 @@ async def test_a_master_removes_an_offline_worker_which_leaves_on_its_return_and
 
 
 @pytest.mark.thorough
-async def test_only_the_operator_key_removes_masters_and_never_at_the_cost_of_the_quorum(lab: Lab) -> None:
+async def test_removing_a_master_requires_the_operator_key_and_must_keep_the_quorum(lab: Lab) -> None:
     install_engine(lab)
     *machines, last = await asyncio.gather(*map(lab.add, ("node-1", "node-2", "node-3", "laptop")))
     laptop = Agent(last)

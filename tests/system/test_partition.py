@@ -114,7 +114,7 @@ async def test_five_nodes_partitioned_just_after_discovery_agree_within_five_sec
 
 
 @pytest.mark.thorough
-async def test_without_a_configured_node_count_partitions_wait_for_previously_seen_machines(lab: Lab) -> None:
+async def test_without_a_node_count_the_election_waits_for_known_machines_during_a_partition(lab: Lab) -> None:
     machines = await machines_of(lab, 5)
     agents = await launch(machines, await expecting(machines[0]))
     seen = await until(agents, lambda seen: sees(5, seen), 8, "five have met, before anything is decided")

@@ -64,7 +64,7 @@ async def test_prometheus_scrapes_through_the_vpn_and_raises_an_alert_for_a_dead
     [{"metrics": {"enable": True, "address": "0.0.0.0"}}, {"metrics": {"enable": True}, "vpn": {"create": False}}],
     ids=["all addresses", "no VPN"],
 )
-async def test_a_lan_machine_reads_valid_metrics_with_a_token_from_before_a_restart(lab: Lab, settings: dict) -> None:
+async def test_the_metrics_token_still_works_from_the_lan_after_an_agent_restart(lab: Lab, settings: dict) -> None:
     install_engine(lab)
     node, monitor = await lab.add("node-1"), await lab.add("monitor")
     agents = await launch([node], Network.new(1), **settings)

@@ -47,7 +47,7 @@ async def test_with_dhcp_the_loser_of_an_address_conflict_gets_another_address(l
         await agent.machine.run("ping", "-n", "-c1", "-w10", str(other))
 
 
-async def test_without_dhcp_the_loser_of_an_address_conflict_reports_the_holder(lab: Lab) -> None:
+async def test_without_dhcp_a_node_reports_which_machine_has_taken_its_address(lab: Lab) -> None:
     agents = await two_alone(lab, dhcp="false")
     await lab.heal()
     seen = await until(

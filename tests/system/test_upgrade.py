@@ -108,7 +108,7 @@ async def test_a_kubernetes_upgrade_overrides_the_configured_version_even_on_new
 
 
 @pytest.mark.thorough
-async def test_the_suggested_command_gives_a_new_machine_the_version_that_an_undo_has_restored(forks, tmp_path):
+async def test_the_suggested_command_downgrades_a_machine_that_joined_after_a_rollback(forks, tmp_path):
     publish(tmp_path, PATCH)
     async with Lab(forks=forks, containers=True) as lab:
         agents, laptop, config = await start_cluster(lab, tmp_path)

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Summary:
-    """Counts, and this node's peer id."""
+    """EdgeVPN's network summary: the numbers of machines, users, services and files, and this node's peer id."""
 
     Files: int
     Machines: int
@@ -34,7 +34,7 @@ class MachineRow:
 
 @dataclass(frozen=True)
 class PeerRow:
-    """A peer id, and whether it answers."""
+    """A row of EdgeVPN's peer list: a peer id, and whether that peer is online."""
 
     ID: str
     Online: bool
@@ -42,7 +42,7 @@ class PeerRow:
 
 @dataclass(frozen=True)
 class UserRow:
-    """An entry of the bucket users."""
+    """An entry of the ledger bucket `users`."""
 
     PeerID: str
     Timestamp: str
@@ -50,7 +50,7 @@ class UserRow:
 
 @dataclass(frozen=True)
 class ServiceRow:
-    """An entry of the bucket services or files."""
+    """An entry of the ledger bucket `services` or `files`."""
 
     PeerID: str
     Name: str
@@ -58,7 +58,7 @@ class ServiceRow:
 
 @dataclass(frozen=True)
 class DnsRow:
-    """Records for the names that a regular expression matches."""
+    """The DNS records for all host names that match a regular expression."""
 
     Regex: str
     Records: dict[str, str]
@@ -66,7 +66,7 @@ class DnsRow:
 
 @dataclass(frozen=True)
 class Block:
-    """The ledger in the form of a block."""
+    """The whole ledger, in the format of a block of EdgeVPN's blockchain."""
 
     Index: int
     Timestamp: str
@@ -77,7 +77,7 @@ class Block:
 
 @dataclass(frozen=True)
 class Bandwidth:
-    """Total bytes, and the recent rate in bytes per second."""
+    """Traffic statistics: the total bytes received and sent, and the recent rates in bytes per second."""
 
     TotalIn: int
     TotalOut: int

@@ -29,7 +29,10 @@ DEAD_GRACE = 10.0
 
 
 class Multiplexer:
-    """Carries many forwarded connections over one stream. `everywhere` has all streams' channels, to limit memory."""
+    """Carries many forwarded TCP connections over one stream to a peer.
+
+    `everywhere` is the set of the channels of all multiplexers. It is used to limit their total memory.
+    """
 
     def __init__(self, stream: Stream, host: JobHost, everywhere: set[Channel]) -> None:
         self.peer = stream.peer

@@ -22,7 +22,7 @@ Report = Callable[[str, str], None]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ForwardRequest:
-    """A port forward. `wait` is the seconds to reach the target (0: no limit).
+    """A request to forward a port. `wait` is the timeout in seconds for reaching the target machine (0: no limit).
 
     With `waits_for_name`, the forward waits that long even if no machine has the target's name.
     """

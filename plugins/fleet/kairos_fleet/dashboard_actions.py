@@ -1,4 +1,7 @@
-"""The fleet plugin's commands that the dashboard may run. The dashboard follows a rollout itself, so none waits."""
+"""The fleet plugin's commands that the dashboard may run.
+
+These commands do not wait for a rollout to end, because the dashboard shows the rollout's progress itself.
+"""
 
 from functools import partial
 

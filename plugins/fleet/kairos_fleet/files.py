@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 def make_directory(path: Path) -> None:
-    """Create a directory and its missing parents, for the owner only."""
+    """Create a directory and its missing parents, with mode 0700."""
     if not path.is_dir():
         make_directory(path.parent)
         path.mkdir(0o700, exist_ok=True)
@@ -16,7 +16,7 @@ def make_directory(path: Path) -> None:
 
 
 def private(path: str, flags: int) -> int:
-    """Open a file, and create it for the owner only. This is an `opener` for the built-in `open`."""
+    """Open a file; a new file gets mode 0600. Pass this function as `opener` to the built-in `open`."""
     return os.open(path, flags, 0o600)
 
 

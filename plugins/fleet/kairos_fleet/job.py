@@ -44,7 +44,7 @@ class FleetJob(Job):
         await self.open().run()
 
     async def _wait_until(self, host: JobHost, condition: Callable[[], bool]) -> None:
-        """Wait until the condition holds, or until a request has needed the `Fleet` object."""
+        """Wait until `condition` returns True, or until an incoming request has started the fleet plugin early."""
 
         async def watch() -> None:
             async for _ in host.changes():

@@ -54,7 +54,7 @@ async def receive(stream: Stream, timeout: float | None = None) -> Message:
 
 
 def number(message: Message, name: str) -> int:
-    """Return a field that must be a non-negative integer. Raises ProtocolError."""
+    """Return a non-negative integer field of a peer's message. Raises ProtocolError for any other value."""
     value = message.get(name)
     if type(value) is not int or not 0 <= value < 1 << 53:
         raise ProtocolError(Drop.MALFORMED, name)

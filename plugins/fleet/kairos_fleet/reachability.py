@@ -1,4 +1,6 @@
-"""Checks in which ways this machine and a peer reach each other. A machine that can only dial out is cut off too.
+"""Checks the connectivity between this machine and a peer, in both directions.
+
+A machine that can make outgoing connections but cannot accept incoming ones also counts as disconnected.
 
 {"request": "ping", "call_back": BOOL}
 {"is_alive": whether the peer's probes reach the caller, "called_back": whether it could open a stream to the caller}
@@ -25,7 +27,7 @@ PROBLEMS = {
 
 
 async def passed_checks(host: JobHost, peer: PeerId) -> list[str]:
-    """Return the names of the checks that succeed. Behind a NAT or a firewall, some never do."""
+    """Return the names of the connectivity checks that succeed for a peer. NAT or a firewall makes some always fail."""
     answer, has_address = await asyncio.gather(_ping(host, peer, call_back=True), _reaches_address(host, peer))
     results = {**(answer or {}), "answers": answer is not None, "address": has_address}
     return [name for name in PROBLEMS if results.get(name) is True]
@@ -45,7 +47,7 @@ async def _ping(host: JobHost, peer: PeerId, *, call_back: bool) -> Message | No
 
 
 async def _reaches_address(host: JobHost, peer: PeerId) -> bool:
-    """Return True if packets reach the peer through the VPN, and return."""
+    """Return True if the peer answers a TCP connection attempt to its VPN address."""
     address = next((each.address for each in host.members() if each.peer == peer and each.is_in_vpn), None)
     if address is None:
         return False

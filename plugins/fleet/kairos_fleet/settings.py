@@ -21,7 +21,10 @@ class FleetSettings(Settings):
 
     @property
     def accepts(self) -> tuple[str, ...]:
-        """The fleet operations that this machine allows. "turns" means that it coordinates restarts with masters."""
+        """The names of the remote operations that this machine allows.
+
+        The name "turns" is always included. It means that this agent coordinates its restarts with the masters.
+        """
         return ("turns", *(each for each in get_args(Ability) if each not in self.refuse))
 
 

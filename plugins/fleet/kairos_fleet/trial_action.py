@@ -35,7 +35,7 @@ _T = TypeVar("_T")
 
 
 async def on_disk(work: Callable[..., _T], *arguments: Any) -> _T:
-    """Run a function that changes files in a thread. Raises KairosError."""
+    """Run a blocking function that changes files, in a separate thread. Raises KairosError."""
     with disk_errors("write the change to the disk"):
         return await asyncio.to_thread(work, *arguments)
 
@@ -50,7 +50,7 @@ class TrialAction(Action):
 
     @abstractmethod
     def changed_paths(self) -> Sequence[Path]:
-        """Return the files and links that `switch` replaces."""
+        """Return the files and symbolic links that are replaced when the change is applied (see `switch`)."""
 
     @abstractmethod
     def is_switched(self, order: Order) -> bool:

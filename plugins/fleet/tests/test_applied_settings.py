@@ -53,7 +53,7 @@ def test_applied_settings_can_be_read_only_by_their_recipients() -> None:
         secret.open(common.key_for(master) or b"")
 
 
-async def test_a_machine_gives_a_key_only_to_members_that_the_layer_selects(network: Any) -> None:
+async def test_only_the_selected_members_get_the_key_to_encrypted_settings(network: Any) -> None:
     master, holder, late, revoked = await network.with_master("holder", "late", "revoked")
     network.topics["peers"] = {peer: {"kind": "node"} for peer in network.nodes}
     secret = layer(WORKERS, password="swordfish")

@@ -55,14 +55,16 @@ async def test_only_one_master_takes_the_first_backup_and_copies_it_to_workers(n
         ({"recipient": Identity(b"x" * 32).peer_id}, True),
     ],
 )
-async def test_a_backup_is_due_after_the_interval_a_restore_or_a_new_key(network, monkeypatch, changes, is_due) -> None:
+async def test_a_backup_is_due_after_the_interval_or_after_a_restore_or_key_change(
+    network, monkeypatch, changes, is_due
+) -> None:
     (boss,) = await network.with_master()
     await boss.take(**changes)
     monkeypatch.setattr(master, "FIRST_DELAY", 0)
     assert boss.backups._master_duties()._is_due() == is_due
 
 
-async def test_wrong_clocks_and_former_masters_cause_no_flood_of_backups(network, monkeypatch) -> None:
+async def test_wrong_clocks_and_former_masters_do_not_trigger_extra_backups(network, monkeypatch) -> None:
     boss, other, former = await network.with_master("other", "former")
     network.elect(boss, other, former_masters=frozenset({former.peer}))
     await former.take(serial=(1 << 53) - 1)
@@ -166,7 +168,7 @@ async def test_backups_are_not_copied_to_machines_that_refuse_or_lack_the_plugin
     assert {name for pair in network.traffic for name in pair} == {"boss", "willing"}
 
 
-async def test_backups_are_copied_to_another_machine_when_a_holder_is_lost(network) -> None:
+async def test_backups_are_copied_again_when_a_machine_that_stores_them_is_lost(network) -> None:
     boss, one = await network.with_master("one")
     records = [await boss.take(), await boss.take()]
     two = await network.add("two")

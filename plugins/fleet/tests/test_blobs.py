@@ -203,7 +203,7 @@ async def test_an_invalid_request_gets_no_data(network, change) -> None:
         await asyncio.gather(*network.streams)  # raises any other exception of the service
 
 
-async def test_a_slow_peer_loses_its_turn_even_after_a_hash_mismatch(network, monkeypatch) -> None:
+async def test_a_download_abandons_a_slow_peer_even_after_a_hash_mismatch(network, monkeypatch) -> None:
     async def trickle(stream, request):
         await messages.send(stream, {"state": "complete"})
         if request["offset"]:
@@ -221,7 +221,7 @@ async def test_a_slow_peer_loses_its_turn_even_after_a_hash_mismatch(network, mo
         assert (await target.blobs.fetch(blob, [slow.peer, honest.peer])).read_bytes() == DATA
 
 
-async def test_a_peer_that_sent_a_whole_wrong_file_in_several_turns_is_not_asked_again(network, monkeypatch) -> None:
+async def test_a_download_stops_using_a_peer_that_sent_a_wrong_file_in_several_parts(network, monkeypatch) -> None:
     monkeypatch.setattr(transfer, "SOURCE_TURN", 0)
     liar, honest, target = [await network.add(name) for name in ("liar", "honest", "target")]
     blob, liar.tamper = liar.put(DATA), lie

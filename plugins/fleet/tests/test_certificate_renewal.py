@@ -117,7 +117,7 @@ async def test_an_offline_master_delays_certificate_renewal_until_expiry_is_near
     await network.until(lambda: log)
 
 
-async def test_a_master_does_not_restart_while_another_failed_with_its_new_arguments(network):
+async def test_a_master_delays_its_restart_while_another_master_has_invalid_arguments(network):
     first, second = await masters(network, 2)
     second.arguments_error = "unknown flag\x1b"
     second.wake()

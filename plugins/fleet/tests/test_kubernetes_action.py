@@ -34,26 +34,26 @@ def new_machine(root, installed=None):
     )
 
 
-async def test_a_new_machine_uses_its_own_install_settings_if_an_undo_has_no_files(tmp_path):
+async def test_a_new_machine_installs_kubernetes_itself_if_a_rollback_lacks_release_files(tmp_path):
     engine, action = new_machine(tmp_path)
     await action.before_first_start(UNDO)
     assert engine.upgrader().ordered == ""
 
 
-async def test_a_new_machine_with_a_too_new_version_explains_that_an_undo_has_no_files(tmp_path):
+async def test_a_new_machine_that_needs_a_downgrade_reports_the_missing_release_files(tmp_path):
     _, action = new_machine(tmp_path, "v1.34.3+k3s1")
     with pytest.raises(EngineError, match=NO_FILES):
         await action.before_first_start(UNDO)
 
 
-async def test_a_running_machine_with_another_version_explains_that_an_undo_has_no_files(tmp_path):
+async def test_a_running_machine_reports_that_a_rollback_lacks_the_release_files(tmp_path):
     engine, action = new_machine(tmp_path, "v1.33.1+k3s1")
     engine.service = engine.installed  # any result except None means that Kubernetes has started here
     with pytest.raises(FleetError, match=NO_FILES):
         await action.prepare(UNDO)
 
 
-async def test_a_worker_that_has_missed_two_minor_upgrades_prepares_the_newest_version(tmp_path):
+async def test_a_worker_can_skip_a_minor_version_after_missing_two_upgrades(tmp_path):
     engine, action = new_machine(tmp_path, "v1.31.9+k3s1")
     engine.service = engine.installed
     await engine.upgrader().stage(OLD, {"k3s": write_k3s(tmp_path / "download/k3s", OLD)})

@@ -42,7 +42,7 @@ def test_a_machine_that_stores_one_backup_a_day_keeps_a_week_of_them() -> None:
     assert sum(each.serial % 24 == 0 for each in hourly(24 * 7, lambda each: each.serial % 24 == 0)) == 7
 
 
-def test_a_clock_that_was_far_ahead_does_not_make_newer_backups_expire() -> None:
+def test_backups_dated_far_in_the_future_do_not_make_newer_backups_expire() -> None:
     kept = retained([*(record(hour, time=1 << 34) for hour in range(30)), record(30)], lambda _: True)
     assert kept[0] == record(30)
 

@@ -67,7 +67,7 @@ async def test_a_machine_sends_its_log_to_the_operator_and_records_the_access(ne
 
 
 @pytest.mark.parametrize("fault", ["key", "target", "caller", "challenge", "query", "unsigned", "no operator"])
-async def test_a_request_without_a_signature_for_exactly_this_request_is_refused(network, caplog, fault: str) -> None:
+async def test_a_log_request_with_a_missing_or_mismatched_signature_is_refused(network, caplog, fault: str) -> None:
     member, node, laptop = [await network.add(name) for name in ("member", "node", "laptop")]
     service, remote = Service(node, ["a line"]), member.fleet.remote
     earlier, opened = await remote.open(node.peer), await remote.open(node.peer)

@@ -54,7 +54,7 @@ def api(monkeypatch) -> FakeApi:
     return api
 
 
-def test_a_refused_restore_cancels_its_request_to_keep_the_decrypted_backup(api) -> None:
+def test_a_refused_restore_tells_the_node_to_delete_the_decrypted_backup(api) -> None:
     result = CliRunner().invoke(commands.restore, ["--yes"])
     assert (str(result.exception), api.request) == ("the order is refused", None)
 

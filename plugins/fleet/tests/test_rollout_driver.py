@@ -199,7 +199,7 @@ async def test_a_halted_rollback_does_not_make_the_failed_change_the_desired_sta
     assert cluster.findings()[0].remedy.endswith("kairos rollout abort settings")
 
 
-async def test_an_undo_keeps_the_skipped_machines_and_the_canary(cluster):
+async def test_an_undo_skips_the_same_machines_and_uses_the_same_canary_as_the_rollout(cluster):
     cluster.nodes[3].action.version, cluster.nodes[3].action.error = 7, FleetError("broken")
     assert "w2: broken" in await cluster.start(canary=True)
     await cluster.rollout("resume", "--skip", "w2")
@@ -210,7 +210,7 @@ async def test_an_undo_keeps_the_skipped_machines_and_the_canary(cluster):
     assert "settings" not in state_of(cluster.nodes[3]).progress
 
 
-async def test_aborting_a_complete_rollout_keeps_its_target_as_the_current_state(cluster):
+async def test_a_complete_rollout_still_counts_as_applied_after_an_abort(cluster):
     await cluster.nodes[3].stop()
     await cluster.start()
     await cluster.rollout("abort", "settings")
@@ -219,7 +219,7 @@ async def test_aborting_a_complete_rollout_keeps_its_target_as_the_current_state
     assert await asyncio.to_thread(lambda: _behind(RolloutClient(cluster), is_complete=True)) == {"w2"}
 
 
-async def test_a_rollout_that_is_aborted_during_its_last_step_keeps_its_target_as_the_current_state(cluster):
+async def test_a_rollout_aborted_during_its_last_step_still_counts_as_applied(cluster):
     (gate := cluster.nodes[3].action.gate).clear()
     await cluster.start(wait=False)
     await cluster.until(lambda: "w2" in cluster.log)
@@ -240,7 +240,7 @@ async def signed_by_an_isolated_bridge(cluster, book, *arguments):
 
 
 @pytest.mark.parametrize("command", ["pause", "abort", "resume --no-wait", "undo --yes --no-wait"])
-async def test_a_command_through_an_outdated_bridge_does_not_replace_a_newer_rollout(cluster, monkeypatch, command):
+async def test_a_bridge_with_an_outdated_ledger_cannot_overwrite_a_newer_rollout(cluster, monkeypatch, command):
     await cluster.start()
     outdated = deepcopy(cluster.book)
     monkeypatch.setattr("kairos_core.cli.signing.time", SimpleNamespace(time=lambda: time.time() + 60))
@@ -404,7 +404,7 @@ async def test_a_machine_that_restarts_during_its_rollout_step_finishes_the_step
     assert cluster.log == ["m1", "m2", "w1", "w1", "w2"]
 
 
-async def test_a_worker_that_gives_no_result_halts_the_rollout_and_is_uncordoned(cluster, monkeypatch):
+async def test_a_worker_that_times_out_halts_the_rollout_and_is_uncordoned(cluster, monkeypatch):
     monkeypatch.setattr(driver, "TURN_TIMEOUT", 0.05)
     cluster.nodes[2].action.gate.clear()
     assert "halted: w1: no result" in await cluster.start()
@@ -427,7 +427,7 @@ async def test_a_master_uncordons_a_node_that_an_earlier_rollout_step_left_cordo
 
 
 @pytest.mark.parametrize("name", ["M1", "", "--all", 7])
-async def test_a_worker_that_reports_an_invalid_node_name_or_that_of_a_master_is_not_drained(cluster, name):
+async def test_a_worker_is_not_drained_if_its_node_name_is_invalid_or_belongs_to_a_master(cluster, name):
     cluster.network.topics["peers"][cluster.nodes[2].peer] = {"kind": "node", "node": name}
     error = await cluster.start()
     assert "cannot drain w1" in error
@@ -452,7 +452,7 @@ async def test_a_machine_must_acquire_the_restart_lock_again_for_a_second_restar
         assert state_of(first).ticket > ticket
 
 
-async def test_a_master_that_was_ready_until_now_does_not_count_as_down(cluster, monkeypatch):
+async def test_a_master_that_has_only_just_become_unready_does_not_count_as_down(cluster, monkeypatch):
     master, later = cluster.nodes[0], SimpleNamespace(monotonic=lambda: time.monotonic() + 3600)
     monkeypatch.setattr(driver, "time", later)
     master.wake()
@@ -463,7 +463,7 @@ async def test_a_master_that_was_ready_until_now_does_not_count_as_down(cluster,
     assert not master.fleet.rollouts.view().is_down
 
 
-async def test_the_rollout_driver_handles_a_ledger_change_before_it_requests_the_next(cluster):
+async def test_the_rollout_driver_handles_each_ledger_change_before_waiting_for_another(cluster):
     """The host pauses in proportion to the time between a change and the request for the next one."""
     await cluster.start()
     node, events, changed = cluster.nodes[3], [], asyncio.Event()

@@ -58,7 +58,7 @@ def test_rollout_states_and_requests_survive_a_json_round_trip():
     assert read_orders(json.loads(json.dumps({"restart": ORDER.to_json()}))) == {"restart": ORDER}
 
 
-def test_a_damaged_rollout_state_is_ignored_or_gives_short_printable_text():
+def test_a_damaged_rollout_state_is_ignored_or_sanitized():
     states = [decode(damaged(encode(STATE), random.Random(seed))) for seed in range(1500)]
     assert None in states
     assert any(states)

@@ -141,7 +141,7 @@ async def _count(found: Awaitable[list[str]]) -> int:
     return len(await found)
 
 
-async def test_the_user_of_sudo_adds_and_removes_a_phone_through_a_bridge_with_root(site):
+async def test_the_dashboard_of_a_bridge_started_with_sudo_adds_and_removes_a_phone(site):
     await site.deploy_cluster(real=False, options="--bridge none")
     env = site.env | {"SUDO_UID": str(site.file("").stat().st_uid)}
     await site.laptop.start("kairos", "bridge", f"--config={site.home}/.config/kairos/kairos.yaml", env=env)

@@ -34,7 +34,7 @@ class Archive:
     unpacked: int
 
     def to_json(self) -> dict[str, Any]:
-        """Return the archive in JSON types, without its architecture."""
+        """Return the archive's hash, sizes and build name as JSON. The CPU architecture is not included."""
         return {"sha256": self.blob.digest, "size": self.blob.size, "build": self.build, "unpacked": self.unpacked}
 
 

@@ -46,7 +46,7 @@ class ApplySettings(TrialAction):
             sealed = read_layers(await on_disk((await self._fetch(order, blob)).read_bytes))
             if self._host.cluster is None:
                 raise FleetError(
-                    "the machine does not know its role, because its cluster is disputed. See: kairos status"
+                    "the machine does not know its role, because members disagree on the cluster. See: kairos status"
                 )
             mine = [at for at, each in enumerate(sealed) if self._is_selected(each.selector, self._host.me.peer)]
             layers = [await self._open(blob, at, sealed[at]) for at in mine]
@@ -98,7 +98,10 @@ class ApplySettings(TrialAction):
         return is_member and bool(view.masters) and selector.matches(peer, is_master=peer in view.masters, site=site)
 
     async def _fetch(self, order: Order, blob: Blob) -> Path:
-        """Fetch the encrypted settings from any peer. After `kairos rollout undo`, the order names no source."""
+        """Download the encrypted settings file from any peer that has the file.
+
+        After `kairos rollout undo`, the signed order does not say which peer has the file.
+        """
         source = [PeerId.parse(order.source)] if order.source else []
         for _ in range(TRIES - 1):
             with suppress(FleetError):

@@ -48,7 +48,9 @@ def apply(file: Path | None, unset: tuple[str, ...], reset: bool, api: str | Non
     old = _layers(signer, base, is_optional=reset)
     for name in unset:
         if not any(is_below(key, [name]) for layer in old for key in layer.values):
-            raise FleetError(f"{name!a} has not been set by kairos apply. To list what has, run: kairos apply")
+            raise FleetError(
+                f"{name!a} has not been set by kairos apply. To list the applied settings, run: kairos apply"
+            )
     if last and last.target != base:
         click.echo(
             f"Warning: the rollout '{last.title}' has not completed, so this plan leaves out its changes.", err=True
@@ -117,7 +119,7 @@ def _selector(client: RolloutClient, nodes: Sequence[str], role: str | None, sit
 
 
 def _layers(signer: Signer, target: Mapping[str, Any], *, is_optional: bool) -> list[Layer]:
-    """Fetch and decrypt the applied settings. If that fails and `is_optional` is set, return no settings."""
+    """Fetch and decrypt the settings that `kairos apply` has set. With `is_optional`, return [] on failure."""
     blob = blob_of(target)
     if blob is None:
         return []

@@ -56,7 +56,10 @@ def is_below(key: Key, names: Iterable[str]) -> bool:
 
 
 def stack(layers: Sequence[Layer], new: Layer) -> list[Layer]:
-    """Add a layer of settings. Delete older values that it overrides on all machines, as they may be old secrets."""
+    """Add new settings on top of the earlier layers of settings.
+
+    An older value is deleted if the new layer overrides it on all its machines, because it may be an old secret.
+    """
     kept = []
     for layer in layers:
         is_covered = new.selector in (layer.selector, Selector())

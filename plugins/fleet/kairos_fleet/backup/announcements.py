@@ -65,12 +65,12 @@ class Announcements:
         return [peer for peer, each in versions.items() if peer in (each.master, *(latest or each).holders)]
 
     def best(self, *, of_current_masters: bool = False) -> Record | None:
-        """Return the newest backup that a live machine holds or, if there is none, the newest announced one."""
+        """Return the newest backup that is stored on an online machine, or else the newest backup in the ledger."""
         records = {each for each in self.newest.values() if not of_current_masters or self.is_master(each.master)}
         ranked = sorted(records, key=lambda record: record.rank, reverse=True)
         reachable = (record for record in ranked if any(map(self.is_reachable, self.holders(record))))
         return next(reachable, ranked[0] if ranked else None)
 
     def is_reachable(self, peer: PeerId) -> bool:
-        """Return True for this machine, and for a member that answers."""
+        """Return True if the peer is this machine or an online member of the network."""
         return peer == self._host.identity.peer_id or (self._host.is_alive(peer) and self._host.is_member(peer))

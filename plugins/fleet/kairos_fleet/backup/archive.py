@@ -43,7 +43,10 @@ _DAMAGED = "the backup is truncated or damaged. Use another copy or another back
 
 
 class _RegularFile(tarfile.TarInfo):
-    """Refuses all other tar headers before `tarfile` processes them: it reads extension headers without a limit."""
+    """A tar header that rejects every archive entry except a regular file.
+
+    The check runs before `tarfile` processes the entry, because `tarfile` reads extension headers of any size.
+    """
 
     def _proc_member(self, tar: tarfile.TarFile) -> Any:  # the method that tarfile provides for subclasses
         if self.type != tarfile.REGTYPE or self.size < 0:
@@ -79,7 +82,9 @@ def pack(directory: Path, output: Path, public_key: bytes, manifest: dict[str, A
 
 
 def read(path: Path, keys: Sequence[str], directory: Path | None = None) -> dict[str, Any]:
-    """Decrypt and check a whole backup, and return its manifest. `keys` are age keys or OpenSSH private keys.
+    """Decrypt and check a whole backup, and return its description (the manifest).
+
+    `keys` are private keys for the encryption tool `age`, or OpenSSH private keys.
 
     With `directory`, which must not exist or be empty, also unpack the snapshot. The files appear there only if the
     whole backup is intact. Raises FleetError.
@@ -136,7 +141,7 @@ def _explain(reason: str) -> str:
 
 
 def _extract(tar: tarfile.TarFile, directory: Path | None) -> dict[str, Any]:
-    """Read all members of the archive, and return the manifest. Raises ValueError for anything unexpected."""
+    """Read all files in a backup's tar archive, and return its description. Raises ValueError for invalid content."""
     first = tar.next()
     if first is None or first.name != MANIFEST or first.size > MAX_MANIFEST:
         raise ValueError("no manifest")
@@ -194,7 +199,7 @@ def _produced(produce: Callable[[IO[bytes]], None]) -> Iterator[IO[bytes]]:
 
 
 def main() -> None:
-    """Carry out one JSON request from standard input, which keeps keys out of the process list."""
+    """Pack or unpack one backup, as requested in JSON on standard input. Arguments would expose the keys in `ps`."""
     request = json.load(sys.stdin)
     path = Path(request["path"])
     try:

@@ -109,7 +109,10 @@ class Backups:
         return listed
 
     async def fetch(self, blob: Blob, sources: Iterable[PeerId] = ()) -> Path:
-        """Return the path of a verified backup; fetch it from `sources` or any holder if needed. Raises FleetError."""
+        """Return the path of a verified backup file, and download the file first if needed. Raises FleetError.
+
+        The file comes from the peers in `sources`, or from any machine that stores backups.
+        """
         self.announcements.update()
         announcers = sorted(filter(self.announcements.is_reachable, self.announcements.newest))[:MAX_ASKED]
         return await self.blobs.fetch(blob, [*sources, *announcers])

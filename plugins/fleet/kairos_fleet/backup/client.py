@@ -62,7 +62,7 @@ class BackupClient:
         return [_listed(each) for each in self.documents()]
 
     def documents(self) -> list[dict[str, Any]]:
-        """Return the backups as the API describes them."""
+        """Return the list of backups as the JSON objects that the agent's API sends."""
         return list(self._client.get("backups")["backups"])
 
     def find(self, name: str | None = None) -> Listed:
@@ -80,7 +80,7 @@ class BackupClient:
         return found[0]
 
     def create(self) -> Listed:
-        """Have a master take a backup, and wait for it and its copies."""
+        """Ask a master to take a backup, and wait until the backup is taken and copied to other machines."""
         answer = self._client.get("backups")
         after = max((_listed(each).record.serial for each in answer["backups"]), default=0)
         operator = self._client.get("orders")["operator"]
@@ -125,7 +125,10 @@ class BackupClient:
                     raise FleetError(f"the file {path} has changed during the upload. Try again")
 
     def key(self, record: Record) -> str:
-        """Return the age key that opens only this backup. Raises MissingKeyError without the operator key."""
+        """Return the decryption key of this one backup, in the format of the tool `age`.
+
+        Raises MissingKeyError if the operator key is not on this machine.
+        """
         for identity in self._identities():
             if identity.peer_id == record.recipient:
                 with suppress(ProtocolError):
@@ -136,7 +139,10 @@ class BackupClient:
         )
 
     def inspect(self, path: Path, key: str | None = None) -> BackupFile:
-        """Decrypt and check a whole file, with its own key or the keys on this machine. Needs no running cluster."""
+        """Decrypt and check a whole backup file. This works without a running cluster.
+
+        The file is decrypted with `key` if that is given, and otherwise with the keys on this machine.
+        """
         keys = [key] if key else [_as_ssh_key(identity) for identity in self._identities()]
         if not keys:
             raise MissingKeyError(

@@ -25,7 +25,7 @@ FIRST_RETRY, LAST_RETRY = 5.0, 1800.0
 
 
 class Copier:
-    """Copies the backups of this master."""
+    """Copies this master's backups to other machines."""
 
     def __init__(self, holdings: Holdings, inventory: Inventory) -> None:
         self.error = ""
@@ -37,7 +37,7 @@ class Copier:
         self._audited = self._offsite_checked = ""
 
     async def step(self) -> bool:
-        """Try to create one missing copy; return False if there is nothing to try now. Raises FleetError."""
+        """Try to create one missing copy of a backup. Return False if there is nothing to do now. Raises FleetError."""
         me = self._host.identity.peer_id
         own = [record for record in self._catalogue.records() if record.master == me]
         if not own:

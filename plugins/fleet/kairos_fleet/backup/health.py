@@ -36,7 +36,10 @@ class Health:
 
     @property
     def is_old(self) -> bool:
-        """True if two backups in a row are missing. A backup from the far future means that a clock is wrong."""
+        """True if the last two scheduled backups are missing.
+
+        Also True if the newest backup is dated far in the future, which means that a clock is wrong.
+        """
         return self.newest is not None and abs(self.now - self.newest.time) > 2 * self.newest.interval + GRACE
 
     def facts(self) -> Mapping[str, str]:

@@ -19,7 +19,10 @@ logger = logging.getLogger(__name__)
 
 
 class Holdings:
-    """This machine's backups, and all machines' backup announcements. The name of `directory` is the backups' scope."""
+    """Tracks the backups on this machine, and the backups that all machines announce in the ledger.
+
+    The name of `directory` (the scope) identifies the network and the cluster that the backups belong to.
+    """
 
     def __init__(self, host: JobHost, blobs: Blobs, directory: Path) -> None:
         self.host, self.blobs = host, blobs
@@ -34,7 +37,7 @@ class Holdings:
 
     @property
     def network_seed(self) -> bytes:
-        """The seed of the key that backups are encrypted for if the network has no operator key."""
+        """The secret from which the backups' encryption key is derived in a network without an operator key."""
         return self.host.network_secret("backup")
 
     @property

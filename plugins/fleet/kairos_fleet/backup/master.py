@@ -1,4 +1,4 @@
-"""The duties of a master: takes backups on schedule and on request, and has them copied."""
+"""Takes backups on a master, on schedule and on request, and copies them to other machines."""
 
 from __future__ import annotations
 

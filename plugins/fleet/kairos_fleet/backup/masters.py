@@ -49,12 +49,12 @@ class KnownMasters:
                     self._add({PeerId.parse(name): min(generation, self._generation)})
 
     def earlier(self, cluster: ClusterInfo) -> dict[str, int]:
-        """Return, as JSON, the former masters that the cluster no longer lists, so that new nodes can learn them."""
+        """Return, as JSON, the former masters that the cluster no longer lists. New nodes learn about them this way."""
         current = cluster.masters | cluster.former_masters
         return {str(peer): generation for peer, generation in self._known.items() if peer not in current}
 
     async def save(self) -> None:
-        """Write the file if something has changed. Raises FleetError."""
+        """Save the list of known masters to its file, if the list has changed. Raises FleetError."""
         if (data := self._encode()) != self._saved:
             with disk_errors(f"write {self._file}"):
                 await asyncio.to_thread(write_file, self._file, data)

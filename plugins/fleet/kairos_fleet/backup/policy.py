@@ -49,6 +49,6 @@ def rank_holders(
 
 
 def needs_offsite_copy(newest: Record, records: Sequence[Record], offsite: Collection[PeerId]) -> bool:
-    """Return True if no backup from the day of the newest backup has a copy at another site."""
+    """Return True if another site still needs a copy of a backup from the same day as the newest backup."""
     today = (record for record in records if record.time // DAY == newest.time // DAY)
     return bool(offsite) and not any(peer in offsite for record in today for peer in record.holders)

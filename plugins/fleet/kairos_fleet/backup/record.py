@@ -54,7 +54,10 @@ class Record:
 
     @property
     def rank(self) -> tuple[int, int, str]:
-        """The sort key, oldest first. A replaced master that still runs somewhere never has the newest backup."""
+        """The key that sorts backups from oldest to newest.
+
+        The cluster generation comes first, so a replaced master that still runs never has the newest backup.
+        """
         return self.generation, self.serial, self.blob.digest
 
     def sign(self, identity: Identity) -> Record:
@@ -89,7 +92,7 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Listed:
-    """A backup in the catalogue. `copies` are the members that have just reported a copy, and `names` their names."""
+    """A backup with the machines that have just reported a copy: their peer ids (`copies`) and their `names`."""
 
     record: Record
     copies: tuple[PeerId, ...]
@@ -122,5 +125,8 @@ def _verified(text: str, signature: str) -> Record | None:
 
 
 def request_to_sign(scope: str, after: int) -> bytes:
-    """Return the backup request for the operator key to sign. It expires once a backup has a higher serial number."""
+    """Return the bytes that the operator key signs to request a backup.
+
+    The request expires once a backup has a serial number higher than `after`.
+    """
     return f"kairos backup request 1 {scope} {after}".encode()

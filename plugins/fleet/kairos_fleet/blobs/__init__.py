@@ -1,1 +1,1 @@
-"""Files that are named by their SHA-256 ("blobs"), and travel between peers."""
+"""Stores files under their SHA-256 hash ("blobs"), and transfers them between peers."""

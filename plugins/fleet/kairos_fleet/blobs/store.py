@@ -43,7 +43,7 @@ class Blob:
 
 
 def spare_space(directory: Path) -> int:
-    """Return the bytes that may be written in a directory while Kubernetes keeps its room. May be negative."""
+    """Return the free bytes on a directory's disk, minus a reserve for Kubernetes. The result may be negative."""
     make_directory(directory)
     usage = shutil.disk_usage(directory)
     return usage.free - min(int(usage.total * FREE_SHARE), MAX_FREE)
@@ -120,7 +120,7 @@ class BlobStore:
             del self._arriving[blob.digest]
 
     async def append(self, blob: Blob, data: bytes) -> None:
-        """Append bytes to the partial file. Raises FleetError."""
+        """Append bytes to a partially downloaded file. Raises FleetError."""
 
         def write() -> None:
             with open(self._partial(blob), "ab", opener=private) as file:
@@ -140,7 +140,7 @@ class BlobStore:
         return True
 
     async def add(self, blob: Blob, file: Path) -> None:
-        """Move a verified file of the same file system into the store. Raises FleetError."""
+        """Move a verified file into the store. The file must be on the store's file system. Raises FleetError."""
         with disk_errors(f"write to {self.directory}"):
             make_directory(self.directory)
             await asyncio.to_thread(commit, file, self.path(blob))
@@ -160,14 +160,14 @@ class BlobStore:
         return self.directory / f"{blob.digest}.part"
 
     def _excess(self, blob: Blob) -> tuple[int, int]:
-        """Return two numbers: the bytes by which a new file would exceed the quota, and the usable disk space."""
+        """Return by how many bytes a new file would exceed the storage limit, and by how many the usable disk space."""
         spare, arriving = spare_space(self.directory), {**self._arriving, blob.digest: blob.size}
         sizes = {path.stem: _size(path) for path in self.directory.iterdir()}
         unwritten = sum(max(0, size - sizes.get(digest, 0)) for digest, size in arriving.items())
         return sum(sizes.values()) + unwritten - self.quota, unwritten - spare
 
     def _unused(self, complete_age: float, partial_age: float) -> Iterator[tuple[float, Path]]:
-        """Yield the unpinned files that are at least this old, each with the time of its last use."""
+        """Yield the last-use time and path of each unneeded file that has been unused for at least the given time."""
         pinned = {digest for pin in self.pins for digest in pin()}
         for path in self.directory.iterdir() if self.directory.is_dir() else ():
             if path.name not in pinned and path.stem not in self._arriving:

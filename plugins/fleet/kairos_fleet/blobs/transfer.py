@@ -121,7 +121,7 @@ class Blobs:
             raise FleetError(MISMATCH)
 
     async def check_sample(self, blob: Blob, peer: PeerId) -> None:
-        """Compare a random part of a peer's copy with this node's. Raises FleetError, or TransportError."""
+        """Compare a random part of a peer's copy of a file with the local copy. Raises FleetError or TransportError."""
         length = min(blob.size, CHUNK)
         offset = secrets.randbelow(blob.size - length + 1)
 

@@ -39,7 +39,10 @@ class Expiry:
     is_automatic: bool = True
 
     def renews_at(self, share: float) -> float:
-        """Return when to renew, in the first half of the renewal period. `share` (0 to 1) staggers the workers."""
+        """Return the time at which to renew the certificates, in the first half of the renewal period.
+
+        `share` (0 to 1) selects the point in that half, so that workers renew at different times.
+        """
         return self.due + share * (self.ends - self.due) / 2
 
     def is_late(self, now: float) -> bool:
@@ -48,7 +51,10 @@ class Expiry:
 
 
 def expiry_of(certificates: Sequence[Certificate], *, is_automatic: bool) -> Expiry:
-    """Summarize a machine's certificates. One that lasts less than 240 days is due in the last third of its life."""
+    """Return when a machine's certificates expire, and when they must be renewed.
+
+    A certificate that is valid for less than 240 days must be renewed in the last third of its lifetime.
+    """
     leaves = [each for each in certificates if not each.is_authority]
     ends = min((each.not_after for each in leaves), default=0)
     due = min((each.not_after - min(WINDOW, (each.not_after - each.not_before) / 3) for each in leaves), default=0)

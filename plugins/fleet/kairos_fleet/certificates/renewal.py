@@ -136,5 +136,5 @@ class Renewal:
         return self._host.me.role is not None and self._host.me.role.is_master
 
     def _part_of_remaining(self, longest: float, shortest: float) -> float:
-        """Return an eighth of the seconds until the first certificate expires, within these bounds."""
+        """Return 1/8 of the seconds until the first certificate expires, clamped between `shortest` and `longest`."""
         return max(shortest, min(longest, (self._own.ends - time.time()) / 8)) if self._own.ends else longest

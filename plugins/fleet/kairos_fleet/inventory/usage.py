@@ -83,13 +83,13 @@ class Usage:
         self._results: dict[object, tuple[float, asyncio.Future[Message]]] = {}
 
     async def of(self, peer: PeerId) -> Message:
-        """Return a machine's validated usage, or `{"error": TEXT}`."""
+        """Return a machine's validated resource usage, or `{"error": TEXT}`."""
         if peer != self._host.me.peer and not self._host.is_alive(peer):
             return {"error": "the machine is offline"}
         return await self._shared(peer, REUSE, lambda: self._fetch(peer))
 
     async def _shared(self, key: object, seconds: float, produce: Callable[[], Awaitable[Message]]) -> Message:
-        """Return the result of `produce`. Concurrent callers, and later callers within `seconds`, share one call."""
+        """Call `produce`, and cache its result for `seconds`. Concurrent callers share one call."""
         now = time.monotonic()
         self._results = {name: each for name, each in self._results.items() if now < each[0] or not each[1].done()}
         if key not in self._results:
@@ -141,7 +141,7 @@ def _levels(directory: Path) -> dict[str, float]:
 
 
 def _validated(answer: Message) -> Message:
-    """Return a machine's answer with bounded texts, and with None for each missing or invalid number."""
+    """Sanitize a machine's resource usage report: shorten long texts, and set missing or invalid numbers to None."""
     numbers: dict[str, Any] = {name: answer.get(name) for name in NUMBERS}
     for name, value in numbers.items():
         if type(value) not in (int, float) or not 0 <= value <= (1 if name == "cpu" else 1 << 53):

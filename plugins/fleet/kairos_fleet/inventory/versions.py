@@ -24,7 +24,10 @@ _VERSION = re.compile(r"\b[vV]?1\.(\d{1,3})\.\d")
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """The part of a machine's inventory that other machines use. `kubernetes` is empty if it has never been ready."""
+    """The versions and capabilities that a machine publishes for other machines.
+
+    `kubernetes` is the Kubernetes version. It is empty if Kubernetes has never been ready on the machine.
+    """
 
     name: str
     agent: str
@@ -41,7 +44,10 @@ class Machine:
 
 
 def summarize(machines: Collection[Machine]) -> str:
-    """Return one line, such as "Kairos 0.2.0; Kubernetes v1.33.4 (5 machines), v1.32.1 (node-3)"."""
+    """Summarize the versions in a cluster in one line.
+
+    Example: "Kairos 0.2.0; Kubernetes v1.33.4 (5 machines), v1.32.1 (node-3)".
+    """
     agents = _versions([(each.agent, each.name) for each in machines])
     engines = _versions([(each.kubernetes, each.name) for each in machines if each.kubernetes])
     return f"Kairos {agents}; Kubernetes {engines}" if engines else f"Kairos {agents}"

@@ -55,7 +55,7 @@ class ReleaseSource:
         return self.is_directory and self._find(file.path, architecture) is not None
 
     def get(self, file: ReleaseFile, architecture: str) -> LocalFile:
-        """Return a file, after checking its checksum and its architecture."""
+        """Fetch one file of a Kubernetes release, and verify its checksum and its CPU architecture."""
         name = PurePosixPath(file.path).name
         with disk_errors(f"get {name}"):
             path, expected = (self._from_directory if self.is_directory else self._from_server)(file, architecture)

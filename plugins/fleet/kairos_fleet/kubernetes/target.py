@@ -22,7 +22,11 @@ _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv6l": "arm", "armv7
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A release to upgrade to. `files` is keyed by architecture and name; if empty, each machine uses its own copy."""
+    """The Kubernetes release to upgrade to.
+
+    `files` is keyed by CPU architecture and file name. If `files` is empty, each machine uses its own copy of the
+    release.
+    """
 
     engine: str
     version: str
@@ -37,18 +41,18 @@ class Target:
 
     @classmethod
     def from_json(cls, value: Mapping[str, Any]) -> Target:
-        """Parse the result of `to_json`, which the operator has signed."""
+        """Parse a Kubernetes release from the JSON in a signed order. This is the inverse of `to_json`."""
         files = {arch: {name: Blob(*blob) for name, blob in blobs.items()} for arch, blobs in value["files"].items()}
         return cls(value["engine"], value["version"], files)
 
 
 def architecture_of(machine: str) -> str:
-    """Return the name that releases use for the result of `uname -m`."""
+    """Convert the output of `uname -m` to the architecture name that Kubernetes releases use, such as amd64."""
     return _ARCHITECTURES.get(machine, machine)
 
 
 def minor_of(version: str | None) -> int | None:
-    """Return 34 for v1.34.3+k3s1, or None if the version is unknown."""
+    """Return the minor number of a Kubernetes version (34 for v1.34.3+k3s1), or None if the version is unknown."""
     numbers = version_numbers(version or "")
     return numbers[1] if numbers else None
 

@@ -82,7 +82,10 @@ class Answers:
 
 
 class Answer:
-    """Answers one request for logs or findings, which must be signed for `challenge`. Close it after any error."""
+    """Answers one request for logs or findings. The caller must close this object after any error.
+
+    The request's signature must cover the random value `challenge`.
+    """
 
     def __init__(self, answers: Answers, caller: PeerId) -> None:
         self.challenge, self._answers, self._caller = secrets.token_hex(32), answers, caller

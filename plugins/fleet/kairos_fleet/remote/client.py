@@ -1,4 +1,4 @@
-"""Reads logs and findings of other machines from a command. The operator key never leaves this process."""
+"""The CLI's client that reads the logs and findings of other machines. The operator key never leaves this process."""
 
 from __future__ import annotations
 

@@ -93,7 +93,7 @@ def doctor_nodes(node: str | None, bundle: Path | None, api: str | None) -> dict
 
 @contextmanager
 def _new_file(path: Path) -> Iterator[BinaryIO]:
-    """Create a file for the owner only, and delete it after an error. Raises FleetError if it exists."""
+    """Create a file with mode 0600, and delete the file if writing fails. Raises FleetError if the file exists."""
     with disk_errors(f"write {path}"), open(path, "xb", opener=private) as file:
         try:
             yield file

@@ -1,4 +1,4 @@
-"""Passes the messages of a command to another machine. The agent in between never sees the operator key."""
+"""Lets the local agent forward a CLI command's requests to another machine. The agent never sees the operator key."""
 
 from __future__ import annotations
 

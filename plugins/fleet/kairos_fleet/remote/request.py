@@ -23,7 +23,10 @@ MAX_FINDINGS, MAX_BUNDLE = 500, 20_000_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Query:
-    """What the operator wants to read. `subject` is "agent" or "engine" for a log, "doctor", or "bundle"."""
+    """A request for a machine's log, findings or support bundle.
+
+    `subject` is "agent" or "engine" for a log, "doctor" for the findings, or "bundle".
+    """
 
     subject: str
     lines: int = 0
@@ -43,7 +46,7 @@ class Query:
 
     @classmethod
     def decode(cls, text: str) -> Query:
-        """Parse the result of `encode`. Raises FleetError."""
+        """Parse a request for logs or findings from the text that `encode` returns. Raises FleetError."""
         try:
             query = cls(**json.loads(text))
             if query.subject in _ABILITIES and query.lines in range(MAX_LINES + 1) and type(query.follow) is bool:

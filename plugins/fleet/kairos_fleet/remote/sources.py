@@ -59,7 +59,7 @@ async def _open_log(host: JobHost, query: Query) -> AsyncIterator[str]:
 
 
 async def _doctor(host: JobHost, with_bundle: bool) -> AsyncGenerator[dict[str, str], None]:
-    """Run `kairos doctor` in its own process, so that the agent neither blocks nor keeps its modules."""
+    """Run `kairos doctor` in a child process, so that the checks neither block the agent nor increase its memory."""
     with disk_errors("write a temporary file"), tempfile.TemporaryDirectory(prefix="kairos-doctor-") as directory:
         bundle = Path(directory, "bundle.tar.gz")
         options = [f"--api=unix://{host.api_socket}", *(f"--config={path}" for path in host.config_paths)]

@@ -18,7 +18,10 @@ _START_TIME = 19
 
 
 def current_boot() -> str:
-    """Identify this boot. A container shares the kernel's boot ID, so the start of its process 1 counts too."""
+    """Return an ID that changes whenever this machine or container boots.
+
+    A container shares the kernel's boot ID, so the ID also includes the start time of process 1.
+    """
     return f"{boot_id()}.{_start_ticks('1')}"
 
 

@@ -161,12 +161,14 @@ def _move(session: Session, target: Machine, *, yes: bool) -> None:
 def grow(nodes: tuple[str, ...], masters: int, yes: bool, api: str | None) -> None:
     """Promote workers to masters. Three masters survive the loss of one. NODEs and spares are chosen first."""
     if masters % 2 == 0:
-        raise click.UsageError(f"{masters} masters survive no more losses than {masters - 1}. Use an odd number.")
+        raise click.UsageError(
+            f"{masters} masters tolerate no more failures than {masters - 1} masters. Use an odd number."
+        )
     session = Session(ApiClient(api), "add masters", _say)
     cluster = session.cluster
     if len(cluster.master_peers) > masters:
         raise ControlError(
-            f"the cluster has {len(cluster.master_peers)} masters. To remove one, run there: kairos leave"
+            f"the cluster already has {len(cluster.master_peers)} masters. To remove one, run on it: kairos leave"
         )
     if len(cluster.master_peers) < masters:
         if len(cluster.ready_masters) < len(cluster.master_peers):

@@ -49,7 +49,7 @@ class RestoreJob(Job):
     async def _answer(
         self, host: JobHost, staging: Staging, request: Request | None, previous: asyncio.Task[None] | None
     ) -> None:
-        """Carry out a request after the previous one has ended."""
+        """Carry out a request of a restore, move or grow command, after the previous request has ended."""
         if previous is not None:
             await asyncio.wait([previous])
         if request is None or request != self._request:
@@ -88,7 +88,10 @@ def _request_for(host: JobHost, cluster: ClusterInfo) -> Request | None:
 
 
 async def _clean_up(host: JobHost, staging: Staging, origin: str) -> None:
-    """Delete the former masters' Node objects. Then delete the restored snapshot, which marks a pending cleanup."""
+    """After a restore, delete the former masters' Node objects, and then the restored snapshot.
+
+    The snapshot is deleted last, because its presence shows that the cleanup is not finished.
+    """
     from kairos_fleet.restore.old_nodes import delete_old_masters  # noqa: PLC0415
 
     await delete_old_masters(host)

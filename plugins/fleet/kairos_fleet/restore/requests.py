@@ -37,7 +37,9 @@ class State(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """A task for the node with the peer id `node`. The `id` of a STAGE request later identifies the data to restore.
+    """A task that a restore, move or grow command sends to one node. `node` is that node's peer id.
+
+    A STAGE request makes the node fetch and decrypt a backup. Its `id` later identifies the data to restore.
 
     STAGE also has the backup's file (`digest`, `size`), the peers that hold it, and its key, encrypted for the node.
     """
@@ -75,7 +77,7 @@ class Request:
 
     @property
     def context(self) -> bytes:
-        """The encryption context that binds the backup's encrypted key to this request."""
+        """The bytes that are authenticated with the backup's encrypted key, so only this request can use the key."""
         return f"kairos restore {self.id}".encode()
 
 
@@ -95,6 +97,6 @@ class Progress:
 
     @classmethod
     def from_json(cls, value: Mapping[str, Any]) -> Progress:
-        """Parse a node's untrusted entry. A field of the wrong type gets its default."""
+        """Parse the restore progress that another node has published. A field of the wrong type gets its default."""
         defaults = asdict(cls())
         return cls(**{name: value[name] for name, each in defaults.items() if type(value.get(name)) is type(each)})

@@ -49,13 +49,13 @@ class Staging:
         self.staged[origin] = self._root / origin / "data", snapshot
 
     async def discard(self, origin: str) -> None:
-        """Delete a snapshot, complete or not."""
+        """Delete a decrypted snapshot, even if it is only partly unpacked."""
         self.staged.pop(origin, None)
         with suppress(OSError):
             (self._root / origin / _DESCRIPTION).unlink()
         await asyncio.to_thread(shutil.rmtree, self._root / origin, ignore_errors=True)
 
     async def keep_only(self, origins: Collection[str]) -> None:
-        """Delete all other complete snapshots: they contain the cluster's keys."""
+        """Delete all decrypted snapshots except the given ones, because snapshots contain the cluster's keys."""
         for origin in self.staged.keys() - origins:
             await self.discard(origin)

@@ -77,7 +77,7 @@ class Proposal:
 
 
 class RolloutClient:
-    """Works with the rollouts of the local agent's cluster. All methods raise KairosError."""
+    """Starts, controls and watches rollouts through the local agent. All methods raise KairosError."""
 
     def __init__(self, client: ApiClient) -> None:
         self.api = client
@@ -86,7 +86,10 @@ class RolloutClient:
 
     @cached_property
     def _values(self) -> Mapping[str, Any]:
-        """The signed orders that this command is based on. They are read once, to detect changes by other operators."""
+        """The signed rollout orders, as this command first read them.
+
+        They are read only once, so that later changes by other operators can be detected.
+        """
         return Signer.signed_values(self.api, self._prefix)
 
     def machines(self) -> list[Machine]:
@@ -173,13 +176,13 @@ class RolloutClient:
         self.start(proposal, options, is_undo=True)
 
     def amend(self, order: Order, priority: int) -> None:
-        """Replace the rollout order that this command has read. A newer order of another operator stays in force."""
+        """Update a rollout's signed order, unless another operator has changed the order since this command read it."""
         signer, old = Signer.require(self.api, "control a rollout"), self._values[order.kind]
         if not signer.amend_value(f"{self._prefix}{order.kind}", old, order.to_json(), priority=priority):
             raise FleetError(_CONFLICT)
 
     def follow(self, order: Order) -> None:
-        """Tell the user that the rollout needs no terminal, and show the progress until the rollout has ended."""
+        """Tell the user that the rollout continues after Ctrl-C, and show its progress until it has ended."""
         click.echo("The rollout goes on if you press Ctrl-C. To see it again: kairos rollout status --watch", err=True)
         self.watch(order)
 

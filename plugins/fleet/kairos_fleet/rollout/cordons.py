@@ -39,7 +39,9 @@ async def _drainer(host: JobHost) -> Drainer:
 
 
 def _node_names(host: JobHost, view: View, machines: Sequence[PeerId]) -> list[str]:
-    """Return the machines' node names. Names are self-reported, so a worker must not cause the drain of a master.
+    """Return the Kubernetes Node names of the machines to drain.
+
+    Each machine reports its own name, so a worker that reports a master's name is refused.
 
     Other duplicates are drained. Otherwise any member could block the drain of another machine by reporting its name.
     """

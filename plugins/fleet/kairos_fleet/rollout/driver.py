@@ -223,7 +223,7 @@ class Rollouts:
             self._tasks[task].add_done_callback(lambda _: self._wake.set())
 
     async def _attempt(self, task: Task, order: Order | None, view: View) -> Need | str:
-        """Do a task, and return its result or its error message."""
+        """Run a rollout task, and return its result or its error message."""
         title = order.title if order else "rollout"
         logger.info("%s: %s %s", title, task.work, ", ".join(map(view.name, task.machines)))
         try:
@@ -289,7 +289,10 @@ class Rollouts:
         return {peer: state for peer, (_, state) in self._decoded.items() if state is not None}
 
     def _load(self) -> State:
-        """Load the saved rollout state. Discard a damaged one: a new, higher ticket for the masters' lock is safe."""
+        """Load this machine's saved rollout state, or return an empty state if the file is damaged.
+
+        Losing the state is safe: the master then requests the masters' lock again, with a higher ticket number.
+        """
         try:
             saved = json.loads(self._file.read_bytes())
             if (state := decode(saved)) is None:

@@ -1,4 +1,6 @@
-"""A distributed lock, so that only one master at a time changes machines. It is safe with outdated ledgers. No I/O.
+"""A distributed lock that lets only one master at a time change machines. No I/O.
+
+The lock is safe even if a master's copy of the ledger is outdated.
 
 A master that wants the lock takes a ticket above the highest that it has seen. Every master publishes that highest
 ticket, and so promises that its own next ticket will be higher. The lowest ticket wins once all masters have
@@ -16,7 +18,7 @@ from kairos_fleet.rollout.view import View
 
 
 def acknowledged(view: View, state: State) -> State:
-    """Return this master's state, updated with the highest ticket number that any master has taken for the lock."""
+    """Return this master's state, updated with the highest ticket (position in the lock's queue) seen by any master."""
     seen = (view.states[peer].highest for peer in view.masters if peer in view.states)
     return replace(state, highest=max([state.highest, *seen]))
 

@@ -82,7 +82,7 @@ class Order:
 
     @classmethod
     def from_json(cls, value: Mapping[str, Any]) -> Order:
-        """Parse the result of `to_json`; unknown keys are ignored. Raises KeyError, TypeError or ValueError."""
+        """Parse a rollout order from JSON, ignoring unknown keys. Raises KeyError, TypeError or ValueError."""
         known = {each.name: value[each.name] for each in fields(cls) if each.name in value}
         order = cls(**known | {"batches": tuple(value["batches"]), "mode": Mode(value["mode"])})
         texts = (order.kind, order.id, order.title, order.skipped, order.source, *order.batches)

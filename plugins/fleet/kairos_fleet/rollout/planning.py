@@ -30,7 +30,10 @@ class Machine:
 
 
 def plan_batches(machines: Sequence[Machine], *, canary: bool, size: int | None = None) -> list[list[Machine]]:
-    """Return a rollout's batches in order: masters that are down, an optional canary worker, each master, workers."""
+    """Divide machines into the batches of a rollout, in the order in which the batches are changed.
+
+    Masters that are down come first, then an optional canary worker, then each other master alone, then the workers.
+    """
     ranked = sorted(machines, key=lambda each: (not each.is_alive, each.name, each.peer))
     down = [[each] for each in ranked if each.is_master and not each.is_ready]
     masters = [[each] for each in ranked if each.is_master and each.is_ready]

@@ -17,7 +17,7 @@ from kairos_fleet.rollout.view import View, failure_among, halt_reason, next_mac
 
 
 class Work(StrEnum):
-    """The types of rollout tasks. Every machine does the first three; the coordinating master does the others."""
+    """The types of rollout tasks. Each machine prepares, applies and reverts; the coordinating master does the rest."""
 
     PREPARE = "prepare"
     APPLY = "apply"
@@ -111,7 +111,9 @@ def finish(state: State, task: Task, error: str = "", need: Need = Need.NOTHING)
 
 
 def unsaved(view: View, before: State, wanted: State, error: str) -> State:
-    """Return the state to continue with if `wanted` cannot be saved: `before`, with failures that halt the rollouts.
+    """Return the rollout state to use when the new state `wanted` cannot be saved to disk.
+
+    The result is the old state `before`, with failures added that halt the rollouts.
 
     A change that has begun is not marked as failed. A master halts all rollouts, because every turn needs its lock.
     """
@@ -139,7 +141,7 @@ def _after(progress: Progress, work: Work, error: str, need: Need) -> Progress:
 
 
 def _follow(view: View, state: State, order: Order) -> State:
-    """Start preparing for a new rollout, or start applying a prepared one when a master allows this machine to."""
+    """Advance this machine in a rollout: start preparing, or start the change once a master allows it."""
     if state.active is not None and state.active.kind == order.kind:
         return state
     others = {kind: each for kind, each in state.progress.items() if kind != order.kind}
@@ -169,7 +171,10 @@ def _begin_turn(view: View, state: State) -> State:
 
 
 def _wanted_turn(view: View) -> Turn | None:
-    """Return the machines that this master should change next. Masters change themselves; the first does workers."""
+    """Return the next batch of machines that this master should coordinate, or None.
+
+    Each master coordinates its own change. The master with the lowest peer id coordinates the workers.
+    """
     if view.wants_local_turn and _is_safe(view, (view.me,)):
         return Turn(Phase.LOCAL, machines=(view.me,))
     for order in view.orders.values():
@@ -230,7 +235,7 @@ def _ended(state: State, turn: Turn) -> State:
 
 
 def _halted(state: State, order: Order | Turn, reason: str) -> State:
-    """Record the first reason for which an attempt of a rollout has halted."""
+    """Record why a rollout has halted, unless a reason is already recorded for this attempt."""
     known = state.halts.get(order.kind)
     if not reason or (known is not None and known.is_for(order)):
         return state

@@ -1,4 +1,4 @@
-"""One machine's part in the rollouts. The machine saves this state, and then publishes it in the ledger. No I/O."""
+"""The rollout state of one machine, which the machine saves to disk and then publishes in the ledger. No I/O."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Progress:
     needs_drain: bool = False
 
     def is_for(self, order: Order | Turn) -> bool:
-        """Return True if this progress belongs to the rollout's current attempt. Success counts for all attempts."""
+        """Return True if this progress report is for the rollout's current attempt, or if any attempt has succeeded."""
         return self.id == order.id and (self.attempt == order.attempt or self.step is Step.DONE)
 
 
@@ -60,7 +60,10 @@ class Phase(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Turn:
-    """The batch of machines that may change now. The master with the lock coordinates it, and may be in it."""
+    """The batch of machines that a rollout may change now.
+
+    The master that holds the lock coordinates the batch. That master may itself be in the batch.
+    """
 
     phase: Phase
     kind: str = ""
@@ -72,7 +75,9 @@ class Turn:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class State:
-    """One machine's rollout state. Workers use only `progress` and `active`. `progress` and `halts` are keyed by kind.
+    """The state of all rollouts on one machine.
+
+    Workers use only the fields `progress` and `active`. `progress` and `halts` are keyed by the kind of rollout.
 
     `active` is the order that the machine is applying; it is not published. `halts` records failures, so that a rollout
     stays halted when the failed machine is off. `backup_for` is the ID of the last order for which this master took a

@@ -45,7 +45,10 @@ class Summary:
 
 
 def exit_advice(summary: Summary) -> str:
-    """Return the command that ends a halted rollout. Only an undo gives all machines the same state again."""
+    """Return advice on how to end a halted rollout: undo it if possible, otherwise abort it.
+
+    Only an undo gives all machines the same state again.
+    """
     if summary.can_undo:
         return f"To undo the change: kairos rollout undo {summary.kind}"
     return f"To give up: kairos rollout abort {summary.kind}"

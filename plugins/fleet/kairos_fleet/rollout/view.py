@@ -73,7 +73,7 @@ def failure_among(view: View, order: Order, machines: list[PeerId]) -> str:
 
 
 def remaining(view: View, order: Order) -> list[PeerId]:
-    """Return the machines that a rollout still has to change, in sequence. Offline workers come when they return."""
+    """Return the machines that a rollout still has to change, in order. Workers are omitted while they are offline."""
     planned = [peer for peer in view.planned(order) if peer in view.alive or peer in view.masters]
     is_waiting = (Step.PREPARED, Step.APPLYING, Step.REVERTING)
     late = sorted(peer for peer in view.alive if order.applies_to(peer) and view.step(peer, order) in is_waiting)

@@ -46,7 +46,7 @@ class LocalTurns:
         self._waits: dict[str, tuple[float, str]] = {}  # by purpose: since when, and for what
 
     async def run(self) -> None:
-        """Keep publishing the error if Kubernetes has rejected this machine's new arguments. Runs until cancelled."""
+        """Publish an error in the ledger while Kubernetes rejects this machine's new arguments, until cancelled."""
         async for _ in self._host.changes():
             error = self._host.arguments_error[:MAX_ERROR]
             entry = {"error": error} if error else None
@@ -72,7 +72,10 @@ class LocalTurns:
     async def _wait(
         self, lock: AsyncExitStack, purpose: str, *, stops_at_failure: bool, is_urgent: Callable[[], bool]
     ) -> None:
-        """Wait until Kubernetes may restart. `lock` then holds the masters' lock, or a pending request for it."""
+        """Wait until this master may restart Kubernetes.
+
+        Afterwards, closing `lock` releases the masters' lock, or cancels the pending request for that lock.
+        """
         began = last_ready = time.monotonic()
         first, granted = self._host.cluster, None
         while first and (cluster := self._host.cluster or first).generation == first.generation:
@@ -145,7 +148,10 @@ class LocalTurns:
 
 
 def _active_master(view: View) -> PeerId | None:
-    """Return an online master that is running a restart or a rollout step, except this master's own restart."""
+    """Return an online master that is busy with a restart or a rollout step, or None.
+
+    This master's own restart does not count.
+    """
     turns = {peer: view.states[peer].turn for peer in view.masters & view.alive & view.states.keys()}
     active = (peer for peer, turn in turns.items() if turn and (peer != view.me or turn.phase is not Phase.LOCAL))
     return min(active, default=None)
