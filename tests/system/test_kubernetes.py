@@ -404,6 +404,30 @@ async def test_three_masters_survive_a_power_cut_data_loss_and_one_master_leavin
 
 
 @pytest.mark.thorough
+@pytest.mark.timeout(2400)
+async def test_node_remove_takes_an_online_worker_and_an_offline_master_out_of_kubernetes_and_etcd(forks):
+    async with cluster_of(forks, 4, masters=3) as cluster:
+        (lost, *masters), [worker] = cluster.masters, cluster.workers
+        names = sorted(agent.name for agent in masters)
+
+        async def has_only_the_remaining_masters():
+            if (nodes := sorted(await cluster.kubectl.nodes())) != names:
+                raise LabError(f"the nodes are {nodes}")
+            assert await cluster.etcd_members(masters[0]) == names
+
+        await kairos(cluster.laptop, "node", "remove", worker.name, "--yes")
+        assert worker.name not in await cluster.kubectl.nodes()
+        await lost.machine.power_off()
+        await kairos(cluster.laptop, "node", "remove", lost.name, "--yes")
+        await eventually(has_only_the_remaining_masters, 30)
+
+        await lost.machine.power_on()
+        await lost.start()
+        await eventually(lambda: kairos(lost.machine, "join"), TIMEOUT)  # fails until the machine has left
+        await cluster.until_working([*masters, lost])
+
+
+@pytest.mark.thorough
 async def test_a_cluster_forms_on_the_lan_under_systemd_and_returns_after_a_reboot(forks):
     async with cluster_of(forks, 2, systemd=True, p2p=NO_VPN) as cluster:
         [master], [worker] = cluster.masters, cluster.workers

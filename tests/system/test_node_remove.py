@@ -93,6 +93,9 @@ async def test_a_master_removes_an_offline_worker_which_leaves_on_its_return_and
     await until_healthy(agents)
     await until_listed(master, agents)
 
+    assert f"{worker.name} is removed" in await kairos(worker, f"node remove {worker.name} --yes")
+    await until_healthy([master, lost])
+
 
 @pytest.mark.thorough
 async def test_removing_a_master_requires_the_operator_key_and_must_keep_the_quorum(lab: Lab) -> None:
