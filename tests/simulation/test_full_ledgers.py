@@ -90,7 +90,7 @@ def test_full_ledgers_reach_equal_checksums_despite_rejecting_different_entries(
     assert len({node.ledger.digest for node in nodes}) == 1
 
 
-def test_the_limit_on_user_values_leaves_room_for_internal_entries_on_older_nodes(
+def test_entries_set_by_a_user_cannot_fill_the_ledger_of_a_node_with_an_older_release(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(quota, "LEFT_PER_AUTHOR", 20)

@@ -121,7 +121,7 @@ async def test_datagrams_from_other_local_processes_are_not_relayed(running):
         assert (await two.receive())[0] == b"from the node"
 
 
-async def test_a_relayed_stream_has_the_senders_loopback_address_as_its_source(running):
+async def test_a_relayed_stream_arrives_from_the_local_address_that_represents_its_sender(running):
     async with running() as site, member(site.port) as one, member(site.port) as two:
         await met(one, two)
         reader, writer = await asyncio.open_connection(*one.to(two))

@@ -77,7 +77,7 @@ async def test_wrong_clocks_and_former_masters_do_not_trigger_extra_backups(netw
     assert not duties._is_due()
 
 
-async def test_an_engine_without_a_datastore_causes_no_announcement_and_no_warning(network) -> None:
+async def test_an_engine_without_backup_support_refuses_a_backup_and_raises_no_warning(network) -> None:
     boss = await network.add("boss")
     boss.engine.datastore = lambda: None
     network.elect(boss)

@@ -65,7 +65,7 @@ class SimulatedNetwork:
         return self.carries(one, other) and self.carries(other, one)
 
     def arrivals(self, source: Address, destination: Address) -> list[float]:
-        """Decide when a datagram arrives, and return a list of delays in seconds.
+        """Return the delay in seconds of each copy of a datagram that reaches the destination.
 
         The list is empty if the datagram is lost, and has two delays if the datagram is duplicated.
         """

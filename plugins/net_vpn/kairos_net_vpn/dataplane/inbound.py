@@ -265,8 +265,9 @@ class InboundPipeline:
         return session
 
     def _admit_and_write(self, frame: memoryview, session: Session, now: float, buffer: Buffer | None = None) -> bool:
-        """Write a frame to the TUN device if its peer may send it. Return True if it was valid and had no padding.
+        """Write a frame to the TUN device if the peer is allowed to send the frame.
 
+        Returns True if the frame was written unchanged, and False if it was refused or its padding had to be removed.
         `buffer` is the pool's buffer that the frame lies in, if any. It is given back to the pool.
         """
         admitted, opener = self._tunnel.admit(frame, session.peer), session.opener
