@@ -167,3 +167,20 @@ def test_kairos_bridge_does_not_reuse_the_name_or_ports_of_a_stopped_agent(tmp_p
     bridge(tmp_path, "--config", str(file))
     assert str(run.config.hostname).startswith("bridge-")
     assert run.config.settings["p2p.transport"].port == run.config.settings["p2p.vpn"].port == 0
+
+
+def test_a_bridge_without_root_runs_only_the_jobs_that_need_no_root(
+    run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "needs_root", lambda _: True)
+    bridge(tmp_path, "--token", TOKEN)
+    assert run.config.p2p.plugins.jobs == ("fleet", "fleet-restore")
+
+
+def test_a_bridge_remembers_its_configuration_file_unless_a_flag_selects_the_cluster(run: Run, tmp_path: Path) -> None:
+    """The dashboard deploys new machines with this file."""
+    (file := tmp_path / "kairos.yaml").write_text(f"p2p:\n  network_token: {TOKEN}\n")
+    bridge(tmp_path, "--config", str(file))
+    assert run.config.paths == (str(file),)
+    bridge(tmp_path, "--config", str(file), "--network-id", "other")
+    assert run.config.paths == ()

@@ -20,14 +20,16 @@ _BRIDGE_PORT = 8080
 
 @asynccontextmanager
 async def open_access(lab: Lab) -> AsyncIterator[str]:
-    """Allow shells on the demo's machines (`enter_command`), and yield a dashboard link that includes the API token."""
+    """Allow shells on the demo's machines (`enter_command`), and yield a link that signs in to the dashboard."""
     for machine in lab.machines:
         machine.path(HOME).mkdir(exist_ok=True)
     commands = {machine.name: machine.command_line("env", env=ENVIRONMENT) for machine in lab.machines}
     (lab.directory / _MACHINES).write_text(json.dumps(commands))
     laptop = next(machine for machine in lab.machines if machine.name == LAPTOP)
+    token = laptop.path("/run/kairos/api.token").read_text().strip()
+    code = (await laptop.run("kairos", "dashboard", "--no-open", env=ENVIRONMENT)).stdout.strip().partition("#")[2]
     async with forward_port(laptop, _BRIDGE_PORT) as port:
-        yield f"http://127.0.0.1:{port}/#token={laptop.path('/run/kairos/api.token').read_text().strip()}"
+        yield f"http://127.0.0.1:{port}/#token={token}&{code}"
 
 
 def enter_command(name: str, command: Sequence[str] = ()) -> list[str]:
