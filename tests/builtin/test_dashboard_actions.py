@@ -207,6 +207,13 @@ def test_the_number_of_running_commands_is_limited(bridge: Bridge, monkeypatch: 
     until(lambda: not bridge.children())
 
 
+def test_the_output_of_a_command_is_limited(bridge: Bridge, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(command_run, "MAX_LINE", 5)
+    monkeypatch.setattr(command_run, "MAX_OUTPUT", 1)
+    code, lines = bridge.run("set-role", {"arguments": {"node": "nobody", "role": "worker"}})
+    assert (code, lines[0], "the rest is not shown" in lines[-1]) == (1, "Error", True)
+
+
 def test_a_command_is_stopped_at_the_time_limit(bridge: Bridge, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(command_run, "TIME_LIMIT", 0.2)
     code, lines = bridge.run("follow", {})

@@ -22,8 +22,8 @@ logger = logging.getLogger(__name__)
 MAX_RUNNING = 8
 """Commands that run at the same time."""
 
-MAX_LINE, MAX_OUTPUT = 4000, 16 << 20
-"""Bytes that the page receives of one line, and of a command's whole output."""
+MAX_LINE, MAX_OUTPUT = 1 << 20, 16 << 20
+"""Bytes that are shown of one line, and of the whole output. A plan may list all machines in one line."""
 
 TIME_LIMIT, STOP_TIMEOUT = 7200.0, 5.0
 """Seconds after which a command is interrupted, and further seconds after which it is killed."""

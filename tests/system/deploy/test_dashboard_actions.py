@@ -132,13 +132,12 @@ async def test_the_dashboard_administers_a_cluster_through_a_bridge_without_root
     async def visitors() -> list[str]:
         return [each["peer"] for each in (await page.ask("members"))["visitors"] if each["name"] == "node-3"]
 
-    await until(lambda: _count(visitors()), 1)
+    async def is_pending() -> bool:
+        return bool(await visitors())
+
+    await until(is_pending, True)
     assert "Admitted" in await page.run("admit", node=(await visitors())[0])
     await until(visitors, [])
-
-
-async def _count(found: Awaitable[list[str]]) -> int:
-    return len(await found)
 
 
 async def test_the_dashboard_of_a_bridge_started_with_sudo_adds_and_removes_a_phone(site):
