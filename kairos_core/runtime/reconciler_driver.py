@@ -8,8 +8,10 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 
+from kairos_core.cluster import roles
 from kairos_core.cluster.actions import Actions, Spec
 from kairos_core.cluster.durable_state import DurableState, Leaving
+from kairos_core.cluster.fencing import is_disputed
 from kairos_core.cluster.join_target import live_servers
 from kairos_core.cluster.node_removal import NodeRemoval
 from kairos_core.cluster.paxos import Decision
@@ -49,6 +51,7 @@ class ReconcilerDriver:
         self._driver, self._save = driver, save
         self._wake: asyncio.TimerHandle | None = None
         self._lock = asyncio.Lock()
+        self._announced: object = None
 
     @property
     def spec(self) -> Spec:
@@ -163,10 +166,19 @@ class ReconcilerDriver:
     def _carry_out(self, actions: Actions) -> None:
         self._command(actions)
         self._note_milestones(actions)
+        self._announce_cluster(actions)
         self.history.note(Situation(self.view, actions.decision), time.time())
         if actions.phase == "left":
             self.left.set()
         self._wake_in(actions.wake_at - time.monotonic())
+
+    def _announce_cluster(self, actions: Actions) -> None:
+        """Wake the background jobs if the cluster has changed: they may have run before the controller did."""
+        decision, view = actions.fenced_by or actions.decision, self.view
+        cluster = decision and (decision, roles.masters(view, decision), is_disputed(view, decision))
+        if cluster != self._announced:
+            self._announced = cluster
+            self._driver.wake()
 
     def _command(self, actions: Actions) -> None:
         """Pass the controller's actions to the components that run Kubernetes and remove nodes."""
