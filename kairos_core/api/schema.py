@@ -84,6 +84,7 @@ class StatusShape:
     nat: str
     network_hash: str = field(default="", kw_only=True)
     facts: dict[str, str] = field(default_factory=dict, kw_only=True)
+    needed: int = field(default=0, kw_only=True)
 
 
 @shape(title="Entry")

@@ -28,14 +28,14 @@ state_option = click.option(
 )
 
 
-def api_option(command: _F) -> _F:
+def api_option(f: _F) -> _F:
     """Add `--api ENDPOINT` to a click command. The command gets the parameter `api`, and passes it to `ApiClient`."""
     return click.option(
         "--api",
         metavar="ENDPOINT",
         help="Where the agent listens: unix:///PATH or http://HOST:PORT. "
         "Default: $KAIROS_API or $EDGEVPN_API, else /run/kairos/api.sock, else 127.0.0.1:8080.",
-    )(command)
+    )(f)
 
 
 class _FormatOption(click.Option):
@@ -66,11 +66,11 @@ def _wants_json(context: click.Context, _: click.Parameter, value: bool) -> bool
     return value or context.meta.get(__name__, False)
 
 
-def json_option(command: _F) -> _F:
+def json_option(f: _F) -> _F:
     """Add `--json` and `-o json` to a click command. Either flag sets the parameter `as_json` to True."""
-    click.option("--json", "as_json", is_flag=True, callback=_wants_json, help="Print JSON.")(command)
+    click.option("--json", "as_json", is_flag=True, callback=_wants_json, help="Print JSON.")(f)
     # Decorators that are applied later append their options to this same list.
-    siblings = command.params if isinstance(command, click.Command) else vars(command)["__click_params__"]
+    siblings = f.params if isinstance(f, click.Command) else vars(f)["__click_params__"]
     option = _FormatOption(
         ["-o", "--output", "output_format"],
         metavar="json",
@@ -82,7 +82,7 @@ def json_option(command: _F) -> _F:
     )
     option.siblings = siblings
     siblings.append(option)
-    return command
+    return f
 
 
 def complete_nodes(context: click.Context, _: click.Parameter, incomplete: str) -> list[str]:

@@ -18,7 +18,10 @@ if TYPE_CHECKING:
     from kairos_core.registry.loader import Record
     from kairos_core.registry.registry import PluginRegistry
 
-KINDS = ("discovery", "transport", "ledger_store", "network", "engine", "job", "peer_service", "routes", "commands")
+KINDS = (
+    *("discovery", "transport", "ledger_store", "network", "engine", "job", "peer_service"),
+    *("routes", "commands", "actions"),
+)
 
 
 @click.group()

@@ -56,7 +56,7 @@ PATTERNS = {
     "peer_service": Pattern("service", PeerService, "peer_services.check_peer_service"),
 }
 
-_WITHOUT_CLASS = {"commands": "command", "routes": "routes"}
+_WITHOUT_CLASS = {"commands": "command", "routes": "routes", "actions": "actions"}
 """The template for each kind of plugin that has no abstract class."""
 
 
@@ -99,7 +99,7 @@ def _words(kind: str, name: str, pattern: Pattern | None) -> dict[str, str]:
     package = f"kairos_{pattern.prefix if pattern else _WITHOUT_CLASS[kind]}_{name}"
     major, minor, *_ = __version__.split(".")
     versions = f">={major}.{minor},<{int(major) + 1}"
-    for_tests = [f"kairos-testing{versions}"] if kind != "commands" else []
+    for_tests = [f"kairos-testing{versions}"] if kind not in ("commands", "actions") else []
     for_tests += ["pytest-asyncio>=1"] if pattern and pattern.is_async else []
     words = {
         "kind": kind.replace("_", " ") if pattern else _WITHOUT_CLASS[kind],

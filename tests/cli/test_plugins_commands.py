@@ -105,7 +105,7 @@ def test_a_missing_configuration_file_is_an_error() -> None:
 
 
 def test_plugin_templates_exist_for_all_kinds() -> None:
-    assert set(KINDS) == set(Kind) == {*PATTERNS, "routes", "commands"}
+    assert set(KINDS) == set(Kind) == {*PATTERNS, "routes", "commands", "actions"}
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -124,7 +124,7 @@ def test_a_generated_plugin_loads_without_changes(kind: str, tmp_path: Path, mon
     monkeypatch.syspath_prepend(str(directory))
     plugins = load_plugins(found=[EntryPoint(package.name, package.name, "kairos.plugins")])
     assert [(record.kind, record.state) for record in plugins.records] == [(kind, "loaded")]
-    name = "first-try" if kind in ("routes", "commands") else "first_try"
+    name = "first-try" if kind not in PATTERNS else "first_try"
     extra = {"directory": tmp_path} if kind == "ledger_store" else {}
     assert plugins.get(kind, name).create({}, **extra) is not None
 
