@@ -5,6 +5,7 @@ Waiting for the network to settle makes a good choice likely. `paxos` guarantees
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
@@ -149,6 +150,16 @@ def needed_to_start(view: View, rules: Rules) -> int:
     """Return the number of nodes that must be online before an election starts."""
     # minimum_nodes applies only to the first start: a new generation usually follows the loss of a machine.
     return max(rules.quorum, rules.nodes_to_start if view.generation == 1 else 1)
+
+
+def largest_needed_to_start(view: View, rules: Rules) -> int:
+    """Return the largest number of nodes that any online node waits for. Use this number only for display.
+
+    A bridge that has only the token does not know `minimum_nodes`, so the number is read from the nodes' messages.
+    """
+    messages = (report.message for peer, report in view.reports.items() if peer in view.alive)
+    matches = (re.match(r"\d+ of (\d{1,3}) nodes are here", message, re.ASCII) for message in messages)
+    return max([needed_to_start(view, rules), *(int(match[1]) for match in matches if match)])
 
 
 def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Election:

@@ -14,7 +14,7 @@ from kairos_core.agent.traffic import Traffic, TunnelMeter, total
 from kairos_core.cluster import leave_requests, roles
 from kairos_core.cluster.api_servers import ranked_servers
 from kairos_core.cluster.continuation import Change
-from kairos_core.cluster.election import guarantee, needed_to_start
+from kairos_core.cluster.election import guarantee, largest_needed_to_start
 from kairos_core.cluster.fencing import DISPUTED, is_disputed
 from kairos_core.cluster.node_name import kubernetes_name
 from kairos_core.cluster.role_authorization import may_set
@@ -92,7 +92,7 @@ class AgentControl(Control):
             verdict=self._pending_approval or self._named(judge(facts.situation, self._findings(facts, of_machines))),
             network_hash=self._driver.ledger.network.hex(),
             quorum=self._reconciler.spec.rules.quorum,
-            needed=needed_to_start(view, self._reconciler.spec.rules),
+            needed=largest_needed_to_start(view, self._reconciler.spec.rules),
             expected=self._reconciler.spec.rules.expected or 0,
             nat=next((finding.message for finding in self._of_discoveries() if finding.check == _NAT), ""),
             facts={label: text for each in self._ask_jobs(lambda job: job.facts()) for label, text in each.items()},

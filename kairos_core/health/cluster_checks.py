@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from kairos_core.cluster import master_replacement, node_removal, roles
 from kairos_core.cluster.actions import Actions, Spec
-from kairos_core.cluster.election import guarantee, is_stranded, needed_to_start
+from kairos_core.cluster.election import guarantee, is_stranded, largest_needed_to_start
 from kairos_core.cluster.fencing import CONFIRM, is_disputed
 from kairos_core.cluster.paxos import read_quorum
 from kairos_core.cluster.view import View
@@ -92,7 +92,7 @@ def _quorum(it: ClusterFacts) -> Finding | None:
         return None
     known = it.view.voters()
     here, needed = len(known & it.view.alive), read_quorum(it.spec.rules.quorum, len(known))
-    if here == len(known) < (least := max(needed, needed_to_start(it.view, it.spec.rules))):
+    if here == len(known) < (least := max(needed, largest_needed_to_start(it.view, it.spec.rules))):
         required = "1 machine is" if least == 1 else f"{least} machines are"
         message = (
             f"{required} needed to elect the first master, and {here or 'none'} {'is' if here == 1 else 'are'} online"

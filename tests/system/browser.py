@@ -82,8 +82,8 @@ class Operator:
             for scheme in ("dark", "light"):
                 await self.inspect(f"{name}-{device}-{scheme}", scheme, size)
 
-    async def confirm(self, label: str, name: str) -> None:
-        """Confirm the action in the open dialog, and wait until the action has succeeded."""
+    async def confirm(self, label: str, name: str) -> str:
+        """Confirm the action in the open dialog, wait until the action has succeeded, and return its output."""
         await self.page.get_by_role("button", name=label, exact=True).or_(self.page.locator(FAILURE)).wait_for()
         await self.inspect(f"{name}-plan")
         assert not await self.page.locator(FAILURE).count(), await self.page.inner_text("#dialog")
@@ -91,7 +91,9 @@ class Operator:
         await self.page.locator(f"#dialog .status[data-tone=well], {FAILURE}").wait_for()
         assert not await self.page.locator(FAILURE).count(), await self.page.inner_text("#dialog")
         await self.inspect(f"{name}-output", "dark")
+        output = await self.page.get_by_role("log").inner_text()
         await self.click("Done")
+        return output
 
     async def read_logs(self, node: str, agent_line: str, kubernetes_line: str) -> None:
         await self.click(node)
@@ -108,9 +110,9 @@ class Operator:
 
     async def take_backup(self) -> None:
         await self.click("Back up now")
-        await self.confirm("Take the backup", "backup")
-        newest = (await self.ask("backup", "list"))[0]["id"]
-        await self.page.locator(f"#backups li[data-id='{newest}']").wait_for()
+        output = await self.confirm("Take the backup", "backup")
+        backup = re.search(r"Backup ([\w-]+)", output)[1]
+        await self.page.locator(f"#backups li[data-id='{backup}']").wait_for()
 
     async def follow_restart(self, node: str) -> None:
         await self.click(node, "Restart…")
@@ -146,6 +148,7 @@ async def open_browser(laptop: Machine, directory: Path) -> AsyncIterator[Operat
         await driver.chromium.launch(executable_path=program, env=environment, args=["--disable-gpu"]) as browser,
     ):
         page = await browser.new_page(viewport=DESKTOP, permissions=["clipboard-read", "clipboard-write"])
+        await page.emulate_media(reduced_motion="reduce")  # without a GPU, animations keep a CPU busy
         page.set_default_timeout(DEADLINE * 1000)
         page.on("pageerror", lambda error: errors.append(error.stack))
         page.on("console", lambda line: "Content Security Policy" in line.text and errors.append(line.text))

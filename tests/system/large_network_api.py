@@ -17,6 +17,7 @@ from kairos_core.api.server import Listen, serving
 from kairos_core.cluster.paxos import Decision
 from kairos_core.config import parse_config
 from kairos_core.control.agent_control import AgentControl
+from kairos_core.control.interface import NodeStatus
 from kairos_core.crypto.identity import Identity
 from kairos_core.gossip.wire import Life
 from kairos_core.health.summary import Situation
@@ -27,6 +28,15 @@ from kairos_testing.agents import Network
 
 MARKUP = "<img src=x onerror=document.title=1>"
 NAMES = {296: MARKUP, 297: "twin", 298: "twin", 299: "web.example.org", 300: "z\x1b[2J\u202e" + "long" * 60}
+
+
+class ControlWithVersions(AgentControl):
+    """Adds the Kubernetes version that the fleet plugin of a running machine would publish."""
+
+    def status(self) -> NodeStatus:
+        status = super().status()
+        machines = tuple(replace(each, details={"kubernetes": "v1.33.4+k3s1"}) for each in status.machines)
+        return replace(status, machines=machines)
 
 
 def add_machine(node: Node, number: int) -> PeerId:
@@ -65,7 +75,7 @@ async def main() -> None:
     switch(node, [])
     asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, switch, node, peers[100:120])
     asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, time.sleep, 3600)
-    async with serving(AgentControl(node), Listen(tcp=("127.0.0.1", 8080))):
+    async with serving(ControlWithVersions(node), Listen(tcp=("127.0.0.1", 8080))):
         await asyncio.Event().wait()
 
 

@@ -59,6 +59,7 @@ async def test_the_dashboard_shows_and_manages_a_cluster_of_five_machines(lab: L
 
 async def watch_it_form(operator: Operator, network: Network, nodes: list[Machine]) -> None:
     requests: list[str] = []
+    await operator.page.emulate_media(reduced_motion="no-preference")
     operator.page.on("request", lambda request: requests.append(request.url))
     await operator.page.goto(f"{URL}#token={operator.token}")
     await operator.sees("^No machine has joined the network yet$")
@@ -67,6 +68,8 @@ async def watch_it_form(operator: Operator, network: Network, nodes: list[Machin
     await operator.inspect("01-empty")
     await launch(nodes[:2], network)
     await operator.sees("5 machines are needed to elect the first master, and 2 are online", "#todo")
+    await operator.sees("2 of 5 nodes", "#rows")  # the bridge has only the token, whose quorum is 3
+    await operator.sees("Machines2/5", "#layers")
     await operator.inspect("02-forming", "dark")
     await launch(nodes[2:], network)
     await operator.sees("^All 5 machines are ready$")
@@ -149,8 +152,18 @@ async def test_the_dashboard_renders_300_malicious_machine_names_safely(operator
         operator.page,
         await operator.start(sys.executable, str(Path(__file__).with_name("large_network_api.py"))),
     )
+    asked: list[list[str]] = []
+
+    async def answer_usage(route) -> None:
+        asked.append(route.request.url.partition("peers=")[2].split(","))
+        usage = {"cpu": 0.07, "memory_used": 3e9, "memory_total": 8e9, "receive_rate": 9e4, "send_rate": 3e4}
+        await route.fulfill(json=dict.fromkeys(asked[-1], usage))
+
+    await page.route("**/api/v1/usage?*", answer_usage)
     await page.goto(URL)
     await operator.sees("^All 300 machines are ready$")
+    await operator.sees(r"v1\.33\.4\+k3s17%38%120 kB/s", "#rows tr:last-child")
+    assert {len(peers) for peers in asked} == {20}, "only the machines in the table are asked for their usage"
     await operator.sees(r"102\d\d entries", "#facts")
     await operator.sees("<img src=x", "#rows")
     await operator.inspect_variants("300-machines")
@@ -199,7 +212,6 @@ async def stays_flat(operator: Operator, crowd: Process) -> None:
     os.kill(await crowd.pid(), signal.SIGUSR2)
     await operator.sees("^Kairos on laptop does not answer$")
     await crowd.kill()
-    await page.emulate_media(reduced_motion="reduce")
     tools, sizes = await page.context.new_cdp_session(page), []
     for count in (300, 2880):
         await page.evaluate(REPLAY, [json.loads(stream.stdout), count])
@@ -252,6 +264,8 @@ async def test_without_a_sign_in_the_dashboard_shows_commands_that_work(lab: Lab
     await operator.sees(f"kairos revoke {me['peer']}", "#dialog")
     await operator.sees("^kairos dashboard$", "#dialog .command")
     await operator.inspect("15-signed-orders", "dark")
+    await operator.click("Close", "node-1", "Set role…", "Continue")
+    await operator.sees(f"kairos role set {me['peer']} master", "#dialog")
     await run_the_command()
 
 

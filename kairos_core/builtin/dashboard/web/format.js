@@ -26,13 +26,16 @@ export function describeState({ alive, state, message, silent_since }) {
   return state === "arriving" ? "no contact yet" : `unreachable${silent_since ? ` since ${clock(silent_since)}` : ""}`;
 }
 
-export function describeTunnel({ tunnel, peer }, me) {
+/** Describes the VPN tunnel to a machine, or the gossip path if this machine has no tunnel to it. */
+export function describePath({ tunnel, peer, path, relayed_by }, me) {
   if (peer === me.peer) return "this machine";
-  return tunnel ? { direct: "direct", waiting: "connecting", relayed: `through ${tunnel.relay}` }[tunnel.way] : "–";
+  if (tunnel) return { direct: "direct", waiting: "connecting", relayed: `through ${tunnel.relay}` }[tunnel.way];
+  return relayed_by ? `through ${relayed_by}` : path || "–";
 }
 
 /** Formats a Unix time as the time of day, with the date unless it is today. */
 export function clock(seconds) {
+  if (Number.isNaN(new Date(seconds * 1000).getTime())) return "unknown time"; // other machines report some times
   const day = DAY.format(seconds * 1000), time = TIME.format(seconds * 1000);
   return day === DAY.format() ? time : `${day} ${time}`;
 }

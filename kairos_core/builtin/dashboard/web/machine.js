@@ -1,7 +1,7 @@
 // The dialog that shows one machine: its resource usage, details and Kubernetes conditions.
 import { button, buttons, open } from "./dialog.js";
 import { definitions, h, meter, render } from "./dom.js";
-import { bytes, describeState, describeTunnel, duration, joinNames, percent, plural, toneOf } from "./format.js";
+import { bytes, describeState, describePath, duration, joinNames, percent, plural, toneOf } from "./format.js";
 import { openLogs } from "./logs.js";
 import { openRemove, openRestart, openRevoke, openRole } from "./machine-actions.js";
 import { usageOf } from "./usage.js";
@@ -49,8 +49,8 @@ function facts(machine, { me, machines }) {
   return [
     ["Role", role], ["Versions", join(version && `Kairos ${version}`, details.kubernetes && `Kubernetes ${details.kubernetes}`, details.engine)],
     ["System", join(details.os ?? os, details.kernel && `kernel ${details.kernel}`, details.arch ?? arch, details.cpus && plural(details.cpus, "CPU"))],
-    ["Address", address], ["Endpoint", underlay], ["Path", machine.path_reason],
-    ["Tunnel", tunnel && join(describeTunnel(machine, me), tunnel.mtu && `MTU ${tunnel.mtu}`)],
+    ["Address", address], ["Endpoint", underlay],
+    ["Path", machine.alive && join(describePath(machine, me), machine.path_reason, tunnel?.mtu && `MTU ${tunnel.mtu}`)],
     ["No tunnel to", names(reach.unreached)], ["Relayed to", names(reach.relayed)], ["Peer ID", peer],
   ];
 }

@@ -36,11 +36,11 @@ export function showLayers(overview) {
   const layers = [
     { name: "Machines", done: here, total: machines, note: silent ? `${silent} unreachable` : "online", tone: silent && "wrong", ...forming },
     { name: "Election", done: Number(isElected), total: Number(isElected || Boolean(forming)), figure: isElected ? "✓" : "…", note: isElected ? "decided" : "waiting" },
-    { name: "Tunnels", done: tunnels_up, total: tunnels, figure: forming && String(tunnels_up),
+    tunnels > 0 && { name: "Tunnels", done: tunnels_up, total: tunnels, figure: forming && String(tunnels_up),
       note: relayed ? `${relayed} relayed` : tunnels_up < tunnels ? "connecting" : "encrypted", tone: relayed && "note" },
     forming ? { name: "Kubernetes", done: 0, total: 1, figure: "–", note: "not started", tone: "plain" }
       : { name: "Kubernetes", done: ready, total: engines, note: failed ? `${failed} failed` : no_master ? "no master" : "ready", tone: silent + failed && "wrong" },
-  ];
+  ].filter(Boolean); // a bridge without root has no tunnels
   render($("layers"), layers, () => layers.map((each) => layer(each.total ? each : { ...each, figure: "–", note: "none", tone: "plain" })));
 }
 

@@ -1,6 +1,6 @@
 // Shows the table of machines, unhealthy ones first. A cell is rebuilt only when its data changes.
 import { $, copyable, h, render, setText } from "./dom.js";
-import { byName, bytes, describeState, describeTunnel, isMaster, percent, shorten, toneOf } from "./format.js";
+import { byName, bytes, describeState, describePath, isMaster, percent, shorten, toneOf } from "./format.js";
 import { usageOf } from "./usage.js";
 
 const ROWS = 20; // machines that are shown before "Show more"
@@ -62,9 +62,9 @@ function renderRow(row, machine, me, open) {
   [
     shorten(version || "–", 20), shorten(details?.kubernetes || "–", 20), format(usage.cpu, percent),
     format((usage.memory_used ?? NaN) / usage.memory_total, percent), format((usage.receive_rate ?? NaN) + usage.send_rate, (rate) => `${bytes(rate)}/s`),
-    shorten(describeTunnel(machine, me), 28),
+    shorten(describePath(machine, me), 28),
   ].forEach((text, index) => setText(textCells[index], text));
-  row.lastElementChild.classList.toggle("relayed", Boolean(tunnel?.relay));
+  row.lastElementChild.classList.toggle("relayed", Boolean(tunnel ? tunnel.relay : machine.relayed_by));
 }
 
 $("find").addEventListener("input", () => redraw());
