@@ -84,7 +84,7 @@ _EXPORTS = {
     "kubernetes.node_status": "NodeHealth OwnNode",
     "kubernetes.objects": "ClusterObjects has_fields",
     "linux": "TCP_NOTSENT_LOWAT memfd_create pidfd_open pidfd_send_signal spawn_in_session",
-    "machine_names": "unknown_name_message",
+    "machine_names": "safe_name unique_names unknown_name_message",
     "model": (
         "API_PORT Address AddressRange Attachment EngineState EngineStatus Finding Inbound Join Manifest NodePlan "
         "PeerId PodNetworks Preview Reachability Role Severity Step StepKind"

@@ -141,6 +141,8 @@ from kairos_core.linux import memfd_create as memfd_create
 from kairos_core.linux import pidfd_open as pidfd_open
 from kairos_core.linux import pidfd_send_signal as pidfd_send_signal
 from kairos_core.linux import spawn_in_session as spawn_in_session
+from kairos_core.machine_names import safe_name as safe_name
+from kairos_core.machine_names import unique_names as unique_names
 from kairos_core.machine_names import unknown_name_message as unknown_name_message
 from kairos_core.model import API_PORT as API_PORT
 from kairos_core.model import Address as Address

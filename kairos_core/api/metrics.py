@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Iterator
 
@@ -15,10 +14,8 @@ from starlette.responses import Response
 from kairos_core.agent.traffic import Traffic
 from kairos_core.control.interface import Control, NodeStatus
 from kairos_core.health.summary import MachineState, current_engine
+from kairos_core.machine_names import unique_names
 from kairos_core.model import EngineState
-
-_HOST_NAME = re.compile(r"\w[\w.-]{0,252}", re.ASCII)
-"""The machine names that may be label values. Alerts quote labels, and a peer can give itself any name."""
 
 _ENGINE_STATES = frozenset((*EngineState, "none"))
 
@@ -98,10 +95,10 @@ def _machine_states(status: NodeStatus) -> Metric:
     """Return one series per machine. Series for the inactive states are left out, since every agent lists all nodes."""
     labels = ["machine", "peer", "role", "state"]
     family = GaugeMetricFamily("kairos_machine_state", "1 for the current state of each machine", labels=labels)
-    for machine in status.machines:
-        if machine.kind == "node":
-            name = machine.name if _HOST_NAME.fullmatch(machine.name) else machine.peer.short
-            family.add_metric([name, str(machine.peer), machine.role or "undecided", machine.state], 1)
+    nodes = [machine for machine in status.machines if machine.kind == "node"]
+    names = unique_names({machine.peer: machine.name for machine in nodes})  # the alerts group by this label
+    for machine in nodes:
+        family.add_metric([names[machine.peer], str(machine.peer), machine.role or "undecided", machine.state], 1)
     return family
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
@@ -11,6 +10,7 @@ import click
 
 from kairos_core.api.client import ApiClient
 from kairos_core.errors import ControlError, KairosError
+from kairos_core.machine_names import is_safe_name
 
 PLACES = "/etc/kairos, /usr/local/cloud-config and /oem"
 """The default directories of configuration files (`host.files.DEFAULT_DIRECTORIES`), for help texts."""
@@ -92,7 +92,7 @@ def complete_nodes(context: click.Context, _: click.Parameter, incomplete: str) 
     except KairosError:
         return []
     # A peer chooses its own name, and bash inserts a completion into the command line without quotes.
-    names = {machine["name"] for machine in machines if re.fullmatch(r"\w[\w.-]*", machine["name"], re.ASCII)}
+    names = {machine["name"] for machine in machines if is_safe_name(machine["name"])}
     return sorted(name for name in names if name.startswith(incomplete))
 
 

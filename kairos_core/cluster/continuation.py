@@ -14,7 +14,6 @@ So no master serves an empty or outdated datastore once it knows of the restore.
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass, replace
 
 from kairos_core.cluster import roles
@@ -25,6 +24,7 @@ from kairos_core.cluster.secret_distribution import JOIN_TOKEN, KUBECONFIG, SERV
 from kairos_core.cluster.view import View
 from kairos_core.errors import ControlError
 from kairos_core.ledger import buckets
+from kairos_core.machine_names import safe_name
 from kairos_core.model import PeerId, Role
 
 FEATURE = "continuation"
@@ -153,5 +153,4 @@ def _check_versions(view: View, decision: Decision, following: Decision) -> None
 
 def _name(view: View, peer: PeerId) -> str:
     """Return a node's name for a message or a command, or its short peer ID if the name is not a host name."""
-    name = view.nodes[peer].name if peer in view.nodes else ""
-    return name if re.fullmatch(r"\w[\w.-]*", name) else peer.short
+    return safe_name(view.nodes[peer].name if peer in view.nodes else "", peer)

@@ -6,7 +6,6 @@ summary blames no other machine and gives no advice that would create a second c
 
 from __future__ import annotations
 
-import re
 from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
@@ -15,6 +14,7 @@ from enum import StrEnum
 from kairos_core.cluster import roles
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import Report, View
+from kairos_core.machine_names import safe_name
 from kairos_core.model import EngineState, Finding, PeerId, Role, Severity
 
 NETWORK, CABLE = "network", "cable"
@@ -37,9 +37,6 @@ _CONSEQUENCES = frozenset(("Kubernetes", "other nodes"))
 
 LOOK_AT_CABLE = "check its cable or Wi-Fi first; if that works, check the other machines"
 WATCH = "kairos status --watch"
-
-_HOST_NAME = re.compile(r"\w[\w.-]*")
-"""Names that are safe in a message or a command. A malicious machine could name itself `x; curl … | sh`."""
 
 
 class MachineState(StrEnum):
@@ -85,7 +82,7 @@ class Situation:
     def name_of(self, peer: PeerId) -> str:
         """Return a machine's name, or its short peer id if the name is not a valid host name."""
         node = self.view.nodes.get(peer)
-        return node.name if node and _HOST_NAME.fullmatch(node.name) else peer.short
+        return safe_name(node.name if node else "", peer)
 
     def names_of(self, peers: Collection[PeerId]) -> str:
         """Return the sorted names of machines as a phrase. A long list is shortened to its first names and a count."""

@@ -10,13 +10,14 @@ from collections import Counter
 
 from kairos_core.ledger.buckets import PEERS
 from kairos_core.ledger.entry import Entry
+from kairos_core.machine_names import is_safe_name
 from kairos_core.model import PeerId
 
 _SHORT_ID = re.compile(r"(?<!\S)[1-9A-HJ-NP-Za-km-z]{8}(?=[,.:;]?(?:\s|$))")
 """A separate word of eight base58 digits. An id in parentheses, a path or a host name is deliberate, and stays."""
 
-_HOST_NAME = re.compile(r"\w[\w.-]{0,62}", re.ASCII)
-"""The names that are safe in a message or a shell command. Each peer chooses its own name."""
+MAX_NAME = 63
+"""A longer machine name is not inserted, because it would make every log line longer."""
 
 
 class PeerNames:
@@ -35,8 +36,7 @@ class PeerNames:
             if not self._counts[old]:
                 del self._counts[old]
         if stands and isinstance(content := entry.decoded(), dict):
-            name = content.get("name")
-            name = name if isinstance(name, str) and _HOST_NAME.fullmatch(name) else ""
+            name = content["name"] if is_safe_name(content.get("name")) and len(content["name"]) <= MAX_NAME else ""
             self._names[entry.author.short] = name
             self._counts[name] += 1
 

@@ -13,6 +13,7 @@ from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.errors import ControlError, KairosError
 from kairos_core.health.summary import Situation
+from kairos_core.machine_names import is_safe_name, safe_name
 from kairos_core.model import PeerId, Role
 from kairos_core.runtime.admin_requests import ready_masters, request_leave
 from kairos_core.runtime.gossip_driver import GossipDriver
@@ -33,7 +34,7 @@ def check_leave_request(view: View, decision: Decision | None, peer: PeerId) -> 
 
 def check_removal(view: View, decision: Decision | None, machine: NodeEntry, *, has_etcd: bool) -> None:
     """Raise ControlError if a machine cannot be removed now, or if the cluster would not survive its removal."""
-    name = machine.name or machine.peer.short
+    name = safe_name(machine.name, machine.peer)
     if machine.kind != "node":
         raise ControlError(f"{name} is a `kairos bridge`, not a machine of the cluster. To disconnect it, stop it")
     if view.mandate is None and machine.peer != view.me and not leave_requests.may_request(view, decision, view.me):
@@ -50,9 +51,10 @@ def check_removal(view: View, decision: Decision | None, machine: NodeEntry, *, 
     if machine.node and not ready_masters(view, decision):
         raise ControlError(f"no master is ready to remove {name} from Kubernetes. See: kairos status")
     if machine.node and machine.peer not in view.alive and not node_removal.offline_removers(view, decision):
+        node = leave_requests.deletable_name(view, machine).lower()
         raise ControlError(
             f"{name} is offline, and the masters run a Kairos that cannot remove offline machines. Upgrade a master, "
-            f"or run: kubectl delete node {machine.node.lower()}"
+            f"or run: kubectl delete node {node if is_safe_name(node) else 'NAME'}"
         )
 
 

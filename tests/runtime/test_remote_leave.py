@@ -129,3 +129,12 @@ async def test_a_machine_obeys_a_removal_request_unless_a_worker_made_it(monkeyp
     reconciler = SimpleNamespace(view=view, look=lambda: view, actions=actions)
     await obey_leave_requests(SimpleNamespace(me=WORKER, changes=changes), reconciler)
     assert leave.called == (author != OTHER)
+
+
+@pytest.mark.parametrize("claimed", ["x; reboot", "--all", "first"])
+def test_the_suggested_kubectl_command_never_contains_an_unsafe_or_foreign_node_name(claimed) -> None:
+    view = view_of(BRIDGE, WORKER, old=(FIRST,))
+    view = replace(view, nodes={**view.nodes, WORKER: NodeEntry(WORKER, "a; reboot", node=claimed)})
+    refusal = describe(view, SINGLE, WORKER)["refusal"]
+    assert refusal.startswith(f"{WORKER.short} is offline")
+    assert refusal.endswith("kubectl delete node NAME")

@@ -2,23 +2,12 @@
 
 from __future__ import annotations
 
-import re
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from kairos_core import PeerId
-
-_HOST_NAME = re.compile(r"\w[\w.-]{0,252}", re.ASCII)
+from kairos_core import safe_name as safe_name  # noqa: PLC0414 - re-exported
 
 
 def clean(value: object, limit: int = 80) -> str:
     """Return a peer's text, shortened and without control characters; "" if the value is not text."""
     return "".join(each if each.isprintable() else "?" for each in value[:limit]) if isinstance(value, str) else ""
-
-
-def safe_name(name: object, peer: PeerId) -> str:
-    """Return a machine's self-reported name if it is a host name, otherwise its short peer ID."""
-    return name if isinstance(name, str) and _HOST_NAME.fullmatch(name) else peer.short
 
 
 def format_size(size: int) -> str:
