@@ -130,7 +130,7 @@ class Node:
         )
         self.twins = CloneDetection(self.driver, FingerprintFile(state), self._introduce)
         self.job_host = self._make_job_host()
-        self.job_host.config_paths = config.paths
+        self.job_host.config_paths, self.job_host.is_bridge = config.paths, kind == "operator"
         self._services = PeerServices(self.parts.peer_services, self.job_host)
         self.jobs = JobRunner(self.parts.jobs, self.job_host)
         self._connect_jobs_to_engine()

@@ -29,7 +29,13 @@ from kairos_core.host.nftables import find_nft
 from kairos_core.host.ufw import read_ufw
 from kairos_core.interfaces import Engine
 from kairos_core.model import EngineState, Finding, NodePlan, Preview, Role, Severity
-from kairos_core.registry.builtin_names import overlay_port, overlay_settings, uses_multicast_dns, wants_firewall
+from kairos_core.registry.builtin_names import (
+    lan_metrics_port,
+    overlay_port,
+    overlay_settings,
+    uses_multicast_dns,
+    wants_firewall,
+)
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import PluginRegistry
 from kairos_core.registry.selection import selected_names
@@ -256,6 +262,8 @@ def _firewall(machine: MachineFacts, config: Config, previews: Sequence[tuple[No
     # A dynamic port needs no rule: both ends send first, and the firewall allows replies.
     fixed = overlay_port(config)
     peers = (f"{port}/tcp", f"{port}/udp", *([f"{fixed}/udp"] if fixed else []))
+    if metrics := lan_metrics_port(config):
+        peers += (f"{metrics}/tcp",)
     vpn = overlay_settings(config)
 
     def examine(*more: str) -> Finding:

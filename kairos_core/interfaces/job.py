@@ -76,6 +76,9 @@ class JobHost(ABC):
     api_socket: Path = Path("/run/kairos/api.sock")
     """The socket of this node's HTTP API."""
 
+    is_bridge: bool = False
+    """True if the job runs in `kairos bridge` on an administrator's computer, not on a node."""
+
     @property
     @abstractmethod
     def me(self) -> Member:

@@ -8,6 +8,8 @@ other formats that contain such a name.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from ipaddress import ip_address
+from typing import Any
 
 from kairos_core.config import P2P, Config
 from kairos_core.hookspecs import Feature
@@ -95,6 +97,18 @@ def overlay_settings(config: Config) -> VpnSettings | None:
     """Return the VPN's settings, or None if this machine creates no VPN."""
     settings = config.settings.get("p2p.vpn")
     return settings if isinstance(settings, VpnSettings) and settings.create else None
+
+
+def lan_metrics_port(config: Config) -> int:
+    """Return the TCP port on which Prometheus scrapes this machine from outside the VPN, or 0 if there is none."""
+    settings: Any = config.settings.get("p2p.metrics")
+    if settings is None or not settings.enable:
+        return 0
+    vpn = overlay_settings(config)
+    if not settings.address:  # the node's own address
+        return 0 if vpn and vpn.use else int(settings.port)
+    address = ip_address(settings.address)
+    return 0 if address.is_loopback or (vpn and address in vpn.pool) else int(settings.port)
 
 
 def uses_multicast_dns(config: Config) -> bool:

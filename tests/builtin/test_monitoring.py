@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import socket
 from dataclasses import replace
 from http.client import HTTPConnection
@@ -78,6 +79,12 @@ async def test_a_disabled_metrics_job_withdraws_its_scrape_target_and_ends(host)
     assert host.published("monitoring") == {}
 
 
+async def test_a_bridge_with_the_nodes_configuration_opens_no_metrics_port(agent, host):
+    host.is_bridge = True
+    await MetricsJob(MetricsSettings(enable=True, port=agent.port)).run(host)  # listening on this port would fail
+    assert host.published("monitoring") == {}
+
+
 async def test_the_metrics_token_grants_only_reading_the_metrics(agent, host, port):
     job = MetricsJob(MetricsSettings(enable=True, port=port))
     async with running(job, host):
@@ -145,10 +152,23 @@ async def test_the_scrape_config_has_a_unique_name_for_each_valid_target(agent, 
     assert json.loads((await run_command(agent, job, "config", "-o", "json")).stdout) == yaml.safe_load(result.stdout)
 
 
+async def test_scrape_targets_and_metrics_use_the_same_safe_and_unique_machine_names(agent, host):
+    machines = [fake_machine(number, name=name) for number, name in enumerate(("pi", "pi", "<b>", "a b"), 1)]
+    agent.control.node = replace(agent.control.node, machines=tuple(machines))
+    await (job := MetricsJob(MetricsSettings())).run(host)
+    host.topics["monitoring"] = {each.peer: {"address": "10.1.0.1", "port": 7375} for each in machines}
+    [scraping] = yaml.safe_load((await run_command(agent, job, "config")).stdout)["scrape_configs"]
+    names = [each["labels"]["instance"] for each in scraping["static_configs"]]
+    assert names == [prefix + each.peer.short for prefix, each in zip(("pi-", "pi-", "", ""), machines, strict=True)]
+    assert re.findall(r'machine="(.*?)"', scrape(agent.control).body.decode()) == names
+
+
 async def test_a_bridge_does_not_print_the_default_token_if_the_machines_use_a_configured_token(agent, host):
     await (job := MetricsJob(MetricsSettings())).run(host)
     host.topics["monitoring"] = {fake_machine(2).peer: {"address": "10.1.0.2", "port": 7375, "has_custom_token": True}}
     assert "use p2p.metrics.token" in str((await run_command(agent, job, "token")).exception)
+    job.settings = MetricsSettings(token=SecretStr(CUSTOM))
+    assert (await run_command(agent, job, "token")).stdout.strip() == CUSTOM
 
 
 def test_the_metrics_name_the_state_of_each_machine_and_contain_no_free_text_from_peers():

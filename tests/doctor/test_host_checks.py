@@ -13,7 +13,7 @@ from kairos_core.errors import EngineError
 from kairos_core.host.lan_addresses import LanAddress
 from kairos_core.model import EngineState, EngineStatus, Finding, Severity
 from kairos_core.registry.providers import Kind, Provider
-from kairos_core.registry.registry import PluginRegistry
+from kairos_core.registry.registry import PluginRegistry, load_plugins
 from kairos_core.settings import SecretStr
 from kairos_testing.engines import FakeEngine, FakeService
 
@@ -65,6 +65,24 @@ def test_each_problem_is_reported_with_a_fix(check: str, machine: MachineFacts, 
 
 def test_unreadable_firewall_rules_are_reported_as_a_note_not_an_error(config: Config) -> None:
     assert found(replace(HEALTHY, ruleset=None), config)["firewall"].verdict is Severity.NOTE
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_required"),
+    [
+        ("metrics: {address: 0.0.0.0}", False),
+        ("metrics: {enable: true}", False),
+        ("metrics: {enable: true, address: 127.0.0.1}", False),
+        ("metrics: {enable: true, address: 10.1.0.7}", False),
+        ("metrics: {enable: true, address: 0.0.0.0}", True),
+        ("metrics: {enable: true}, vpn: {create: false, use: false}", True),
+    ],
+)
+def test_the_firewall_must_allow_the_metrics_port_only_if_the_port_is_on_the_lan(
+    settings: str, is_required: bool
+) -> None:
+    config = parse_config([("kairos.yaml", f"p2p: {{network_token: {TOKEN}, {settings}}}")], load_plugins().sections())
+    assert ("7375/tcp" in found(replace(HEALTHY, ruleset=SHUT), config)["firewall"].message) == is_required
 
 
 @dataclass

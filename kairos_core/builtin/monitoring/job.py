@@ -40,7 +40,7 @@ class MetricsSettings(Settings):
 
 
 class MetricsJob(Job):
-    """Serves /metrics on a separate TCP port if `p2p.metrics.enable` is true. Otherwise the job ends immediately."""
+    """Serves /metrics on a separate TCP port of a node if `p2p.metrics.enable` is true. Otherwise the job ends."""
 
     def __init__(self, settings: MetricsSettings) -> None:
         self.settings = settings
@@ -53,7 +53,7 @@ class MetricsJob(Job):
 
     async def run(self, host: JobHost) -> None:
         self.host, settings = host, self.settings
-        if not settings.enable:
+        if not settings.enable or host.is_bridge:  # a bridge often reads the nodes' cloud-config
             host.publish(NAME, None)
             return
         from kairos_core.builtin.monitoring.server import serve_metrics  # noqa: PLC0415 - most agents never need it

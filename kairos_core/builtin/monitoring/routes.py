@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping
 from ipaddress import ip_address
 from typing import Any
 
 from starlette.responses import Response
 
-from kairos_core import Address, Call, ControlError, Route, json_response
+from kairos_core import Address, Call, ControlError, Route, json_response, unique_names
 from kairos_core.builtin.monitoring.job import NAME, MetricsJob
 
 
@@ -20,23 +19,21 @@ async def _scrape_settings(call: Call) -> Response:
     if job.host is None:
         raise ControlError("the agent is still starting. Try again in a few seconds")
     published = job.host.published(NAME)
-    nodes = [each for each in call.control.status().machines if each.kind == "node" and each.state != "removed"]
+    nodes = [each for each in call.control.status().machines if each.kind == "node"]
+    names = unique_names({each.peer: each.name for each in nodes})  # the same names as in kairos_machine_state
+    nodes = [each for each in nodes if each.state != "removed"]
     targets = {each.peer: target for each in nodes if (target := _target(published.get(each.peer, {})))}
     if not targets:
         raise ControlError(
             "no machine serves metrics to Prometheus. Set p2p.metrics.enable to true on the machines, for example "
             "with kairos apply"
         )
-    if not job.settings.enable and any(published[peer].get("has_custom_token") for peer in targets):
+    may_know_token = job.settings.token is not None or job.host.me.peer in targets
+    if not may_know_token and any(published[peer].get("has_custom_token") for peer in targets):
         raise ControlError(
             "the nodes use p2p.metrics.token, which this agent does not have. Run this command on a node"
         )
-    uses = Counter(each.name for each in nodes)
-    rows = [
-        # Prometheus needs a unique name for each target.
-        {"name": each.name + f"-{each.peer.short}" * (uses[each.name] > 1), "target": targets.get(each.peer)}
-        for each in nodes
-    ]
+    rows = [{"name": names[each.peer], "target": targets.get(each.peer)} for each in nodes]
     return json_response({"token": job.token(job.host), "machines": rows})
 
 
