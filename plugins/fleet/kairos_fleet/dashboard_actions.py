@@ -15,7 +15,8 @@ _LOG = (
     _optional("lines", r"\d+", "--lines={}"),
     _optional("follow", "follow", "--{}"),
 )
-_RELEASE = (ActionParameter("version", r"[\w.+-]+"), _optional("from", "(https?://|/).+", "--from={}"))
+_PLACE = "https?://[^/@]+(/.*)?|/.+"  # no login in a URL, because the bridge logs each command
+_RELEASE = (ActionParameter("version", r"[\w.+-]+"), _optional("from", _PLACE, "--from={}"))
 
 ACTIONS = (
     DashboardAction("backup", "backup create"),

@@ -70,6 +70,23 @@ async def test_masters_renew_their_certificates_one_at_a_time(network):
     assert "renewal is automatic" in nodes[0].jobs["fleet"].facts()["certs"]
 
 
+async def test_a_worker_that_waits_for_its_planned_renewal_causes_only_a_note(network):
+    (master, worker), log = await masters(network, 2), []
+    worker.me = replace(worker.me, role=Role.WORKER)
+    network.elect(master)
+    await restart_with(worker, FakeCertificates(20, log))
+    await network.until(lambda: "note: the Kubernetes certificates of node-1 expire on" in str(master.warnings()))
+
+
+@pytest.mark.parametrize(
+    ("planned", "verdict", "remedy"),
+    [(0, "wrong", "not renewed"), (59 * DAY, "wrong", "not renewed"), (60 * DAY + 1800, "note", "at 00:30 UTC")],
+)
+def test_late_certificates_are_a_problem_unless_their_renewal_is_planned(planned, verdict, remedy):
+    [finding] = examine({"node": Expiry(ends=80 * DAY, planned=planned)}, 60 * DAY)
+    assert (finding.verdict, remedy in finding.remedy) == (verdict, True)
+
+
 async def test_a_machine_that_refuses_certificate_renewals_only_gets_an_expiry_note(network):
     (first, second), log = await masters(network, 2), []
     second._settings = FleetSettings(refuse=("certificates",)), BackupSettings()

@@ -7,11 +7,13 @@ import time
 from base64 import b64decode, b64encode
 from copy import deepcopy
 from dataclasses import replace
+from itertools import pairwise
 from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
 from kairos_fleet.apply.command import _behind
+from kairos_fleet.dashboard_actions import ACTIONS
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout import commands, driver, routes
 from kairos_fleet.rollout.action import Action
@@ -480,3 +482,31 @@ async def test_the_rollout_driver_handles_each_ledger_change_before_waiting_for_
     changed.set()
     await cluster.until(lambda: "next change" in events)
     assert events[0] == "handled"
+
+
+async def test_watching_a_rollout_as_json_prints_one_line_for_each_change(cluster, monkeypatch):
+    gate, print_json = cluster.nodes[3].action.gate, commands.print_json
+
+    def print_and_continue(value, **options):
+        print_json(value, **options)
+        cluster.loop.call_soon_threadsafe(gate.set)
+
+    monkeypatch.setattr("kairos_fleet.rollout.client.print_json", print_and_continue)
+    gate.clear()
+    await cluster.start(wait=False)
+    lines = (await cluster.rollout("status", "-w", "-o", "json")).splitlines()
+    statuses = [json.loads(line)[0]["status"] for line in lines]
+    assert (set(statuses[:-1]), statuses[-1]) == ({"running"}, "complete")
+    assert all(line != previous for previous, line in pairwise(lines))
+
+
+async def test_the_help_and_the_error_for_a_misspelt_kind_list_the_kinds_of_rollouts(cluster):
+    assert "KIND selects" in await cluster.rollout("pause", "--help")
+    assert "Use one of: kubernetes, agent, settings, restart" in await cluster.rollout("status", "setings")
+
+
+def test_the_dashboard_rejects_a_download_url_with_a_password_before_logging_the_command():
+    [upgrade] = [each for each in ACTIONS if each.name == "upgrade-kubernetes"]
+    assert upgrade.arguments({"version": "1.34.3", "from": "/srv/a@b"})[-1] == "--from=/srv/a@b"
+    with pytest.raises(ValueError, match="not a valid value"):
+        upgrade.arguments({"version": "1.34.3", "from": "https://me:password@mirror.example/k3s"})

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
@@ -20,6 +20,9 @@ LATE = 3 / 8
 AUTHORITY_NOTE, AUTHORITY_WRONG = 365 * DAY, 90 * DAY
 """How long before its end a certificate authority gives a note, and a warning."""
 
+RENEWAL_TIME = 600
+"""Seconds after its planned start in which a renewal counts as being on time."""
+
 LATEST = 253402300799
 """The end of the year 9999, the latest time in a certificate."""
 
@@ -30,13 +33,15 @@ _MANUAL = "docs/how-to/certificates.md"
 class Expiry:
     """A machine's earliest certificate expiry (`ends`), renewal time (`due`) and CA expiry (`authority`).
 
-    A value is 0 if the machine has no such certificate. `is_automatic` is False if it refuses renewals.
+    A value is 0 if the machine has no such certificate. `is_automatic` is False if it refuses renewals. `planned` is
+    the time at which a pending renewal starts, or 0.
     """
 
     ends: int = 0
     due: int = 0
     authority: int = 0
     is_automatic: bool = True
+    planned: int = field(default=0, kw_only=True)
 
     def renews_at(self, share: float) -> float:
         """Return the time at which to renew the certificates, in the first half of the renewal period.
@@ -48,6 +53,10 @@ class Expiry:
     def is_late(self, now: float) -> bool:
         """Return True if the certificates should have been renewed by now."""
         return self.ends > 0 and now >= self.ends - LATE * (self.ends - self.due)
+
+    def is_renewal_planned(self, now: float) -> bool:
+        """Return True if the machine is waiting for the planned time of its renewal, or has just started to renew."""
+        return self.planned > 0 and now < self.planned + RENEWAL_TIME
 
 
 def expiry_of(certificates: Sequence[Certificate], *, is_automatic: bool) -> Expiry:
@@ -66,26 +75,23 @@ def read_expiry(value: Any) -> Expiry | None:
     """Parse the certificates in a peer's inventory. Return None if they are missing or invalid."""
     if not isinstance(value, dict):
         return None
-    times: list[Any] = [value.get(name) for name in ("ends", "due", "authority")]
+    times: list[Any] = [value.get(name) for name in ("ends", "due", "authority")] + [value.get("planned", 0)]
     if not all(type(each) is int and 0 <= each <= LATEST for each in times):
         return None
-    return Expiry(times[0], times[1], times[2], value.get("is_automatic") is True)
+    return Expiry(times[0], times[1], times[2], value.get("is_automatic") is True, planned=times[3])
 
 
 def examine(machines: Mapping[str, Expiry], now: float) -> Iterator[Finding]:
     """Yield the `kairos doctor` findings about the certificate expiry of these machines."""
-    late = {name: each for name, each in machines.items() if each.is_late(now)}
-    manual = {name: each for name, each in machines.items() if not each.is_automatic and 0 < each.due <= now}
-    if found := late or manual:
-        name = min(found, key=lambda name: (found[name].ends, name))
-        others = f" (and {len(found) - 1} more)" if len(found) > 1 else ""
-        remedy = (
-            f"run `kairos doctor` on {name} to see why they were not renewed"
-            if found[name].is_automatic
-            else f"remove certificates from p2p.fleet.refuse on {name}, or renew them by hand: {_MANUAL}"
-        )
-        message = f"the Kubernetes certificates of {name}{others} {_expire(found[name].ends, now)}"
-        yield Finding("certificates", Severity.WRONG if late else Severity.NOTE, message, remedy)
+    due = (
+        name for name, each in machines.items() if each.is_late(now) or (not each.is_automatic and 0 < each.due <= now)
+    )
+    found = {name: _severity(machines[name], now) for name in due}
+    if names := [name for name in found if found[name] is Severity.WRONG] or list(found):
+        name = min(names, key=lambda name: (machines[name].ends, name))
+        others = f" (and {len(names) - 1} more)" if len(names) > 1 else ""
+        message = f"the Kubernetes certificates of {name}{others} {_expire(machines[name].ends, now)}"
+        yield Finding("certificates", found[name], message, _remedy(name, machines[name], now))
     authority = min((each.authority for each in machines.values() if each.authority), default=LATEST)
     if authority - now < AUTHORITY_NOTE:
         name = min(name for name, each in machines.items() if each.authority == authority)
@@ -95,6 +101,19 @@ def examine(machines: Mapping[str, Expiry], now: float) -> Iterator[Finding]:
             f"the cluster's CA certificates on {name} {_expire(authority, now)}, and Kairos does not renew them",
             f"back up the cluster, then replace them: {_MANUAL}",
         )
+
+
+def _severity(machine: Expiry, now: float) -> Severity:
+    is_on_time = machine.is_renewal_planned(now) and now < machine.ends
+    return Severity.WRONG if machine.is_late(now) and not is_on_time else Severity.NOTE
+
+
+def _remedy(name: str, machine: Expiry, now: float) -> str:
+    if not machine.is_automatic:
+        return f"remove certificates from p2p.fleet.refuse on {name}, or renew them by hand: {_MANUAL}"
+    if machine.is_renewal_planned(now):
+        return f"wait: {name} will renew them at {datetime.fromtimestamp(machine.planned, UTC):%H:%M} UTC"
+    return f"run `kairos doctor` on {name} to see why they were not renewed"
 
 
 def facts(machines: Mapping[str, Expiry], now: float) -> Mapping[str, str]:

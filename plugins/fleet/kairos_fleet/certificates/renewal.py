@@ -8,7 +8,7 @@ import time
 import zlib
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -94,17 +94,23 @@ class Renewal:
             self._error = ""
         if time.monotonic() < self._retry_at or not await self._should_renew(certificates):
             return
-        if not self._is_master():
-            await asyncio.sleep(self._share * self._part_of_remaining(WORKER_DELAY, SHORTEST_PAUSE))
+        delay = 0.0 if self._is_master() else self._share * self._part_of_remaining(WORKER_DELAY, SHORTEST_PAUSE)
+        if not self._error:  # a retry must not hide the earlier failure from other machines
+            self._publish(replace(self._own, planned=int(time.time() + delay)))
+        await asyncio.sleep(delay)
         deadline = time.monotonic() + (1 + self._share) * max(PATIENCE, (self._own.ends - time.time()) / 4)
         async with self._turns.turn("to renew its certificates", is_urgent=lambda: time.monotonic() > deadline):
             if await self._should_renew(certificates):  # another restart may have renewed them meanwhile
                 await self._renew(certificates)
 
+    def _publish(self, own: Expiry) -> None:
+        self._own = own
+        self._inventory.add("certificates", asdict(own))
+
     async def _is_due(self, certificates: Certificates) -> bool:
         """Publish when this machine's certificates expire, and return True if it is time to renew them."""
-        self._own = own = expiry_of(await certificates.read(), is_automatic=self._is_automatic)
-        self._inventory.add("certificates", asdict(own))
+        own = expiry_of(await certificates.read(), is_automatic=self._is_automatic)
+        self._publish(replace(own, planned=self._own.planned))
         if not self._is_automatic or not own.ends:
             return False
         return time.time() >= own.renews_at(0 if self._is_master() else self._share) or self._unfinished.exists()

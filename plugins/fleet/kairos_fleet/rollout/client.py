@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass, field
 from functools import cached_property
 from typing import Any, TypeVar
 
 import click
 
-from kairos_core import ApiClient, ControlError, PeerId, Signer, unknown_name_message
+from kairos_core import ApiClient, ControlError, PeerId, Signer, print_json, unknown_name_message
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.order import Mode, Order, key_of, prefix, read_orders
 from kairos_fleet.rollout.planning import Machine, plan_batches
@@ -189,8 +189,7 @@ class RolloutClient:
     def watch(self, order: Order) -> None:
         """Print each change until the rollout has ended. Raises FleetError unless it is complete."""
         began, shown = time.monotonic(), dict[object, str]()
-        while True:
-            summary = self._poll(order)
+        for summary in self._changes(order):
             lines: dict[object, str] = {row["name"]: f"{row['name']}: {row['step']}" for row in summary.machines}
             if summary.status is Status.RUNNING and summary.message.startswith(
                 ("waiting for a", "waiting until", "taking")
@@ -200,8 +199,21 @@ class RolloutClient:
                 if shown.get(key) != line and not line.endswith(": waiting"):
                     click.echo(f"{time.monotonic() - began:5.0f} s  {line}")
             shown = lines
+        click.echo(f"The rollout is complete{f'; {summary.message}' if summary.message else '.'}")
+
+    def watch_as_json(self, order: Order) -> None:
+        """Print each change of a rollout as one line of JSON. Raises FleetError unless the rollout completes."""
+        for summary in self._changes(order):
+            print_json([asdict(summary)], indent=None)
+
+    def _changes(self, order: Order) -> Iterator[Summary]:
+        """Yield each new summary of a rollout, including the last one. Then raise FleetError unless it is complete."""
+        last = None
+        while True:
+            if (summary := self._poll(order)) != last:
+                yield (last := summary)
             if summary.status is not Status.RUNNING:
-                return _print_result(summary)
+                return _require_complete(summary)
             time.sleep(POLL)
 
     def _poll(self, order: Order) -> Summary:
@@ -259,10 +271,9 @@ def _print_plan(proposal: Proposal, batches: Sequence[Sequence[Machine]]) -> Non
         click.echo(f"{number:3}. {step}")
 
 
-def _print_result(summary: Summary) -> None:
+def _require_complete(summary: Summary) -> None:
     if summary.status is Status.HALTED:
         advice = f"Fix the cause, then run: kairos rollout resume {summary.kind}. {exit_advice(summary)}"
         raise FleetError(f"the rollout has halted: {summary.message.rstrip('.')}. {advice}")
     if summary.status is not Status.COMPLETE:
         raise FleetError(f"the rollout is {summary.status}: {summary.message}")
-    click.echo(f"The rollout is complete{f'; {summary.message}' if summary.message else '.'}")

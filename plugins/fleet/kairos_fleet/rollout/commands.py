@@ -17,15 +17,24 @@ from kairos_fleet.text import format_age
 
 _OPEN = (Status.RUNNING, Status.PAUSED, Status.HALTED)
 
-_kind_argument = click.argument("kind", required=False)
+_KINDS = ("kubernetes", "agent", "settings", "restart")
+_KIND_HELP = (
+    "KIND selects the last rollout of one kind: kubernetes (kairos upgrade kubernetes), agent (kairos upgrade agent), "
+    "settings (kairos apply) or restart (kairos restart). Default: the newest rollout that has not ended, or else the "
+    "last rollout."
+)
+
+_kind_argument = click.argument(
+    "kind", required=False, shell_complete=lambda _, __, text: [each for each in _KINDS if each.startswith(text)]
+)
 
 
-@click.group("rollout", epilog="KIND selects a rollout: the default is the newest one that has not ended.")
+@click.group("rollout", epilog=_KIND_HELP)
 def group() -> None:
     """Show, pause, resume, abort or undo a rollout."""
 
 
-@group.command()
+@group.command(epilog=_KIND_HELP)
 @_kind_argument
 @click.option("--watch", "-w", is_flag=True, help="Show the progress until the rollout has ended.")
 @api_option
@@ -33,10 +42,13 @@ def group() -> None:
 def status(kind: str | None, watch: bool, api: str | None, as_json: bool) -> None:
     """Show a rollout, and the step of each machine."""
     client = RolloutClient(ApiClient(api))
-    if as_json:
+    if as_json and not watch:
         print_json([asdict(each) for each in client.summaries() if kind in (None, each.kind)])
         return
     order, summary = _select(client, kind)
+    if as_json:
+        client.watch_as_json(order)
+        return
     click.echo(f"{summary.title} (started {format_age(time.time() - summary.time)}): {summary.status}")
     if watch:
         client.watch(order)
@@ -49,7 +61,7 @@ def status(kind: str | None, watch: bool, api: str | None, as_json: bool) -> Non
     click.echo(format_columns(("MACHINE", "STEP", "REASON"), rows))
 
 
-@group.command()
+@group.command(epilog=_KIND_HELP)
 @_kind_argument
 @api_option
 def pause(kind: str | None, api: str | None) -> None:
@@ -57,7 +69,7 @@ def pause(kind: str | None, api: str | None) -> None:
     _set_mode(RolloutClient(ApiClient(api)), kind, Mode.PAUSED)
 
 
-@group.command()
+@group.command(epilog=_KIND_HELP)
 @_kind_argument
 @api_option
 def abort(kind: str | None, api: str | None) -> None:
@@ -65,7 +77,7 @@ def abort(kind: str | None, api: str | None) -> None:
     _set_mode(RolloutClient(ApiClient(api)), kind, Mode.ABORTED)
 
 
-@group.command()
+@group.command(epilog=_KIND_HELP)
 @_kind_argument
 @click.option("--skip", multiple=True, metavar="NODE", help="Leave this machine out; may be repeated.")
 @click.option("--wait/--no-wait", default=True, show_default=True, help="Show the progress until the end.")
@@ -87,7 +99,7 @@ def resume(kind: str | None, skip: tuple[str, ...], wait: bool, api: str | None)
         client.follow(order)
 
 
-@group.command()
+@group.command(epilog=_KIND_HELP)
 @_kind_argument
 @rollout_options
 @api_option
@@ -114,6 +126,8 @@ def _aborted(order: Order) -> FleetError:
 def _select(client: RolloutClient, kind: str | None) -> tuple[Order, Summary]:
     orders = client.orders()
     found = [each for each in client.summaries() if kind in (None, each.kind) and each.kind in orders]
+    if not found and kind not in (None, *_KINDS):
+        raise FleetError(f"{kind!a} is not a kind of rollout. Use one of: {', '.join(_KINDS)}")
     if not found:
         raise FleetError(f"there has been no rollout{f' of the kind {kind!a}' if kind else ''} in this cluster")
     summary = max(found, key=lambda each: (each.status in _OPEN, each.time))
