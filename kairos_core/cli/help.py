@@ -51,4 +51,6 @@ def completion(context: click.Context, shell: str) -> None:
     """
     script = get_completion_class(shell)
     assert script is not None
-    click.echo(script(context.find_root().command, {}, "kairos", "_KAIROS_COMPLETE").source())
+    source = script(context.find_root().command, {}, "kairos", "_KAIROS_COMPLETE").source()
+    # click's script for fish would cut each description at its first comma.
+    click.echo(source.replace('string split "," ', 'string split --max 1 "," '))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from math import inf
 from typing import Any, TypeVar
 
@@ -26,10 +27,12 @@ _F = TypeVar("_F", bound=Callable[..., Any])
 
 def parse_duration(text: str) -> float:
     """Return the seconds in a duration such as `90s`, `5m`, `1h30m`, `30d` or `30`. Raises ValueError."""
-    with_unit = text if text.endswith(tuple(_SECONDS)) else f"{text}s"
-    if not re.fullmatch(f"(?:{_PART}){{1,4}}", with_unit):
+    with suppress(ValueError):
+        if (seconds := float(text)) >= 0:  # including `inf`
+            return seconds
+    if not re.fullmatch(f"(?:{_PART}){{1,4}}", text):
         raise ValueError(f"{text!r} is not a valid duration (examples: 30s, 5m, 1h30m, 7d)")
-    return sum(float(number) * _SECONDS[unit] for number, unit in re.findall(_PART, with_unit))
+    return sum(float(number) * _SECONDS[unit] for number, unit in re.findall(_PART, text))
 
 
 def duration_option(*names: str, **attributes: Any) -> Callable[[_F], _F]:
@@ -38,7 +41,10 @@ def duration_option(*names: str, **attributes: Any) -> Callable[[_F], _F]:
 
 
 def _seconds(value: object) -> float:
-    return parse_duration(str(value))
+    try:
+        return parse_duration(str(value))
+    except ValueError as error:  # click 8.1 would print only the value
+        raise click.BadParameter(str(error)) from None
 
 
 def wait_option(default: str | float, help: str = "How long to wait.") -> Callable[[_F], _F]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 
 import click
@@ -77,12 +78,15 @@ def revoke(  # noqa: PLR0913 - one for each option
 
 
 def _find(signer: Signer, text: str) -> Subject:
-    """Look up a machine, even if it is already revoked or has been offline for days. Raises ControlError."""
+    """Look up a machine, even if it is revoked, removed, or has been offline for days. Raises ControlError."""
     revoked = {order.subject: {"name": "", **order.body} for order in signer.book.of(REVOKE).values()}
     known = {row["peer"]: {"name": row["name"]} for row in signer.client.get("members")["members"]} | revoked
     try:
         subject = signer.subject(text)
     except NotFoundError:
+        with suppress(ControlError):  # the member list omits a machine after `kairos node remove`
+            removed = signer.client.get("machines", text, "removal")
+            known.setdefault(removed["peer"], {"name": removed["name"]})
         subject = signer.subject(
             find_row(({**row, "peer": peer} for peer, row in known.items()), text, "is known")["peer"]
         )

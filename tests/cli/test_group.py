@@ -235,3 +235,7 @@ def test_the_completion_script_completes_commands_in_bash(words: str, expected: 
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     output = subprocess.check_output(["bash", "-c", script], env={**os.environ, "PATH": path}, text=True)
     assert output.strip() == expected
+
+
+def test_the_completion_script_for_fish_does_not_cut_a_description_at_a_comma() -> None:
+    assert 'string split --max 1 "," ' in run("completion", "fish").stdout

@@ -19,6 +19,11 @@ def test_a_duration_is_converted_to_seconds(text: str, seconds: float) -> None:
     assert parse_duration(text) == seconds
 
 
+@pytest.mark.parametrize("text", [".5", "1e3", "inf"])
+def test_a_duration_may_be_any_number_of_seconds_as_in_earlier_releases(text: str) -> None:
+    assert parse_duration(text) == float(text)
+
+
 @pytest.mark.parametrize("text", ["", "-1", "nan", "5x", "m", "5 m"])
 def test_the_wait_option_rejects_an_invalid_duration_with_examples(text: str) -> None:
     result = CliRunner().invoke(print_wait, ["--wait", text])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -70,7 +71,8 @@ def forward(remote: Address, listen: Address | None, **given: Any) -> None:
         click.echo(ForwardingPod(name, given["image"] or "", remote, listen.port).manifest(config), nl=False)
         return
     has_wait = click.get_current_context().get_parameter_source("wait") is not ParameterSource.DEFAULT
-    request = ForwardRequest(remote=remote, listen=listen, wait=given["wait"], waits_for_name=has_wait)
+    wait = 0.0 if given["wait"] == math.inf else given["wait"]
+    request = ForwardRequest(remote=remote, listen=listen, wait=wait, waits_for_name=has_wait)
     report = partial(_print_event, Progress())
     if given["api"] or not (given["token"] or given["paths"]):
         _forward_through_agent(ApiClient(given["api"]), request, report)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -35,11 +35,11 @@ async def _forward(call: Call) -> EventStream:
                     wait=min(wait, 1e9),
                     waits_for_name=others.get("waits_for_name") is True,
                 )
-                return EventStream(_events(request, host), call.stopping)
+                return EventStream(_events(request, host, call.control.insert_names), call.stopping)
     raise Refusal(400, "bad_body", 'the body must be like {"remote": "NODE:PORT", "listen": "HOST:PORT", "wait": 30}')
 
 
-async def _events(request: ForwardRequest, host: JobHost) -> AsyncIterator[bytes]:
+async def _events(request: ForwardRequest, host: JobHost, insert_names: Callable[[str], str]) -> AsyncIterator[bytes]:
     """Run a forward and yield its events. The forward ends when the client closes the event stream."""
     from kairos_core.builtin.forward.session import listen_on, run_forward  # noqa: PLC0415
 
@@ -61,7 +61,7 @@ async def _events(request: ForwardRequest, host: JobHost) -> AsyncIterator[bytes
     task = asyncio.create_task(forward())
     try:
         while event := await events.get():
-            yield encode_event(event[0], {"kind": event[0], "message": event[1]})
+            yield encode_event(event[0], {"kind": event[0], "message": insert_names(event[1])})
     finally:
         task.cancel()
         await asyncio.wait({task})

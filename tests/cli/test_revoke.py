@@ -1,0 +1,36 @@
+"""How `kairos revoke` finds a machine that the status no longer lists."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from kairos_core.api.client import NotFoundError
+from kairos_core.cli.revoke import _find
+from kairos_core.errors import ControlError
+from kairos_core.model import PeerId
+
+PEER = str(PeerId(bytes(32)))
+
+
+def fake_signer() -> SimpleNamespace:
+    """Return a signer whose agent knows the machine `stolen` only as a removed machine."""
+
+    def get(*path: str) -> dict[str, object]:
+        if path == ("members",):
+            return {"members": []}
+        if path == ("machines", "stolen", "removal"):
+            return {"peer": PEER, "name": "stolen"}
+        raise NotFoundError("not found")
+
+    def subject(text: str) -> dict[str, str]:
+        if text != PEER:
+            raise NotFoundError("not found")
+        return {"peer": PEER, "name": "", "node": ""}
+
+    return SimpleNamespace(book=SimpleNamespace(of=lambda _: {}), client=SimpleNamespace(get=get), subject=subject)
+
+
+def test_a_removed_machine_can_still_be_revoked_by_its_name() -> None:
+    assert _find(fake_signer(), "stolen") == {"peer": PEER, "name": "stolen", "node": "stolen"}
+    with pytest.raises(ControlError, match="no machine called 'other'"):
+        _find(fake_signer(), "other")
