@@ -22,9 +22,8 @@ async def test_ping_reports_the_path_on_which_each_reply_arrived(lab: Lab) -> No
 
     result = json.loads((await here.run("kairos", "ping", "there", "-c", "2", "-o", "json")).stdout)
     assert (result["name"], result["sent"]) == ("there", 2)
-    assert {(each["path"], each["address"]) for each in result["replies"]} <= {
-        ("direct", each["underlay"]) for each in (await agents[0].status())["machines"] if each["name"] == "there"
-    }
+    direct = {("direct", f"{there.ipv4}:7373"), ("direct", f"[{there.ipv6}]:7373")}
+    assert {(each["path"], each["address"]) for each in result["replies"]} <= direct
     assert result["replies"][0]["milliseconds"] > 0
     assert "Did you mean there?" in (await here.run("kairos", "ping", "therre", check=False)).stderr
 

@@ -247,7 +247,7 @@ async def test_the_engine_installs_k3s_from_a_directory_and_later_removes_it(mac
     settings = {"args": (f"--https-listen-port={a.port}", f"--kubelet-arg=healthz-port={a.health}")}
     engine = K3sEngine(ServerSettings.checked({**settings, "install": {"source": release}}), root=a.root)
     await engine.apply(a.plan(Role.MASTER))
-    assert (await engine.installed() or "").startswith("fake v1.0")
+    assert (await engine.installed() or "").startswith("stand-in v1.0")
     await reached(engine, EngineState.READY)
     await engine.remove()
     assert not program.exists()

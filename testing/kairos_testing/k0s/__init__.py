@@ -13,7 +13,7 @@ from pathlib import Path
 
 from kairos_testing.k3s.guest import settings
 
-VERSION = os.environ.get("KAIROS_FAKE_VERSION", "fake v1.0 (kairos_testing stand-in)")
+VERSION = os.environ.get("KAIROS_FAKE_VERSION", "stand-in v1.0 (kairos_testing)")
 """The version in the output of `k0s version`."""
 
 
