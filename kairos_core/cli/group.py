@@ -16,6 +16,9 @@ from kairos_core.cli.command_table import ALIASES, COMMANDS, SECTIONS
 from kairos_core.cli.output import printable_lines
 from kairos_core.errors import KairosError
 
+_RESOLVED = "kairos.resolved"
+"""The key in click's `Context.meta` for the subcommand that runs and its arguments."""
+
 
 class SuggestingGroup(click.Group):
     """A command group that suggests the nearest name for a misspelt command, including the commands of plugins."""
@@ -52,9 +55,22 @@ class LazyGroup(SuggestingGroup):
         assert isinstance(command, click.Command)
         return command
 
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        found = super().resolve_command(ctx, args)
+        ctx.meta[_RESOLVED] = found[1:]
+        return found
+
     def invoke(self, ctx: click.Context) -> Any:
         try:
             return super().invoke(ctx)
+        except click.Abort as error:
+            if not isinstance(error.__context__, EOFError) or sys.stdin.isatty():
+                raise
+            click.echo(err=True)  # ends the line of the question
+            advice = "To confirm, add --yes" if _has_yes(ctx, *ctx.meta[_RESOLVED]) else "Run the command in a terminal"
+            raise click.ClickException(f"there is no terminal to answer this question. {advice}") from None
         except (KairosError, PermissionError) as error:
             from kairos_core.cli.sudo import sudo_command
 
@@ -89,3 +105,11 @@ class LazyGroup(SuggestingGroup):
                 yield name, help_text or (offer.create().get_short_help_str(70) if offer else "")
             except KairosError as error:
                 print(f"Warning: {error}", file=sys.stderr)
+
+
+def _has_yes(ctx: click.Context, command: click.Command, args: list[str]) -> bool:
+    """Return True if the command, or the subcommand that the arguments select, has the option `--yes`."""
+    for word in args:
+        if isinstance(command, click.Group):
+            command = command.get_command(ctx, word) or command
+    return any("--yes" in each.opts for each in command.params)

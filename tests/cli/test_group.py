@@ -239,3 +239,19 @@ def test_the_completion_script_completes_commands_in_bash(words: str, expected: 
 
 def test_the_completion_script_for_fish_does_not_cut_a_description_at_a_comma() -> None:
     assert 'string split --max 1 "," ' in run("completion", "fish").stdout
+
+
+@pytest.mark.parametrize(("name", "advice"), [("sure", "add --yes"), ("plain", "Run the command in a terminal")])
+def test_a_question_without_a_terminal_says_how_to_continue(
+    monkeypatch: pytest.MonkeyPatch, name: str, advice: str
+) -> None:
+    def ask(**_: bool) -> None:
+        click.confirm("Continue?", err=True)
+
+    sure = click.Command("sure", callback=ask, params=[click.Option(["--yes"], is_flag=True)])
+    group = click.Group("asks", [sure, click.Command("plain", callback=ask)])
+    monkeypatch.setattr(kairos, "get_command", lambda *_: group)
+    result = CliRunner().invoke(kairos, ["asks", name], input="")
+    assert result.exit_code == 1
+    assert advice in result.output
+    assert CliRunner().invoke(kairos, ["asks", name], input="y\n").exit_code == 0
