@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from kairos_core.config.parse import rewritten
+from kairos_core.config.warnings import ENGINE_BLOCKS
 from kairos_core.config.yaml.tree import YamlNode, leaves
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.doctor.effective_config import Setting, effective_settings
@@ -24,9 +25,14 @@ class SettingText:
     shown: str
 
 
-def read_partial_config(file: Path) -> tuple[dict[tuple[str, ...], SettingText], list[str]]:
-    """Return the settings in a cloud-config file (old key names updated), and warnings. Raises ConfigError."""
-    base = ("the machine's own files", f"p2p: {{network_token: {format_token(new_token(secrets.choice))}}}")
+def read_partial_config(file: Path, *, engine: str = "") -> tuple[dict[tuple[str, ...], SettingText], list[str]]:
+    """Return the settings in a cloud-config file (old key names updated), and warnings. Raises ConfigError.
+
+    `engine` names the Kubernetes engine of the machines that get the file. Another engine's block causes a warning.
+    """
+    plugins = {"plugins": {"engine": engine}} if engine in ENGINE_BLOCKS else {}
+    own = {"p2p": {"network_token": format_token(new_token(secrets.choice)), **plugins}}
+    base = ("the machine's own files", json.dumps(own))
     documents, sections = [base, *read_documents([file])], load_plugins().sections()
     settings, warnings = effective_settings(documents, sections)
     blocks = {each.path.partition(".")[0] for each in settings} | {name.partition(".")[0] for name in sections}
@@ -39,7 +45,7 @@ def read_partial_config(file: Path) -> tuple[dict[tuple[str, ...], SettingText],
         else:
             foreign.add(path[0])
     ignored = [f"Kairos does not read these blocks, so they are ignored: {', '.join(sorted(foreign))}"] * bool(foreign)
-    return found, [*warnings, *ignored]
+    return found, [*(each.replace("this node runs", "the cluster runs") for each in warnings), *ignored]
 
 
 def _as_yaml(node: YamlNode) -> str:

@@ -6,13 +6,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from kairos_fleet.apply.command import _listing, _read
 from kairos_fleet.apply.layers import Layer, Selector, describe_difference, format_file, is_protected, merge, stack
 from kairos_fleet.apply.sealing import read_layers, seal_layers
 from kairos_fleet.errors import FleetError
 from kairos_fleet.messages import ask
 from kairos_fleet.rollout.order import Order
+from kairos_fleet.rollout.planning import Machine
 
-from kairos_core import ConfigError, Identity, SettingText, load_yaml, read_partial_config
+from kairos_core import ConfigError, Identity, PeerId, SettingText, load_yaml, read_partial_config
 
 ALL, WORKERS, SHOP = Selector(), Selector(role="worker"), Selector(sites=("shop",))
 
@@ -101,3 +103,21 @@ def test_a_misspelt_setting_is_refused_with_its_line(tmp_path: Path) -> None:
     (file := tmp_path / "change.yaml").write_text("p2p:\n  loglevl: debug\n")
     with pytest.raises(ConfigError, match=r"line 2.*did you mean loglevel"):
         read_partial_config(file)
+
+
+@pytest.mark.parametrize("engine", ["k3s", "kubeadm"])
+@pytest.mark.parametrize(
+    ("owner", "text"), [("k3s", "k3s-agent: {args: [-v]}"), ("kubeadm", "kubeadm: {kubelet_args: [--v=2]}")]
+)
+def test_apply_warns_only_about_the_block_of_an_engine_that_the_cluster_does_not_run(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], engine: str, owner: str, text: str
+) -> None:
+    (file := tmp_path / "change.yaml").write_text(text)
+    assert len(_read(file, [Machine(peer=PeerId(bytes(32)), name="a", is_master=True, engine=engine)])) == 1
+    warnings = capsys.readouterr().err
+    assert warnings == "" if engine == owner else f"has no effect, because the cluster runs {engine}" in warnings
+
+
+def test_the_list_of_applied_settings_does_not_look_like_a_difference() -> None:
+    machines = [Machine(peer=PeerId(bytes(32)), name="a")]
+    assert _listing([layer(ALL, b="1")], machines) == "These settings are applied:\na:\n  p2p.b: 1"

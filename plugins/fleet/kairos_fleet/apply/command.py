@@ -40,8 +40,8 @@ def apply(file: Path | None, unset: tuple[str, ...], reset: bool, api: str | Non
     machine's own files. A machine that then loses its peers or Kubernetes goes back, and the rollout halts.
     Without arguments, lists the applied settings, and sends them to the machines that lack them.
     """
-    values = _read(file) if file else {}
     client = RolloutClient(ApiClient(api))
+    values = _read(file, client.machines()) if file else {}
     selector = _selector(client, options.pop("nodes"), options.pop("role"), options.pop("sites"))
     signer = Signer.require(client.api, "read or change the applied settings")
     base, last = client.current_target(KIND) or {}, client.orders().get(KIND)
@@ -57,13 +57,13 @@ def apply(file: Path | None, unset: tuple[str, ...], reset: bool, api: str | Non
         )
     new = stack([] if reset else old, Layer(selector, values, unset))
     changes = {each: describe_difference(_values(old, each), _values(new, each)) for each in client.machines()}
-    if not (file or unset or reset):
-        applied = {each: describe_difference({}, _values(new, each)) for each in changes}
-        click.echo("\n".join(_grouped(applied)) or "No settings are applied.")
+    if is_listing := not (file or unset or reset):
+        click.echo(_listing(new, client.machines()))
     behind = _behind(client, is_complete=last is None or last.target == base)
     machines = [each for each, lines in changes.items() if lines or (reset and last) or each.name in behind]
     if not machines:
-        click.echo("No machine would change.")
+        if not is_listing:
+            click.echo("No machine would change.")
         return
     content = seal_layers(new, lambda chosen: [signer.key.peer_id, *(m.peer for m in changes if _matches(chosen, m))])
     blob = Blob(hashlib.sha256(content).hexdigest(), len(content))
@@ -91,8 +91,16 @@ def apply(file: Path | None, unset: tuple[str, ...], reset: bool, api: str | Non
     client.start(proposal, Options(**options))
 
 
-def _read(file: Path) -> Values:
-    values, warnings = read_partial_config(file)
+def _listing(layers: Sequence[Layer], machines: Sequence[Machine]) -> str:
+    """Format the applied settings of each machine, without the marks of a difference."""
+    added = {each: describe_difference({}, _values(layers, each)) for each in machines}
+    lines = _grouped({each: tuple(line.removeprefix("+ ") for line in found) for each, found in added.items()})
+    return "\n".join(["These settings are applied:", *lines]) if lines else "No settings are applied."
+
+
+def _read(file: Path, machines: Sequence[Machine]) -> Values:
+    engine = next((each.engine for each in machines if each.is_master and each.engine), "")
+    values, warnings = read_partial_config(file, engine=engine)
     if own := [key for key in values if is_protected(".".join(key))]:
         names = ", ".join(".".join(key) for key in own)
         warnings.append(f"only a machine's own files can set these settings, so they are ignored: {names}")
