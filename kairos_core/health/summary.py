@@ -37,6 +37,7 @@ _CONSEQUENCES = frozenset(("Kubernetes", "other nodes"))
 
 LOOK_AT_CABLE = "check its cable or Wi-Fi first; if that works, check the other machines"
 WATCH = "kairos status --watch"
+_WAIT_FOR_RESTART = "wait a few minutes. If there is still no answer, check the power and the network connection"
 
 
 class MachineState(StrEnum):
@@ -95,6 +96,10 @@ class Situation:
     def is_silent(self, peer: PeerId) -> bool:
         """Return True if a machine has had enough time to answer, but does not answer."""
         return peer not in self.view.alive and peer not in self.arriving
+
+    def is_in_maintenance(self, peers: Collection[PeerId]) -> bool:
+        """Return True if there are such machines, and all have announced a restart, as they do in a rollout."""
+        return bool(peers) and all(peer in self.view.nodes and self.view.nodes[peer].maintenance for peer in peers)
 
     @property
     def nodes(self) -> frozenset[PeerId]:
@@ -203,7 +208,9 @@ def _by_state(it: Situation) -> defaultdict[MachineState, set[PeerId]]:
 def _silence(it: Situation, findings: Sequence[Finding]) -> Finding:
     silent, here = it.silent, it.nodes - it.silent
     message = f"{it.names_of(silent)} {'does' if len(silent) == 1 else 'do'} not answer"
-    if it.lacks_master and (it.masters & silent or not it.masters):
+    if is_planned := it.is_in_maintenance(silent):
+        message += " during a planned restart"
+    elif it.lacks_master and (it.masters & silent or not it.masters):
         message += _NO_MASTER
     elif here:
         ready = len(_by_state(it)[MachineState.READY])
@@ -213,6 +220,8 @@ def _silence(it: Situation, findings: Sequence[Finding]) -> Finding:
         else:
             message += f"; {rest} {'are' if len(here) > 1 else 'is'} not ready"
     message += "".join(f"; {each.message}" for each in findings if each.check == REVOCATION)
+    if is_planned:  # still a failure, because the machine may never return
+        return Finding(NETWORK, Severity.WRONG, message, _WAIT_FOR_RESTART)
     if len(silent) > FEW_SILENT:
         return Finding(
             NETWORK,
@@ -246,7 +255,7 @@ def _progress(it: Situation) -> Finding:
         )
     groups = _by_state(it)
     stopped, leaving, unserved = (groups[MachineState(state)] for state in ("stopped", "leaving", "no-master"))
-    effect = _NO_MASTER if unserved else ""
+    effect = _NO_MASTER if unserved and not it.is_in_maintenance(it.masters) else ""
     if unready := it.nodes - groups[MachineState.READY] - stopped - leaving - unserved:
         if len(unready) == len(it.nodes) > 1:
             doing = "are waiting for the election" if _awaits_vote(it) else "are starting"

@@ -158,3 +158,12 @@ def test_the_summary_ignores_a_deleted_node_only_if_it_is_an_offline_worker() ->
     it = replace(HEALTHY, view=replace(VIEW, alive=frozenset((A, B, C, D))), deleted=frozenset((A, D, E)))
     assert judge(it, ()).message == "all 4 machines are ready"
     assert judge(replace(it, view=replace(VIEW, alive=frozenset((B, C, D)))), ()).message.startswith("a does not")
+
+
+def test_a_planned_restart_is_not_reported_as_a_lost_machine() -> None:
+    for peer in (A, E):
+        nodes = {**NODES, peer: replace(NODES[peer], maintenance="planned")}
+        finding = seen(*(NODES.keys() - {peer}), nodes=nodes)
+        assert finding.message == f"{NAMES[peer]} does not answer during a planned restart"
+        assert finding.remedy.startswith("wait")
+    assert "planned" not in seen(A, B, C, nodes=nodes).message

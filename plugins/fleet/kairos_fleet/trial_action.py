@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
@@ -18,6 +19,8 @@ from kairos_fleet.rollout.order import Order
 
 if TYPE_CHECKING:
     from kairos_fleet.fleet import Fleet
+
+logger = logging.getLogger(__name__)
 
 STABLE, POLL = 15.0, 1.0
 """Seconds for which the machine must stay healthy, and between two checks."""
@@ -125,14 +128,20 @@ class TrialAction(Action):
 
     async def _wait_until_healthy(self, before: Mapping[str, Any], *, is_back: bool = False) -> None:
         began = last_problem = last_not_failed = time.monotonic()
+        logged = ""
         while True:
             problem = await self._network_problem(before) or await self._engine_problem(before)
             now = time.monotonic()
+            if problem != logged:
+                logger.info("health check after the restart: %s", (logged := problem) or "passed")
             if is_back or not before["was_ready"] or self._host.engine_state is not EngineState.FAILED:
                 last_not_failed = now
             if problem:
                 last_problem = now
-                await on_disk(self._trial.report, problem)
+                # The saved text is shown only if the trial's time runs out. The problem may be over by then.
+                await on_disk(
+                    self._trial.report, f"it was not healthy in time after its restart. Last problem: {problem}"
+                )
                 if now - began >= LONGEST_WAIT or now - last_not_failed >= FAILED_FOR:
                     raise FleetError(problem)
             elif now - last_problem >= (POLL if is_back else STABLE):

@@ -81,7 +81,7 @@ def test_a_file_in_a_directory_is_verified_if_it_has_a_checksum(tmp_path):
     (tmp_path / "arm64").mkdir()
     (tmp_path / "arm64/kubeadm").write_bytes(ARM_BINARY)
     found = source.get(file, "arm64")
-    assert not found.is_verified
+    assert (found.is_verified, found.checksums) == (False, "kubeadm.sha256")
     (tmp_path / "arm64/kubeadm.sha256").write_text(found.blob.digest)
     assert source.get(file, "arm64").is_verified
     (tmp_path / "arm64/kubeadm.sha256").write_text("0" * 64)

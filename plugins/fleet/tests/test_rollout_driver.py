@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+import threading
 import time
 from base64 import b64decode, b64encode
 from copy import deepcopy
@@ -181,6 +182,9 @@ async def test_a_paused_rollout_finishes_its_step_and_an_aborted_one_needs_an_ex
     await cluster.start(wait=False)
     await cluster.until(lambda: cluster.log)
     assert "is running, so nothing was changed" in await cluster.rollout("undo", "--yes")
+    preview = await cluster.rollout("undo", "--dry-run")
+    assert "is running, so this plan cannot start yet" in preview
+    assert "Undo: Set 2" in preview
     await cluster.rollout("pause")
     gate.set()
     await cluster.until(lambda: cluster.status() == "paused")
@@ -510,3 +514,22 @@ def test_the_dashboard_rejects_a_download_url_with_a_password_before_logging_the
     assert upgrade.arguments({"version": "1.34.3", "from": "/srv/a@b"})[-1] == "--from=/srv/a@b"
     with pytest.raises(ValueError, match="not a valid value"):
         upgrade.arguments({"version": "1.34.3", "from": "https://me:password@mirror.example/k3s"})
+
+
+async def test_a_worker_announces_maintenance_while_a_rollout_changes_it(cluster):
+    worker, announced = cluster.nodes[2], [False]
+    worker.announce_maintenance = announced.append
+    worker.action.gate.clear()
+    await cluster.start(wait=False)
+    await cluster.until(lambda: "w1" in cluster.log)
+    assert announced[-1]
+    worker.action.gate.set()
+    await cluster.until(lambda: not announced[-1])
+
+
+async def test_the_code_of_a_rollout_is_not_imported_on_the_event_loop(cluster, monkeypatch):
+    threads = set()
+    monkeypatch.setattr("kairos_fleet.rollout.kinds.import_module", lambda _: threads.add(threading.current_thread()))
+    assert await cluster.start() == ""
+    assert threads
+    assert threading.current_thread() not in threads

@@ -93,3 +93,10 @@ def test_the_summary_names_a_master_that_went_offline_while_leading_a_rollout_st
     assert summarize(view_of(), ORDER).message == "draining worker"
     summary = summarize(replace(view_of(), alive=frozenset({WORKER})), ORDER)
     assert (summary.status, summary.message) == (Status.RUNNING, "waiting for a master that is offline: boss")
+
+
+@pytest.mark.parametrize("phase", [Phase.DRAIN, Phase.CHECK, Phase.APPLY])
+def test_a_drained_machine_does_not_return_to_the_step_prepared_before_its_change(phase):
+    prepared = Progress(ORDER.id, ORDER.attempt, Step.PREPARED)
+    state = State(progress={"restart": prepared}, turn=replace(TURN, phase=phase))
+    assert summarize(view_of(state=state), ORDER).machines[0]["step"] == "draining"

@@ -109,7 +109,8 @@ def _details(machines: Sequence[Machine], version: str, files: Files) -> Iterato
     yield f"Installed now: {', '.join(sorted({each.kubernetes for each in known}, key=sort_key)[:5])}"
     for architecture, found in files.items():
         for name, file in found.items():
-            check = "checksum verified" if file.is_verified else "NOT VERIFIED: its directory has no checksum for it"
+            advice = f"NOT VERIFIED: put the release's {file.checksums} in the same directory"
+            check = "checksum verified" if file.is_verified else advice
             yield f"{architecture}: {name}, {format_size(file.blob.size)}, {check}"
     for each in known:
         if sort_key(each.kubernetes) > sort_key(version):
@@ -121,5 +122,6 @@ def _details(machines: Sequence[Machine], version: str, files: Files) -> Iterato
 
 def _upload(api: ApiClient, files: Files) -> PeerId:
     every = [file for found in files.values() for file in found.values()]
-    click.echo(f"Storing {format_size(sum(file.blob.size for file in every))} in the local agent", err=True)
+    size = format_size(sum(file.blob.size for file in every))
+    click.echo(f"Storing {size} on this machine, from which the others download it", err=True)
     return [BackupClient(api).upload(file.path, file.blob) for file in every][-1]

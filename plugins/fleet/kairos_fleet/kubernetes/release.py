@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from http.client import HTTPException
 from pathlib import Path, PurePosixPath
 from typing import Any
@@ -32,11 +32,12 @@ _CHECKSUM = re.compile(r"^([0-9a-f]{64})(?:[ \t]+\*?(?:\S*/)?(\S+))?\s*$", re.MU
 
 @dataclass(frozen=True, slots=True)
 class LocalFile:
-    """A release file on this machine. `is_verified` is False if its directory has no checksum for it."""
+    """A release file on this machine. `is_verified` is False if the file `checksums` beside it does not list it."""
 
     path: Path
     blob: Blob
     is_verified: bool
+    checksums: str = field(default="", kw_only=True)
 
 
 class ReleaseSource:
@@ -67,7 +68,7 @@ class ReleaseSource:
             raise FleetError(f"{origin} is damaged: it is empty, or does not match its checksum. Nothing was changed")
         if built_for not in (None, architecture):
             raise FleetError(f"{origin} is built for {built_for}, not for {architecture}. Nothing was changed")
-        return LocalFile(path, Blob(digest, size), expected is not None)
+        return LocalFile(path, Blob(digest, size), expected is not None, checksums=PurePosixPath(file.checksums).name)
 
     def _from_directory(self, file: ReleaseFile, architecture: str) -> tuple[Path, str | None]:
         path = self._find(file.path, architecture)

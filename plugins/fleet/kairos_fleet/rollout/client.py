@@ -127,7 +127,7 @@ class RolloutClient:
         """Preview a rollout, ask for confirmation, start it, and show its progress. Raises FleetError if it halts."""
         signer = None if options.dry_run else Signer.require(self.api, "start a rollout")
         replaced = self._values.get(proposal.kind)
-        self._require_idle()
+        self._require_idle(only_warn=options.dry_run)
         batches = plan_batches(self._followers(proposal), canary=proposal.canary, size=options.batch_size)
         _print_plan(proposal, batches)
         if signer is None:
@@ -230,11 +230,14 @@ class RolloutClient:
             raise FleetError("another operator has replaced this rollout. See: kairos rollout status")
         return summary
 
-    def _require_idle(self) -> None:
+    def _require_idle(self, *, only_warn: bool = False) -> None:
         for each in self.summaries():
             if each.status in (Status.RUNNING, Status.PAUSED):
                 advice = "Wait for it (kairos rollout status --watch), or run: kairos rollout abort"
-                raise FleetError(f"the rollout '{each.title}' is {each.status}, so nothing was changed. {advice}")
+                state = f"the rollout '{each.title}' is {each.status}"
+                if not only_warn:
+                    raise FleetError(f"{state}, so nothing was changed. {advice}")
+                click.echo(f"Warning: {state}, so this plan cannot start yet, and may change.", err=True)
 
     def _followers(self, proposal: Proposal) -> list[Machine]:
         """Return the machines that accept this rollout, and warn about the others. Masters must support rollouts."""

@@ -183,7 +183,8 @@ class Rollouts:
         if (state != self._state or is_lost) and (state != State() or view.me in view.states):
             self._host.publish(TOPIC, encode(state))
         self._state = state
-        self._host.announce_maintenance(state.turn is not None and view.me in state.turn.machines)
+        has_turn = state.turn is not None and view.me in state.turn.machines  # only a master has a `turn`
+        self._host.announce_maintenance(has_turn or state.active is not None)
         if _is_local(state) and not self._save_error:
             request.set()
         await self._run_tasks(view, state)
@@ -254,7 +255,7 @@ class Rollouts:
                 )
         else:
             assert order is not None
-            action = self.actions.of(order.kind)
+            action = await self.actions.load(order.kind)
             return await {Work.PREPARE: action.prepare, Work.APPLY: action.apply, Work.REVERT: action.revert}[
                 task.work
             ](order)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable
 from importlib import import_module
 
@@ -24,6 +25,12 @@ class Actions:
     def __init__(self, fleet: object, accepts: tuple[str, ...]) -> None:
         self._fleet, self._accepts = fleet, accepts
         self._created: dict[str, Action] = {}
+
+    async def load(self, kind: str) -> Action:
+        """Return the handler like `of`, but import it in a thread, so that a slow machine still answers its peers."""
+        if kind in ACTIONS and kind not in self._created:
+            await asyncio.to_thread(import_module, ACTIONS[kind].partition(":")[0])
+        return self.of(kind)
 
     def of(self, kind: str) -> Action:
         """Return the handler for a kind of rollout. Raises FleetError if this machine does not accept that kind."""

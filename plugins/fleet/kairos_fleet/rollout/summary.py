@@ -92,7 +92,8 @@ def findings(summaries: Sequence[Summary]) -> Iterator[Finding]:
 def _row(view: View, order: Order, peer: PeerId, turn: Turn | None) -> dict[str, str]:
     progress = view.progress(peer, order)
     step = progress.step.value if progress else "waiting"
-    if turn and turn.phase is Phase.DRAIN and peer in turn.drained:
+    is_next = turn and turn.phase in (Phase.CHECK, Phase.APPLY) and step == Step.PREPARED and peer in view.alive
+    if turn and peer in turn.drained and (turn.phase is Phase.DRAIN or is_next):
         step = "draining"
     elif peer not in view.alive and step in ("waiting", Step.PREPARING, Step.PREPARED):
         step = "offline"

@@ -1,0 +1,29 @@
+"""The reason that a rollout gives when a restarted agent does not confirm a change in time."""
+
+from types import SimpleNamespace
+
+import pytest
+from kairos_fleet import trial_action
+from kairos_fleet.apply.action import ApplySettings
+from kairos_fleet.errors import FleetError
+
+from kairos_core import Trial
+
+
+async def test_a_machine_that_recovers_too_late_reports_the_time_limit(tmp_path, monkeypatch):
+    monkeypatch.setattr(trial_action, "POLL", 0)
+    monkeypatch.setattr(trial_action, "STABLE", 0)
+    trial, answers = Trial(tmp_path), [False, True]
+    peer = "12D3KooWH9GVK7trYstYJrrtwxKRVng23LnQWGgFMQV5Brd18vLW"
+
+    def is_alive(_):
+        if answer := answers.pop(0):
+            trial.reject()  # as the watchdog does when the time is over
+        return answer
+
+    host = SimpleNamespace(state_directory=tmp_path, is_member=lambda _: True, is_alive=is_alive)
+    action = ApplySettings(SimpleNamespace(host=host, directory=tmp_path))
+    monkeypatch.setattr(action, "is_switched", lambda _: True)
+    trial.begin([], {"order": "a/1", "peers": [peer], "witnesses": {}, "was_ready": False})
+    with pytest.raises(FleetError, match=r"not healthy in time .* Last problem: it lost its peers"):
+        await action.apply(SimpleNamespace(id="a", attempt=1))
