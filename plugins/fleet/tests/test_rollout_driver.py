@@ -432,6 +432,24 @@ async def test_a_master_uncordons_a_node_that_an_earlier_rollout_step_left_cordo
     await cluster.until(lambda: not cluster.cordoned)
 
 
+@pytest.mark.parametrize("had_rollout", [True, False])
+async def test_a_master_uncordons_a_node_that_is_cordoned_in_a_restored_backup(cluster, monkeypatch, had_rollout):
+    master, checks = cluster.nodes[0], []
+
+    async def has_cordons(_):
+        checks.append(bool(cluster.cordoned))
+        return checks[-1]
+
+    if had_rollout:
+        await cluster.start()
+    monkeypatch.setattr(driver.cordons, "has_cordons", has_cordons)
+    cluster.network.elect(master)
+    await cluster.until(lambda: checks or not had_rollout)
+    cluster.cordoned.add("w1")
+    cluster.network.elect(master, origin="backup", generation=2)
+    await cluster.until(lambda: not cluster.cordoned)
+
+
 @pytest.mark.parametrize("name", ["M1", "", "--all", 7])
 async def test_a_worker_is_not_drained_if_its_node_name_is_invalid_or_belongs_to_a_master(cluster, name):
     cluster.network.topics["peers"][cluster.nodes[2].peer] = {"kind": "node", "node": name}

@@ -154,7 +154,7 @@ class Rollouts:
                 self._wake.set()
 
     def _is_idle(self) -> bool:
-        has_work = self._local_lock.locked() or self._host.published(TOPIC) or self.orders()
+        has_work = self._local_lock.locked() or self._has_cordons or self._host.published(TOPIC) or self.orders()
         return self._state is None and not has_work
 
     async def _reconcile(self) -> None:
@@ -267,15 +267,20 @@ class Rollouts:
             await asyncio.sleep(0)  # `run` works now, so `changes` sees the CPU time and pauses in proportion
 
     async def _watch_cordons(self) -> None:
-        """Check whether a rollout has left a node cordoned, after each batch and when the masters change."""
+        """Check whether a rollout has left a node cordoned: after each batch, a change of masters, or a restore.
+
+        A backup from the middle of a rollout contains its cordons, even if this network never had that rollout.
+        """
         checked: object = None
         while True:
             await asyncio.sleep(CORDON_CHECK_DELAY)
-            if self._state is None:
+            cluster, role = self._host.cluster, self._host.me.role
+            if self._state is not None:
+                self._wake.set()  # `View.is_down` depends on the time
+            if not (cluster and role and role.is_master and (self._state is not None or cluster.origin)):
                 continue
-            self._wake.set()  # `View.is_down` depends on the time
-            view = self.view() if self._host.me.role and self._host.me.role.is_master else None
-            if view and view.orders and view.is_ready and checked != (now := (view.masters, self._state.highest)):
+            now = (cluster, self._state and self._state.highest)
+            if checked != now and (view := self.view()).is_ready and (view.orders or cluster.origin):
                 with suppress(KairosError):
                     if not any(view.states[peer].turn for peer in view.masters & view.states.keys()):
                         self._has_cordons, checked = await cordons.has_cordons(self._host), now
