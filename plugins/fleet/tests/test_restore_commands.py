@@ -1,6 +1,6 @@
 """What `kairos restore` tells the administrator, and what it leaves behind if the agent refuses the restore."""
 
-from dataclasses import asdict
+from dataclasses import asdict, replace
 
 import pytest
 from click.testing import CliRunner
@@ -70,3 +70,18 @@ def test_a_restore_warns_if_a_file_may_belong_to_another_cluster(api, monkeypatc
     monkeypatch.setattr(BackupClient, "inspect", lambda *_: file)
     monkeypatch.setattr(BackupClient, "listing", lambda _: [])
     assert "is from another cluster" in CliRunner().invoke(commands.restore, ["saved.age"], input="n\n").output
+
+
+@pytest.mark.parametrize(("master", "needs_kubeconfig"), [(MASTER, True), (WORKER, False)])
+def test_a_restore_asks_for_a_new_kubeconfig_only_if_the_master_changes(api, monkeypatch, master, needs_kubeconfig):
+    get = api.get
+    monkeypatch.setattr(api, "get", lambda *_: get() | {"master_peers": [str(master)]})
+    monkeypatch.setattr(commands.Session, "order", lambda *_, **__: None)
+
+    def take_over(session) -> None:
+        session.cluster = replace(session.cluster, master_peers=[str(WORKER)])
+
+    monkeypatch.setattr(commands.Session, "wait_for_masters", take_over)
+    result = CliRunner().invoke(commands.restore, [listed(1).record.id, "--yes"])
+    assert "The cluster is restored on one." in result.stdout
+    assert result.stdout.endswith("kairos get-kubeconfig --merge\n") == needs_kubeconfig

@@ -20,6 +20,8 @@ yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmati
 _PROBE = "0"
 """The origin in a dry run."""
 
+_FETCH_KUBECONFIG = "Fetch your kubeconfig again: kairos get-kubeconfig --merge"
+
 
 @click.command("restore")
 @click.argument("backup", required=False)
@@ -30,8 +32,9 @@ _PROBE = "0"
 def restore(backup: str | None, node: str | None, force: bool, yes: bool, api: str | None) -> None:
     """Restore the cluster after its master is lost. Workers keep their pods.
 
-    This also recovers etcd without a quorum. BACKUP is an id from `kairos backup list`, or a downloaded file.
-    Without it, the data of a remaining etcd member is used, or else the newest backup.
+    This also takes a running cluster back to BACKUP, and recovers etcd without a quorum. BACKUP is an id from
+    `kairos backup list`, or a downloaded file. Without it, the data of a remaining etcd member is used, or else the
+    newest backup.
     """
     session = Session(ApiClient(api), "restore the cluster", _say)
     cluster = session.cluster
@@ -43,17 +46,23 @@ def restore(backup: str | None, node: str | None, force: bool, yes: bool, api: s
             "kairos backup list. To change the master: kairos cluster move-master NODE"
         )
     had_several = len(cluster.master_peers) > 1
+    is_same_cluster = True
     if backup is None and cluster.survivors:
         survivor = target if target in cluster.survivors else cluster.survivors[0]
         _rebuild(session, survivor, target if node else survivor, yes=yes)
     else:
-        _restore_backup(session, backup, target, force=force, yes=yes)
+        is_same_cluster = _restore_backup(session, backup, target, force=force, yes=yes)
     _finish(session, "The cluster is restored")
+    if not is_same_cluster:
+        click.echo(f"{_FETCH_KUBECONFIG} --replace")
+    elif set(session.cluster.master_peers) != set(cluster.master_peers):
+        click.echo(_FETCH_KUBECONFIG)
     if had_several:
         click.echo("The restored cluster has one master now. To add more: kairos cluster grow --masters 3")
 
 
-def _restore_backup(session: Session, backup: str | None, target: Machine, *, force: bool, yes: bool) -> None:
+def _restore_backup(session: Session, backup: str | None, target: Machine, *, force: bool, yes: bool) -> bool:
+    """Restore a backup. Return True if it is known to be a backup of the current cluster."""
     backups = session.backups
     if backup is not None and (os.path.exists(backup) or os.sep in backup or backup.endswith(".age")):
         path, file = Path(backup), backups.inspect(Path(backup))
@@ -70,8 +79,9 @@ def _restore_backup(session: Session, backup: str | None, target: Machine, *, fo
             "pods with it, add --force"
         )
     when = f"{datetime.fromtimestamp(made, UTC):%Y-%m-%d %H:%M} UTC, {format_age(time.time() - made)}"
+    verb = "remains" if set(session.cluster.master_peers) == {target.peer} else "becomes"
     lines = [
-        f"This restores the backup {name} ({when}) on {target.name}, which becomes the only master.",
+        f"This restores the backup {name} ({when}) on {target.name}, which {verb} the only master.",
         "- All changes to Kubernetes objects since then are lost. Volumes are not in the backup.",
         "- All running pods are replaced." if is_foreign else "- Workers keep the pods that are in the backup.",
         *_other_masters(session, target),
@@ -86,6 +96,7 @@ def _restore_backup(session: Session, backup: str | None, target: Machine, *, fo
     if path is not None:
         source = replace(source, holders=[backups.upload(path, source.blob)])
     _hand_over(session, source, target)
+    return newest is not None and not is_foreign
 
 
 def _rebuild(session: Session, survivor: Machine, target: Machine, *, yes: bool) -> None:
@@ -131,6 +142,7 @@ def move_master(node: str | None, cancel: bool, yes: bool, api: str | None) -> N
     if target.peer not in cluster.master_peers or cluster.is_paused:
         _move(session, target, yes=yes)
     _finish(session, "The cluster runs")
+    click.echo(_FETCH_KUBECONFIG)
 
 
 def _move(session: Session, target: Machine, *, yes: bool) -> None:
@@ -184,6 +196,7 @@ def grow(nodes: tuple[str, ...], masters: int, yes: bool, api: str | None) -> No
         session.prepare_growth(first)
         session.order(add=[machine.peer for machine in added])
     _finish(session, "The cluster runs")
+    click.echo(_FETCH_KUBECONFIG)
 
 
 def _hand_over(session: Session, source: Source, target: Machine) -> None:
@@ -201,7 +214,7 @@ def _other_masters(session: Session, target: Machine) -> list[str]:
 def _finish(session: Session, result: str) -> None:
     session.wait_for_masters()
     names = ", ".join(each.name for each in session.cluster.masters)
-    click.echo(f"{result} on {clean(names, 500)}. Fetch your kubeconfig again: kairos get-kubeconfig")
+    click.echo(f"{result} on {clean(names, 500)}.")
 
 
 def _confirm(lines: list[str], question: str, *, yes: bool) -> None:
