@@ -35,6 +35,7 @@ class TlsConnection(asyncio.StreamReaderProtocol):
         self.reader = asyncio.StreamReader(limit=READ)
         super().__init__(self.reader)
         self.is_lost = False
+        self._lost = asyncio.Event()
         self.is_over_datagrams = False
         """Whether the connection uses reliable UDP instead of TCP."""
         self.when_lost: Callable[[], object] = lambda: None
@@ -51,7 +52,18 @@ class TlsConnection(asyncio.StreamReaderProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
         self.is_lost = True
+        self._lost.set()
         self.when_lost()
+
+    async def close(self, timeout: float) -> None:
+        """Close the connection, and abort it after `timeout` seconds. Several tasks may call this method."""
+        if not self.writer.is_closing():  # after a second close, asyncio's TLS transport can no longer be aborted
+            self.writer.close()
+        try:
+            async with asyncio.timeout(timeout):
+                await self._lost.wait()  # a timeout in `wait_closed` would cancel the other callers too
+        except TimeoutError:
+            self.abort()
 
     def abort(self) -> None:
         """Close the connection immediately, discarding unsent data."""

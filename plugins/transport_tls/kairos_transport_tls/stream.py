@@ -7,7 +7,6 @@ stream. A greeting is one frame that starts with `kairos/1`; the rest is reserve
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import ssl
 from collections.abc import Callable
@@ -101,9 +100,4 @@ class TlsStream(Stream):
 
     async def close(self) -> None:
         with contextlib.suppress(OSError):
-            self._writer.close()
-            try:
-                async with asyncio.timeout(CLOSE_TIME):
-                    await self._writer.wait_closed()
-            except TimeoutError:
-                self._tls.abort()
+            await self._tls.close(CLOSE_TIME)
