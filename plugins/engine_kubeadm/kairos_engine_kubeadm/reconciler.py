@@ -94,6 +94,9 @@ class Reconciler:
         kubelet = require("kubelet", self._disk.root)
         wanted = wanted_service(self.plan, self.kubelet_settings, self._supervisor, kubelet)
         await converge_service(self._supervisor, self._disk, wanted)
+        # kubeadm creates this directory only on masters. Without it, the kubelet logs an error every second.
+        with suppress(OSError):
+            self._disk.path(paths.STATIC_PODS).mkdir(mode=0o700, parents=True, exist_ok=True)
 
     async def reset_for_restore(self) -> None:
         """Leave the current cluster, so that a backup can be restored here. A master's old data is moved aside."""

@@ -4,16 +4,18 @@ from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
 
 import pytest
-from kairos_engine_kubeadm import KubeadmSettings, paths
+from kairos_engine_kubeadm import KubeadmSettings, paths, reconciler
 from kairos_engine_kubeadm.engine import KubeadmEngine
 from kairos_engine_kubeadm.kubelet import wanted_service
 from kairos_engine_kubeadm.nodes import PodSubnet, parse_node
 from kairos_engine_kubeadm.programs import failure_reason
+from kairos_engine_kubeadm.tokens import JoinSecrets
 
-from kairos_core import Attachment, EngineError, Join, Manifest, Role, SecretStr, Service, Severity
+from kairos_core import Attachment, Disk, EngineError, Join, Manifest, Role, SecretStr, Service, Severity
 from kairos_core.service.systemd import Systemd
 from kairos_testing.plans import CLUSTER_TOKEN, NETWORKS, plan_of
 from kairos_testing.records import LeftoverMachine, check_damaged_record, check_log, check_no_service
+from kairos_testing.supervisors import FakeSupervisor
 
 MASTER = plan_of(Role.MASTER, NETWORKS["vpn"])
 
@@ -59,6 +61,13 @@ def test_the_kairos_plan_command_shows_files_and_ports_but_no_secrets(left):
     assert preview.inbound.ports == ("6443/tcp", "2379-2380/tcp", "10250/tcp")
     assert "kubevip.yaml" in repr(preview)
     assert CLUSTER_TOKEN not in repr(preview)
+
+
+async def test_the_static_pod_directory_exists_on_a_node_without_static_pods(tmp_path, monkeypatch):
+    monkeypatch.setattr(reconciler, "require", lambda name, _: name)
+    disk, secrets = Disk(paths.HOME, tmp_path), JoinSecrets.of_plan(MASTER)
+    await reconciler.Reconciler(MASTER, secrets, KubeadmSettings(), disk, FakeSupervisor()).converge_kubelet()
+    assert list(disk.path(paths.STATIC_PODS).iterdir()) == []
 
 
 def test_a_static_pod_uses_the_kubeconfig_that_kubeadm_writes():
