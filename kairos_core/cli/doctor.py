@@ -63,9 +63,17 @@ def _report(findings: list[dict[str, Any]], *, as_json: bool) -> None:
     if as_json:
         print_json(findings)
     else:
-        print_colored("\n".join(line for finding in _without_repeats(findings) for line in _lines(finding)))
+        shown = _without_repeats(findings)
+        print_colored("\n".join(line for finding in shown for line in _lines(finding)))
+        click.echo(_summary(shown), err=True)
     if any(finding["verdict"] == "wrong" for finding in findings):
         raise SystemExit(1)
+
+
+def _summary(findings: list[dict[str, Any]]) -> str:
+    problems, notes = (sum(finding["verdict"] == verdict for finding in findings) for verdict in ("wrong", "note"))
+    text = f"Found {problems or 'no'} problem{'' if problems == 1 else 's'}"
+    return f"{text}, and {notes} note{'' if notes == 1 else 's'}." if notes else f"{text}."
 
 
 def _report_others(node: str | None, bundle: Path | None, api: str | None, *, as_json: bool) -> None:

@@ -94,7 +94,8 @@ def _leave(base: Actions, view: View, spec: Spec, moment: Moment) -> Actions:
         why = "its role is set to none" if spec.has_engine else "no Kubernetes engine is installed"
         return replace(base, phase="ready", message=f"takes no role: {why}")
     if is_dismissed or not node_removal.is_out(view, base.decision, durable):
-        return replace(base, phase="leaving", message=node_removal.leave_status_message(view, base.decision, durable))
+        message = node_removal.leave_status_message(view, base.decision, durable, stopped=is_dismissed)
+        return replace(base, phase="leaving", message=message)
     return replace(base, dismiss=True, phase="leaving", message="leaving: Kubernetes is being removed")
 
 

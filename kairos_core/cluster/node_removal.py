@@ -99,8 +99,8 @@ def is_over(view: View, decision: Decision | None, durable: DurableState) -> boo
     return any(status.is_done and status.stopped for status in statuses_of(view, decision, view.me))
 
 
-def leave_status_message(view: View, decision: Decision | None, durable: DurableState) -> str:
-    """Return a message that explains why a leaving node has not been removed yet."""
+def leave_status_message(view: View, decision: Decision | None, durable: DurableState, *, stopped: bool = False) -> str:
+    """Explain why a leaving node has not been removed yet. `stopped` is true once Kubernetes has stopped on it."""
     if decision is None or decision.cluster_id != durable.runs:
         return (
             f"takes no role. The Kubernetes of cluster {durable.runs}, which the network has given up, is still here. "
@@ -112,7 +112,8 @@ def leave_status_message(view: View, decision: Decision | None, durable: Durable
             "leave immediately: kairos leave --force"
         )
     failures = [status.message for status in statuses_of(view, decision, view.me) if status.message]
-    return f"leaving: {failures[0]}" if failures else "leaving: a master is removing this node from the cluster"
+    step = "waiting for a master's confirmation" if stopped else "a master is removing this node from the cluster"
+    return f"leaving: {failures[0] if failures else step}"
 
 
 def statuses_of(view: View, decision: Decision, node: PeerId) -> list[RemovalStatus]:

@@ -43,6 +43,11 @@ class PeerNames:
     def __contains__(self, peer: PeerId) -> bool:
         return peer.short in self._names
 
+    def describe(self, peer: PeerId) -> str:
+        """Return a peer's short id for `insert`, or `name (id)` if several machines have its name."""
+        name = self._names.get(peer.short)
+        return f"{name} ({peer.short})" if name and self._counts[name] > 1 else peer.short
+
     def insert(self, text: str) -> str:
         """Replace each short peer id in `text` with its machine's name, unless the name is unknown or a duplicate."""
         return _SHORT_ID.sub(self._name, text)

@@ -209,7 +209,7 @@ def test_doctor_prints_the_fix_and_exits_with_1_on_a_problem(agent: ServedNode) 
     assert well.stdout == "ok     clock: the clock is right\n"
     agent.control.findings = (Finding("one cluster", Severity.WRONG, "two", "kairos cluster adopt k-2"),)
     ill = CliRunner().invoke(doctor_command.doctor, ["--api", agent.unix])
-    assert ill.exit_code == 1
+    assert (ill.exit_code, ill.stderr, well.stderr) == (1, "Found 1 problem.\n", "Found no problems.\n")
     assert ill.stdout.splitlines() == ["WRONG  one cluster: two", "       -> kairos cluster adopt k-2"]
     as_json = CliRunner().invoke(doctor_command.doctor, ["--json", "--api", agent.unix])
     assert (as_json.exit_code, json.loads(as_json.stdout)[0]["verdict"]) == (1, "wrong")

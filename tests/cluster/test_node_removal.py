@@ -59,6 +59,11 @@ def test_a_leaving_master_withdraws_its_api_server_and_waits_for_removal() -> No
     assert "a master is removing this node" in actions.message
 
 
+def test_the_progress_of_a_leaving_node_does_not_go_back_after_kubernetes_is_removed() -> None:
+    actions = actions_for(view(C), running(C, leaving=Leaving.ORDERLY, is_dismissed=True))
+    assert actions.message == "leaving: waiting for a master's confirmation"
+
+
 def test_exactly_one_ready_master_removes_the_leaving_nodes() -> None:
     departures = {(ID, A): Departure("a"), (ID, D): Departure("d")}
     wanted = (NodeRemoval(ID, A, "a"), NodeRemoval(ID, D, "d"))

@@ -34,7 +34,9 @@ def test_two_machines_with_one_name_keep_their_ids_until_one_leaves() -> None:
     names.note(entry(ONE, {"name": "pi"}), stands=True)
     names.note(second, stands=True)
     assert names.insert(ONE.short) == ONE.short
+    assert names.insert(names.describe(ONE)) == f"pi ({ONE.short})"
     names.note(second, stands=False)
+    assert names.insert(names.describe(ONE)) == "pi"
     assert names.insert(f"{ONE.short} {TWO.short}") == f"pi {TWO.short}"
 
 

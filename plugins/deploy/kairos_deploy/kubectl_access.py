@@ -64,7 +64,7 @@ async def _merge(bridge: Bridge, cluster_id: str) -> str:
         if "--context" not in str(error):
             raise
         output = await run_kairos(*command, f"--context={cluster_id}")
-    return printable(output.stderr.splitlines()[-1])
+    return printable(output.stderr.splitlines()[-1].removeprefix("the kubeconfig was "))
 
 
 async def _list_nodes() -> str:

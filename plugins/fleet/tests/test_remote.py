@@ -59,11 +59,21 @@ async def read(caller, target, query: Query = LOG) -> list[str]:
     return items
 
 
-async def test_a_machine_sends_its_log_to_the_operator_and_records_the_access(network, caplog) -> None:
+@pytest.mark.parametrize("level", ["INFO", "WARNING"])
+async def test_a_machine_sends_its_log_to_the_operator_and_records_the_access(network, caplog, level: str) -> None:
+    caplog.set_level(level)
     laptop, node = await network.add("laptop"), await network.add("node")
     Service(node, lines := [f"{number}: {'ü' * 3000}" for number in range(100)])
     assert await read(laptop, node) == await read(node, node) == lines
     assert f"the operator reads the Kubernetes log from laptop ({laptop.peer})" in caplog.text
+    assert {record.levelname for record in caplog.records if "the operator reads" in record.message} == {level}
+
+
+async def test_the_error_for_an_unreachable_machine_has_its_name(network) -> None:
+    laptop, node = await network.add("laptop"), await network.add("node-2")
+    await node.stop()
+    with pytest.raises(FleetError, match=r"^cannot connect to the agent of node-2, which may be restarting: "):
+        await read(laptop, node)
 
 
 @pytest.mark.parametrize("fault", ["key", "target", "caller", "challenge", "query", "unsigned", "no operator"])

@@ -58,8 +58,9 @@ class Answers:
             if self._refusals.allow(caller, time.monotonic()):
                 logger.warning("refused a remote request from %s (%s): %s", name, caller, error)
             raise
-        # A warning, so that the record is also written with `p2p.loglevel: warn`.
-        logger.warning("the operator reads %s from %s (%s)", query, name, caller)
+        # The access must also be recorded with `p2p.loglevel: warn`.
+        level = logging.INFO if logger.isEnabledFor(logging.INFO) else logging.WARNING
+        logger.log(level, "the operator reads %s from %s (%s)", query, name, caller)
         return query
 
     def _check(self, caller: PeerId, challenge: str, message: Message) -> Query:

@@ -8,11 +8,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
-from kairos_core import KairosError, PeerId, Stream
+from kairos_core import KairosError, PeerId, Stream, TransportError
 from kairos_fleet.errors import FleetError
 from kairos_fleet.messages import Message, exchange, receive, send
 from kairos_fleet.remote.answer import Answer, Answers
-from kairos_fleet.text import clean
+from kairos_fleet.text import clean, safe_name
 
 TIMEOUT = 20.0
 """Seconds that the other machine may take for one reply. It must be below the timeout of the API client."""
@@ -41,7 +41,8 @@ class Relay:
             stack.push_async_callback(answer.close)
             challenge, self._sessions[session] = answer.challenge, (answer.ask, stack)
         else:
-            async with _in_time():
+            name = next((safe_name(each.name, peer) for each in self._host.members() if each.peer == peer), peer.short)
+            async with _in_time(f"cannot connect to the agent of {name}, which may be restarting: "):
                 reply, stream = await stack.enter_async_context(exchange(self._host, peer, {"request": "remote"}))
             challenge, self._sessions[session] = clean(reply.get("challenge")), (partial(_ask, stream), stack)
         self._expiries[session] = asyncio.create_task(self._expire(session))
@@ -85,11 +86,14 @@ async def _ask(stream: Stream, message: Message) -> Message:
 
 
 @asynccontextmanager
-async def _in_time() -> AsyncIterator[None]:
+async def _in_time(prefix: str = "") -> AsyncIterator[None]:
+    """Limit the time of a request, and raise FleetError for its errors. `prefix` precedes a connection error."""
     try:
         async with asyncio.timeout(TIMEOUT):
             yield
     except TimeoutError:
-        raise FleetError(f"the remote machine has not answered for {TIMEOUT:.0f} s") from None
+        raise FleetError(f"{prefix}the remote machine has not answered for {TIMEOUT:.0f} s") from None
+    except TransportError as error:
+        raise FleetError(f"{prefix}{error}") from None
     except KairosError as error:
         raise FleetError(str(error)) from None
