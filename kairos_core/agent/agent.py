@@ -39,7 +39,7 @@ from kairos_core.host import netlink
 from kairos_core.host.fingerprint import FingerprintFile
 from kairos_core.host.lan_addresses import LanAddress, lan_addresses
 from kairos_core.host.memory import keep_small
-from kairos_core.interfaces import Discovery, Stream
+from kairos_core.interfaces import Discovery, NetworkHost, Stream
 from kairos_core.ledger.ledger import Ledger
 from kairos_core.model import Address, PeerId, PodNetworks
 from kairos_core.node.reconciler import Sources
@@ -324,6 +324,10 @@ class Node:
 
     async def _serve_stream(self, service: str, stream: Stream) -> None:
         await self._services.serve(service, stream)
+
+    def network_host(self) -> NetworkHost:
+        """Return the access to this node for a network plugin that is not attached."""
+        return self._networks.new_host()
 
     def _find_forward(self, server: ApiServer) -> Forward | None:
         """Return a port forward to an API server in the VPN. Only `kairos bridge` without a VPN tunnel gets one."""

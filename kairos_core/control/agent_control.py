@@ -67,6 +67,7 @@ class AgentControl(Control):
         self._node = node
         self._driver, self._reconciler = node.driver, node.reconciler
         self._tunnels = TunnelMeter(time.monotonic)
+        self._unattached: dict[str, Network] = {}
 
     def status(self) -> NodeStatus:
         view, actions = self._reconciler.look(), self._reconciler.actions
@@ -119,7 +120,10 @@ class AgentControl(Control):
         if trust and isinstance(guest, Mapping) and not trust.approvals.guest(guest.get("name"), guest.get("key")):
             raise ControlError(f"adding a VPN guest {NEEDS_ORDER} kairos vpn peer add")
         try:
-            answer = await self._network(network).order(order)
+            if unattached := self._unattached_network(network):
+                answer = await unattached.order_unattached(self._node.network_host(), order)
+            else:
+                answer = await self._network(network).order(order)
             await self._driver.saved()
         except NetworkError as error:
             raise ControlError(str(error)) from error
@@ -127,8 +131,21 @@ class AgentControl(Control):
             raise StoreError(f"the VPN change is applied, but not saved on this machine yet: {error}") from error
         return answer
 
+    def _unattached_network(self, name: str) -> Network | None:
+        """Return the installed network plugin with this name if this is a bridge without a tunnel, or else None."""
+        offer = self._node.plugins.offers(Kind.NETWORK).get(name) if self._is_bridge_without_tunnel else None
+        if offer is not None and name not in self._unattached:
+            self._unattached[name] = offer.create(self._node.config.settings)
+        return self._unattached.get(name)
+
+    @property
+    def _is_bridge_without_tunnel(self) -> bool:
+        return self._node.kind == "operator" and not self._networks
+
     def _network(self, name: str) -> Network:
         network = self._networks.get(name)
+        if self._is_bridge_without_tunnel:
+            raise ControlError("this bridge has no tunnel. Run the command on a node, or through a bridge with root")
         if network is None:
             used = ", ".join(self._networks) or "none"
             raise ControlError(f"this node has no network {name!r}; it has: {used}. See: kairos plugins list")

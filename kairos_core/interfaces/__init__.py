@@ -277,6 +277,10 @@ class Network(ABC):
             f"this network plugin accepts no admin requests (got {sorted(order)}). See its documentation"
         )
 
+    async def order_unattached(self, host: NetworkHost, order: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Handle a request like `order`, in a bridge that has no tunnel and never calls `attach`."""
+        raise NetworkError("this bridge has no tunnel. Run the command on a node, or through a bridge with root")
+
 
 class EngineService(ABC):
     """Controls the Kubernetes service on this machine, with or without a running agent.

@@ -58,9 +58,13 @@ class NetworkRunner:
         self.node_address = NodeAddress(driver, state, around.goes_on, around.wanted_addresses)
         self._given: tuple[Attachment, str | None] | None = None  # the attachment, and the address to display
 
+    def new_host(self) -> NodeNetworkHost:
+        """Return a new object through which a network plugin uses this node."""
+        return NodeNetworkHost(self._driver, self._keyring, self._state, self._callbacks)
+
     async def run(self) -> None:
         while True:
-            host = NodeNetworkHost(self._driver, self._keyring, self._state, self._callbacks)
+            host = self.new_host()
             try:
                 async with AsyncExitStack() as stack:
                     await self._enter(stack, host)

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import yaml
 
 from kairos_core.api.client import ApiClient
 from kairos_core.errors import ControlError
@@ -68,3 +69,26 @@ async def test_kubectl_reaches_a_cluster_of_several_masters_through_kairos_bridg
     await until([*agents, UsersBridge(laptop)], is_well, 90, "all is well, also as the bridge sees it")
     laptop.path("/run/kubeconfig").write_text((await laptop.run(*KAIROS, "get-kubeconfig", env=session)).stdout)
     assert node.name in (await laptop.run("k3s", "kubectl", "--kubeconfig", "/run/kubeconfig", "get", "nodes")).stdout
+
+
+async def test_a_non_root_user_adds_and_removes_a_wireguard_guest_with_the_operator_key(lab: Lab) -> None:
+    install_engine(lab)
+    node, laptop = await lab.add("node"), await lab.add("laptop")
+    await laptop.run("install", "-d", "-m700", "-o65534", "/run/user")
+    session = {"XDG_RUNTIME_DIR": "/run/user", "KAIROS_OPERATOR_KEY": "/run/user/operator.key"}
+
+    async def kairos(command: str) -> str:
+        done = await laptop.run(*KAIROS, *command.split(), env=session, timeout=90)
+        return done.stdout + done.stderr
+
+    p2p = yaml.safe_load((await laptop.run(*KAIROS, "create-config", "--nodes=1", env=session)).stdout)["p2p"]
+    network = Network(1, token=p2p["network_token"])
+    agents = await launch([node], network, vpn=p2p["vpn"])
+    await laptop.start(*KAIROS, "bridge", "--dht=false", env=session | {"KAIROS_TOKEN": network.token})
+    await until([*agents, UsersBridge(laptop)], is_well, 90, "the node and the bridge are ready")
+
+    added = await kairos("vpn peer add sam --generate-key --allow nodes:6443 --output /run/user/sam.conf --via node")
+    assert "is in /run/user/sam.conf" in added
+    assert await kairos("vpn peer show sam") == (await node.run("kairos", "vpn", "peer", "show", "sam")).stdout
+    assert "sam is removed" in await kairos("vpn peer remove sam")
+    assert "sam" not in (await node.run("kairos", "vpn", "peers")).stdout

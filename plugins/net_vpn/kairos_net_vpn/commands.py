@@ -18,6 +18,7 @@ from kairos_core import (
     format_columns,
     json_option,
     print_json,
+    sudo_or_own_uid,
 )
 from kairos_net_vpn.approval import approve_routes, approving
 from kairos_net_vpn.members import wgquick
@@ -25,9 +26,7 @@ from kairos_net_vpn.members import wgquick
 _STATUS_LABELS = {"interface": "interface", "address": "address", "port": "UDP port", "mtu": "MTU", "peers": "peers",
             "sessions": "sessions", "bytes_sent": "bytes sent", "bytes_received": "bytes received"}  # fmt: skip
 
-_via_option = click.option(
-    "--via", metavar="NODE", help="On a bridge: make the change on NODE, so that it outlasts the bridge."
-)
+_via_option = click.option("--via", metavar="NODE", help="On a bridge: the node that adds, or has added, the guest.")
 
 
 @click.group()
@@ -168,11 +167,13 @@ def add_peer(  # noqa: PLR0913, PLR0917 - one for each option
 @peer.command("show")
 @click.argument("name")
 @click.option("--output", type=click.Path(path_type=Path, dir_okay=False), help="Write to this file (mode 0600).")
+@_via_option
 @api_option
 @json_option
-def show_peer(name: str, output: Path | None, api: str | None, as_json: bool) -> None:
+def show_peer(name: str, output: Path | None, api: str | None, as_json: bool, via: str | None = None) -> None:
     """Print the current wg-quick configuration of the guest NAME, without its private key."""
-    _print_config(ApiClient(api).post({"peer_show": {"name": name}}, "networks", "vpn"), None, output, as_json)
+    answer = ApiClient(api).post({"peer_show": {"name": name}, **_via(via)}, "networks", "vpn")
+    _print_config(answer, None, output, as_json)
 
 
 @peer.command("remove")
@@ -183,6 +184,7 @@ def remove_peer(name: str, via: str | None, api: str | None) -> None:
     """Remove the guest NAME from all nodes."""
     with approving(ApiClient(api), name, None):
         ApiClient(api).post({"peer_remove": {"name": name}, **_via(via)}, "networks", "vpn")
+    click.echo(f"The WireGuard guest {name} is removed.", err=True)
 
 
 def _with_address(rule: str, api: str | None) -> str:
@@ -215,6 +217,7 @@ def _print_config(answer: dict[str, Any], private_key: str | None, output: Path 
     text = wgquick.format_file(answer, private_key)
     if output is not None:
         _write(output, text)
+        click.echo(f"The configuration of the WireGuard guest {answer['name']} is in {output}.", err=True)
     if as_json:
         print_json(answer if output is not None else {**answer, "file": text})
     elif output is None:
@@ -230,6 +233,8 @@ def _write(output: Path, text: str) -> None:
         ) from None
     with os.fdopen(descriptor, "w") as file:
         file.write(text)
+        with suppress(OSError):  # some file systems have no owners
+            os.fchown(descriptor, sudo_or_own_uid(), -1)
 
 
 def _pairs(values: dict[str, Any]) -> str:

@@ -72,6 +72,7 @@ class VpnNetwork(Network):
         self._timing = timing or Timing()
         self._allowed = allowed or Offloads()
         self._attached: _AttachedNode | None = None
+        self._unattached: AdminRequests | None = None
 
     def state(self) -> Mapping[str, Any]:
         """Return the report on this node and its peers (`members/report.py`); empty while the node is not attached."""
@@ -84,6 +85,13 @@ class VpnNetwork(Network):
         if order.keys() == {"exit"}:
             return self._attached.choose_exit(order["exit"])
         return await self._attached.admin_requests.handle(order)
+
+    async def order_unattached(self, host: NetworkHost, order: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Manage the WireGuard guests of the nodes from a bridge that has no tunnel. Raises NetworkError."""
+        if "exit" in order:
+            return await super().order_unattached(host, order)
+        self._unattached = self._unattached or AdminRequests.without_tunnel(host, self._settings)
+        return await self._unattached.handle(order)
 
     def preview(self) -> Attachment:
         return preview_attachment(self._settings)

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import os
 from collections.abc import AsyncIterator
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
+from pathlib import Path
 from typing import Any
 
 import pytest
+from kairos_net_vpn import commands
 from kairos_net_vpn.dataplane.messages import PeerStats, SetPeer, Stats
 from kairos_net_vpn.members import delegation, wgquick
 from kairos_net_vpn.members.admin_requests import AdminRequests, ThisNode
 from kairos_net_vpn.members.report import describe_peer, metrics
+from kairos_net_vpn.network import VpnNetwork
 from kairos_net_vpn.wireguard.spec import Timing
 
-from kairos_core import NetworkError, PeerId, PeerLink
+from kairos_core import NetworkError, PeerId, PeerLink, VpnSettings
 from kairos_core.overlay import guests
 from kairos_core.overlay.ula import ula_address
 from kairos_testing.networks import FakeNetworkHost, SharedLedger
@@ -122,7 +126,8 @@ async def test_a_node_cannot_remove_a_guest_added_by_another_online_node(
     member = admitting.identity.peer_id
     await add(requests)
     ledger.links[member] = PeerLink(member, None, alive=True)
-    with pytest.raises(NetworkError, match="was added on node 12D3KooW"):
+    admitting.publish("peers", {"name": "node-1"})
+    with pytest.raises(NetworkError, match=r"was added on node node-1\..* --via node-1$"):
         await other.handle({"peer_remove": {"name": "phone"}})
 
     def admitted() -> set[PeerId]:
@@ -282,3 +287,33 @@ async def test_a_node_accepts_remote_guest_requests_only_from_kairos_bridge(
     other.publish("vpn-requests", {"to": str(to), "id": "0" * 16, "request": {"peer_remove": {"name": "phone"}}})
     await bridge.handle({"via": "stays", "peer_add": {"name": "tablet", "key": OTHER_KEY}})
     assert set(other.published("vpn-peers")[to]["restricted"]) == {"phone", "tablet"}
+
+
+async def test_a_guest_file_lists_only_the_bridge_that_added_the_guest(bridge: AdminRequests) -> None:
+    on_node = await bridge.handle({"via": "stays", "peer_add": {"name": "phone", "key": KEY}})
+    assert [node["name"] for node in on_node["nodes"]] == ["stays", "old"]
+    assert [node["name"] for node in (await add(bridge, "tablet", OTHER_KEY))["nodes"]] == ["laptop", "stays", "old"]
+
+
+async def test_a_bridge_without_a_tunnel_manages_the_guests_of_a_node(
+    bridge: AdminRequests, ledger: SharedLedger
+) -> None:
+    network, host = VpnNetwork(VpnSettings(subnet=POOL, ipv6=False, mtu=1420)), ledger.host(1)
+    request, phone = {"peer_add": {"name": "phone", "key": KEY}}, {"name": "phone"}
+    with pytest.raises(NetworkError, match="Add: --via old"):
+        await network.order_unattached(host, request)
+    added = await network.order_unattached(host, {**request, "via": "stays"})
+    assert added == await bridge.handle({"peer_show": phone}) == await network.order_unattached(host, request)
+    await network.order_unattached(host, {"peer_remove": phone})
+    assert not host.published("vpn-peers")
+    with pytest.raises(NetworkError, match="has no tunnel"):
+        await network.order_unattached(host, {"exit": "stays"})
+
+
+def test_a_guest_file_that_is_written_under_sudo_belongs_to_the_calling_user(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SUDO_UID", "1234")
+    commands._write(tmp_path / "sam.conf", "text")
+    written = (tmp_path / "sam.conf").stat()
+    assert (written.st_uid, written.st_mode & 0o777) == (os.geteuid() or 1234, 0o600)

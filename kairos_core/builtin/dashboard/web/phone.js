@@ -31,6 +31,11 @@ export async function openPhone(overview) {
   const taken = new Set(overview.guests.map((guest) => guest.name));
   let free = "phone";
   for (let number = 2; taken.has(free); number += 1) free = `phone-${number}`;
+  const [first] = liveMachines(overview), hasNoNetwork = !Object.keys(overview.figures.networks).length;
+  if (overview.me.kind === "operator" && hasNoNetwork && first && await needsSignature()) {
+    return open("Add a phone", h("p", null, "This bridge has no tunnel, so this page cannot list the guests."),
+      hint("Run this on the machine with the operator key. Give each phone a different name."), command(addCommand(free, ` --via ${first.peer}`)));
+  }
   if (obstacle(overview)) return openElsewhere("Add a phone", obstacle(overview), addCommand(free));
   // A bridge's guests are removed when it exits, so by default a node adds the guest.
   const hosts = overview.me.kind === "operator" ? liveMachines(overview) : [];

@@ -7,16 +7,19 @@ from __future__ import annotations
 
 import base64
 import binascii
+import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address
-from typing import Any
+from typing import Any, NoReturn
 
-from kairos_core import GuestAccess, NetworkError, NetworkHost, PeerId, write_guests
+from kairos_core import GuestAccess, NetworkError, NetworkHost, PeerId, VpnSettings, write_guests
 from kairos_core.overlay import guests
+from kairos_core.overlay.attachment import PSK_PURPOSE
 from kairos_core.overlay.entries import VPN_TOPIC, VpnEntry, parse_entry
 from kairos_core.overlay.guests import GUESTS_TOPIC, MAX_GUESTS, NAME, Guest
-from kairos_core.overlay.ula import ula_address
+from kairos_core.overlay.lan import read_lan
+from kairos_core.overlay.ula import ULA_PURPOSE, ula_address, ula_subnet
 from kairos_net_vpn.members.delegation import Delegation
 
 _FIELDS = frozenset({"name", "key", "address", "endpoint", "routes", "keepalive", "allow"})
@@ -43,12 +46,20 @@ class ThisNode:
 class AdminRequests:
     """Adds, shows and removes WireGuard guests. A request has one key: `peer_add`, `peer_show` or `peer_remove`.
 
-    On a bridge, a second key `via` selects the node that executes the request.
+    On a bridge, a second key `via` selects the node that executes the request. The default is the node that has
+    added the guest, or this bridge for a new guest.
     """
 
     def __init__(self, host: NetworkHost, node: ThisNode) -> None:
         self._host, self._node = host, node
         self.delegation = Delegation(host, self.handle)
+
+    @classmethod
+    def without_tunnel(cls, host: NetworkHost, settings: VpnSettings) -> AdminRequests:
+        """Return the request handler for a bridge without a tunnel. Only nodes add its WireGuard guests."""
+        ula = ula_subnet(host.secret(ULA_PURPOSE)) if settings.ipv6 else None
+        mtu = settings.inner_mtu(read_lan(settings.interface).mtu)
+        return cls(host, ThisNode("", settings.pool[1], settings.pool, 0, mtu, host.secret(PSK_PURPOSE), ula))
 
     async def handle(self, request: Mapping[str, Any]) -> dict[str, Any]:
         """Execute a request and return the response. Raises NetworkError."""
@@ -56,13 +67,37 @@ class AdminRequests:
             case {"via": str(via), **asked}:
                 return await self._delegate(self.delegation.find_node(via), asked)
             case {"peer_add": {"name": str(name)} as fields, **others} if not others:
-                return await self._add(name, fields)
+                if self._node.interface:
+                    return await self._add(name, fields)
+                return await self._delegate(self._online_owner(name) or self._require_via(), request)
             case {"peer_show": {"name": str(name), **more}, **others} if not (others or more):
-                return self._answer(name, self._find(name))
+                owner = self._online_owner(name)
+                return await self._delegate(owner, request) if owner else self._answer(name, self._find(name))
             case {"peer_remove": {"name": str(name), **more}, **others} if not (others or more):
-                return self._remove(name)
+                owner = self._online_owner(name)
+                return await self._delegate(owner, request) if owner else self._remove(name)
         raise NetworkError(
             'invalid request; expected {"peer_add": {"name", "key", …}}, {"peer_show": {"name"}}, {"peer_remove": …}'
+        )
+
+    def _online_owner(self, name: str) -> PeerId | None:
+        """On a bridge, return the online node that has added a WireGuard guest. Raises NetworkError if several have."""
+        if not self.delegation.is_bridge(self._host.identity.peer_id) or name in self.own_peers():
+            return None
+        admitted = self._admitted()
+        owners = [link.peer for link in self._host.links() if link.alive and name in admitted.get(link.peer, {})]
+        if len(owners) > 1:
+            names = ", ".join(sorted(map(self.delegation.name_of, owners)))
+            raise NetworkError(f"several nodes have a WireGuard guest {name!r}: {names}. Choose one with --via NODE")
+        return owners[0] if owners else None
+
+    def _require_via(self) -> NoReturn:
+        entries = self._host.published(VPN_TOPIC)
+        online = (link.peer for link in self._host.links() if link.alive and link.peer in entries)
+        names = [self.delegation.name_of(peer) for peer in online if not self.delegation.is_bridge(peer)]
+        raise NetworkError(
+            "this bridge has no tunnel, so a node must add the WireGuard guest. "
+            f"Add: --via {shlex.quote(min(names, default='NODE'))}"
         )
 
     async def _delegate(self, node: PeerId, request: Mapping[str, Any]) -> dict[str, Any]:
@@ -77,8 +112,8 @@ class AdminRequests:
                     asked["allow"] = peer.access.texts
                 elif peer.access.is_restricted:
                     raise NetworkError(
-                        f"the node {node.short} cannot add a WireGuard guest with access rules: the node runs an "
-                        "older Kairos or another VPN plugin. Choose another node, or use --allow all"
+                        f"the node {self.delegation.name_of(node)} cannot add a WireGuard guest with access rules: the "
+                        "node runs an older Kairos or another VPN plugin. Choose another node, or use --allow all"
                     )
 
                 def is_done() -> bool:
@@ -172,15 +207,15 @@ class AdminRequests:
 
     def _check_key(self, name: str, key: bytes) -> None:
         """Raise NetworkError if a WireGuard guest's public key is already in use or was removed by another node."""
-        me = self._host.identity.peer_id
+        me, name_of = self._host.identity.peer_id, self.delegation.name_of
         for node, entry in self._host.published(VPN_TOPIC).items():
             if entry.get("key") == key:
-                raise NetworkError(f"the public key belongs to the node {node}. Generate a new key")
+                raise NetworkError(f"the public key belongs to the node {name_of(node)}. Generate a new key")
         for node, admitted in self._admitted().items():
             for other, peer in admitted.items():
                 if peer.key == key and (node, other) != (me, name):
                     raise NetworkError(
-                        f"the public key is already used by the WireGuard guest {other!r}, added on node {node}"
+                        f"the public key is already used by the WireGuard guest {other!r}, on node {name_of(node)}"
                     )
         if me.public_key + key in guests.dismissed(self._host.published(GUESTS_TOPIC)):
             raise NetworkError(
@@ -226,12 +261,13 @@ class AdminRequests:
             return own[name]
         for node, admitted in self._admitted().items():
             if name in admitted:
+                owner = self.delegation.name_of(node)
                 raise NetworkError(
-                    f"the WireGuard guest {name!r} was added on node {node}. Run this command on that node"
+                    f"the WireGuard guest {name!r} was added on node {owner}. Run "
+                    f"this command on that node, or through `kairos bridge` with: --via {shlex.quote(owner)}"
                 )
-        raise NetworkError(
-            f"no WireGuard guest is named {name!r}; guests added on this node: {', '.join(sorted(own)) or 'none'}"
-        )
+        known = sorted({other for admitted in self._admitted().values() for other in admitted})
+        raise NetworkError(f"no WireGuard guest is named {name!r}; guests: {', '.join(known[:MAX_GUESTS]) or 'none'}")
 
     def _answer(self, name: str, peer: Guest) -> dict[str, Any]:
         """Return the data for a WireGuard guest's wg-quick file. It is secret, since it has the pre-shared key."""
@@ -247,13 +283,18 @@ class AdminRequests:
             "keepalive": peer.keepalive,
             "allow": peer.access.texts,
             "psk": base64.b64encode(guests.guest_psk(self._node.secret, peer.key)).decode(),
-            "nodes": self._nodes(),
+            "nodes": self._nodes(peer),
         }
 
-    def _nodes(self) -> list[dict[str, Any]]:
-        """Return the nodes that publish an endpoint, sorted by VPN address: name, key, endpoint and allowed IPs."""
-        names, found = names_of(self._host), []
-        for address, holder in sorted(self._host.leases(self._node.pool).items()):
+    def _nodes(self, guest: Guest) -> list[dict[str, Any]]:
+        """Return the nodes that publish an endpoint, sorted by VPN address: name, key, endpoint and allowed IPs.
+
+        Bridges are temporary, so only the bridge that has added the WireGuard guest is included.
+        """
+        names, found, leases = names_of(self._host), [], self._host.leases(self._node.pool)
+        for address, holder in sorted(leases.items()):
+            if self.delegation.is_bridge(holder) and holder != leases.get(guest.address):
+                continue
             published = self._host.published(VPN_TOPIC).get(holder, {})
             entry = parse_entry(published)
             hosts = [host for host in entry.hosts if _is_address(host)] if entry is not None else []

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from itertools import islice
 from typing import Any
 
-from kairos_core import NetworkError, NetworkHost, PeerId, unknown_name_message
+from kairos_core import NetworkError, NetworkHost, PeerId, safe_name, unknown_name_message
 
 REQUESTS_TOPIC, ANSWERS_TOPIC = "vpn-requests", "vpn-answers"
 
@@ -42,7 +42,7 @@ class Delegation:
 
     def find_node(self, text: str) -> PeerId:
         """Return the live node with this name, peer id or short peer id. Raises NetworkError."""
-        if not self._is_bridge(self._me):
+        if not self.is_bridge(self._me):
             raise NetworkError(
                 "--via works only through `kairos bridge`. Run the command on the target node itself, without --via"
             )
@@ -72,14 +72,14 @@ class Delegation:
                         refusal = self._host.published(ANSWERS_TOPIC).get(node, {}).get(name)
                         if refusal:
                             raise NetworkError(
-                                f"the node {node.short} rejected the request: {str(refusal)[:MAX_REFUSAL]}"
+                                f"the node {self.name_of(node)} rejected the request: {str(refusal)[:MAX_REFUSAL]}"
                             )
                         if refusal == "" and is_done():
                             return
             except TimeoutError:
                 raise NetworkError(
-                    f"the node {node.short} has not answered within {ANSWER_TIMEOUT:g} s: it may run an older Kairos "
-                    "or another VPN plugin. Choose another node, or run the command on that node"
+                    f"the node {self.name_of(node)} has not answered within {ANSWER_TIMEOUT:g} s: it may run an older "
+                    "Kairos or another VPN plugin. Choose another node, or run the command on that node"
                 ) from None
             finally:
                 self._host.publish(REQUESTS_TOPIC, None)
@@ -98,7 +98,7 @@ class Delegation:
         for sender, entry in self._host.published(REQUESTS_TOPIC).items():
             match entry:
                 case {"to": to, "id": str(name), "request": dict(request)} if to == str(self._me):
-                    if len(name) == _ID_LENGTH and self._is_bridge(sender):
+                    if len(name) == _ID_LENGTH and self.is_bridge(sender):
                         found[name] = request
         return found
 
@@ -109,5 +109,10 @@ class Delegation:
             return str(error)[:MAX_REFUSAL]
         return ""
 
-    def _is_bridge(self, peer: PeerId) -> bool:
+    def is_bridge(self, peer: PeerId) -> bool:
+        """Return True if the peer is a `kairos bridge`, and not a node."""
         return self._host.published("peers").get(peer, {}).get("kind") == "operator"
+
+    def name_of(self, peer: PeerId) -> str:
+        """Return a node's name for a message, or its short peer ID if the node has no valid name."""
+        return safe_name(self._host.published("peers").get(peer, {}).get("name"), peer)
