@@ -41,6 +41,7 @@ _EXPORTS = {
     "doctor.partial_config": "SettingText read_partial_config",
     "drops": "Drop",
     "errors": (
+        "ApiServerUnavailableError "
         "ConfigError ControlError EngineError ExternalDatastoreError KairosError NetworkError PluginError "
         "ProtocolError StoreError TransportError"
     ),

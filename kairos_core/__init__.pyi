@@ -52,6 +52,7 @@ from kairos_core.doctor.agent_log import agent_log as agent_log
 from kairos_core.doctor.partial_config import SettingText as SettingText
 from kairos_core.doctor.partial_config import read_partial_config as read_partial_config
 from kairos_core.drops import Drop as Drop
+from kairos_core.errors import ApiServerUnavailableError as ApiServerUnavailableError
 from kairos_core.errors import ConfigError as ConfigError
 from kairos_core.errors import ControlError as ControlError
 from kairos_core.errors import EngineError as EngineError

@@ -59,6 +59,10 @@ class EngineError(KairosError):
     """Kubernetes cannot be installed, started or queried."""
 
 
+class ApiServerUnavailableError(EngineError):
+    """The Kubernetes API server is unreachable or temporarily failing, so the same request may succeed later."""
+
+
 class ExternalDatastoreError(EngineError):
     """The cluster's data is in an external database, which Kairos neither backs up nor restores."""
 

@@ -9,12 +9,13 @@ Source: kubernetes.io, reference/using-api/api-concepts; RFC 7386 (JSON merge pa
 from __future__ import annotations
 
 import json
+import ssl
 from collections.abc import Mapping, Sequence
 from http import HTTPStatus
 from typing import Any, TypeAlias
 from urllib.parse import quote, urlencode
 
-from kairos_core.errors import EngineError
+from kairos_core.errors import ApiServerUnavailableError, EngineError
 from kairos_core.kubernetes.credentials import parse_kubeconfig
 from kairos_core.kubernetes.health import request_server, silence
 
@@ -125,14 +126,18 @@ class ClusterObjects:
         content = "" if body is None else json.dumps(body)
         try:
             status, text = await request_server(self._credentials, f"{method} {path}", headers, content)
-        except OSError as error:
+        except ssl.SSLCertVerificationError as error:
             raise EngineError(silence(error)) from None
+        except OSError as error:
+            raise ApiServerUnavailableError(silence(error)) from None
         if status == HTTPStatus.NOT_FOUND and method in ("GET", "DELETE"):
             return None
         answer = _parse(text)
         if answer is None or status >= HTTPStatus.MULTIPLE_CHOICES:
             why = str((answer or {}).get("message", "the response is not a JSON object"))[:MAX_REFUSAL]
-            raise EngineError(f"the API server answers {method} {path} with status {status}: {why}")
+            is_temporary = status >= HTTPStatus.INTERNAL_SERVER_ERROR or status == HTTPStatus.TOO_MANY_REQUESTS
+            failure = ApiServerUnavailableError if is_temporary else EngineError
+            raise failure(f"the API server answers {method} {path} with status {status}: {why}")
         return answer
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -19,6 +20,7 @@ from click.testing import CliRunner, Result
 
 from kairos_core import ClusterObjects, with_server
 from kairos_core.cli import kairos
+from kairos_core.kubernetes import objects as cluster_objects
 from kairos_core.trust.signed_orders import OrderBook
 from kairos_testing.k3s.in_process import api_server
 from kairos_testing.served import ServedNode, served_node
@@ -161,7 +163,7 @@ def test_adding_a_wireguard_guest_is_suggested_only_if_the_user_has_none(agent: 
     assert f"run on {me.name}:\n  kairos vpn peer add alice " in issue(agent, "alice").stderr
     agent.control.change(me=replace(me, kind="operator"), networks={})
     advice = issue(agent, "alice").stderr
-    assert ("`kairos bridge` as root" in advice, f"--via {me.name}\n" in advice) == (True, True)
+    assert ("guest, run:\n" in advice, f"--via {me.name}\n" in advice) == (True, True)
     agent.control.buckets["vpn-peers"] = {str(me.peer): {"restricted": {"alice": {}}}}
     assert "peer add" not in issue(agent, "alice").stderr
     assert f"kairos vpn peer remove alice --via {me.name}\n" in run(agent, "access", "revoke", "alice").stdout
@@ -175,3 +177,44 @@ def test_a_master_advises_adding_the_guest_on_the_computer_with_the_operator_key
     monkeypatch.setattr(agent.control, "order_book", lambda: OrderBook(me.peer, bytes(32)))
     advice = issue(agent, "alice").stderr
     assert ("computer with the operator key" in advice, f"--via {me.name}\n" in advice) == (True, True)
+
+
+def lose_answers(monkeypatch: pytest.MonkeyPatch, request: str, count: int) -> list[str]:
+    """Reset the connection after the API server has executed a matching request. Return the list of these requests."""
+    real, lost = cluster_objects.request_server, []
+
+    async def request_server(credentials: Any, line: str, *rest: Any) -> tuple[int, str]:
+        answer = await real(credentials, line, *rest)
+        if re.search(request, line) and len(lost) < count:
+            lost.append(line)
+            raise ConnectionResetError("Connection reset by peer")
+        return answer
+
+    monkeypatch.setattr(cluster_objects, "request_server", request_server)
+    return lost
+
+
+def test_creating_a_kubeconfig_is_retried_and_leaves_one_service_account(
+    agent: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lost = lose_answers(monkeypatch, "POST .*/token", 2)
+    assert "previous kubeconfig" not in issue(agent, "sam").stderr
+    assert (len(lost), [each["role"] for each in listed(agent)]) == (2, ["view"])
+
+
+def test_revoking_reports_success_if_the_answer_to_the_last_deletion_is_lost(
+    agent: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    issue(agent, "sam")
+    lost = lose_answers(monkeypatch, "DELETE .*/serviceaccounts/", 1)
+    assert "The kubeconfig of sam is revoked." in run(agent, "access", "revoke", "sam").stdout
+    assert (len(lost), listed(agent)) == (1, [])
+
+
+@pytest.mark.parametrize(("method", "outcome"), [("GET", "Nothing was revoked"), ("DELETE", "may still be valid")])
+def test_a_revocation_that_times_out_reports_whether_anything_was_revoked(
+    agent: ServedNode, monkeypatch: pytest.MonkeyPatch, method: str, outcome: str
+) -> None:
+    issue(agent, "sam")
+    lose_answers(monkeypatch, method, 1)
+    assert f"{outcome}. Run again: kairos access" in run(agent, "access", "revoke", "sam", "--wait=0", code=1).stderr

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
+import shlex
 import stat
 import sys
 from contextlib import suppress
@@ -22,14 +22,18 @@ from kairos_core import (
     load_yaml,
     print_json,
     printable,
+    wait_option,
 )
 from kairos_core.builtin.access import connection
 from kairos_core.builtin.access.accounts import Access, AccessRequest, Accounts
+from kairos_core.builtin.access.retries import DEFAULT_WAIT, RetryingAccounts
 
 DEFAULT_ROLE, DEFAULT_TTL = "view", 30 * 86400
 
 CLOCK_TOLERANCE = 300
 """Seconds by which a token may expire earlier than requested without a warning, because clocks differ."""
+
+_wait_option = wait_option(DEFAULT_WAIT, "How long to retry while the API server is unavailable.")
 
 
 @click.group()
@@ -41,11 +45,13 @@ def access() -> None:
 
 
 @access.command("list")
+@_wait_option
 @api_option
 @json_option
-def list_access(api: str | None, as_json: bool) -> None:
+def list_access(api: str | None, as_json: bool, wait: float = DEFAULT_WAIT) -> None:
     """List the users who were given a kubeconfig."""
-    found = asyncio.run(Accounts(fetch_kubeconfig(ApiClient(api))).list())
+    client = ApiClient(api)
+    found = RetryingAccounts(client, fetch_kubeconfig(client), wait).run(Accounts.list, "See: kairos status")
     if as_json:
         print_json([{**asdict(each), "expired": _is_expired(each)} for each in found])
     elif found:
@@ -56,15 +62,20 @@ def list_access(api: str | None, as_json: bool) -> None:
 
 @access.command("revoke")
 @click.argument("name")
+@_wait_option
 @api_option
 @json_option
-def revoke_access(name: str, api: str | None, as_json: bool) -> None:
+def revoke_access(name: str, api: str | None, as_json: bool, wait: float = DEFAULT_WAIT) -> None:
     """Revoke the kubeconfig of the user NAME."""
     client = ApiClient(api)
-    accounts = Accounts(fetch_kubeconfig(client))
-    if not asyncio.run(accounts.revoke(name)):
-        raise ControlError(f"no user is named {name!a}. See: kairos access list")
-    advice = connection.removal_advice(client, name)
+    accounts = RetryingAccounts(client, fetch_kubeconfig(client), wait)
+    advice, again = connection.removal_advice(client, name), f"Run again: kairos access revoke {shlex.quote(name)}"
+    # Checked first, because the API server may delete the user's last object and then fail to answer.
+    existed = any(each.user == name for each in accounts.run(Accounts.list, f"Nothing was revoked. {again}"))
+    deleted = accounts.run(lambda each: each.revoke(name), f"The kubeconfig may still be valid. {again}")
+    if not (existed or deleted):
+        message = f"no user is named {name!a}: the kubeconfig is already revoked, or never existed."
+        raise ControlError(f"{message} {advice or 'See: kairos access list'}")
     if as_json:
         print_json({"user": name, "revoked": True, "wireguard_guest": advice is not None})
         return
@@ -92,11 +103,14 @@ def issue_kubeconfig(  # noqa: PLR0913 - one parameter for each option of `kairo
     if server is not None:
         connection.check_server(server)
     client = ApiClient(api)
-    accounts = Accounts(fetch_kubeconfig(client, network_id=network_id, wait=wait))
+    admin_kubeconfig = fetch_kubeconfig(client, network_id=network_id, wait=wait)
+    accounts = RetryingAccounts(client, admin_kubeconfig, DEFAULT_WAIT if wait is None else wait)
     cluster = connection.cluster_entry(fetch_kubeconfig(client, direct=True), server)
     cluster_name = client.get("status")["network_id"]
     advice = connection.connection_advice(client, user, cluster["server"])
-    granted, token = asyncio.run(accounts.create(request))
+    failure = "No kubeconfig was created. Run the command again."
+    had_access = any(each.user == user for each in accounts.run(Accounts.list, failure))
+    granted, token = accounts.run(lambda each: each.create(request), failure)
     _make_stdout_private()
     kubeconfig = connection.format_kubeconfig(cluster_name, cluster, granted, token)
     if as_json:
@@ -104,7 +118,10 @@ def issue_kubeconfig(  # noqa: PLR0913 - one parameter for each option of `kairo
     else:
         click.echo(kubeconfig, nl=False)
     click.echo(_summary(request, granted), err=True)
-    if asyncio.run(accounts.revoke(user, keep=granted.service_account)):
+    # This also deletes the ServiceAccounts of failed attempts.
+    failure = f"The new kubeconfig works, but a previous one of {user} may still be valid. Run the command again."
+    accounts.run(lambda each: each.revoke(user, keep=granted.service_account), failure)
+    if had_access:
         click.echo(f"The previous kubeconfig of {user} is revoked.", err=True)
     click.echo(advice, err=True)
 

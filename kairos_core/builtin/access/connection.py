@@ -79,9 +79,9 @@ def _guest_command(client: ApiClient, arguments: str, peer: str) -> str:
     status = client.get("status")
     name = printable(next((each["name"] for each in status["machines"] if each["peer"] == peer), peer))
     if status["me"]["kind"] == "operator":
-        place = "run" if status["networks"].get("vpn") else "start `kairos bridge` as root, and run"
+        place = "run"
     elif _has_operator_key(client):
-        place = "start `kairos bridge` as root on the computer with the operator key, and run there"
+        place = "start `kairos bridge` on the computer with the operator key, and run there"
     else:
         return f"run on {name}:\n  kairos vpn peer {arguments}"
     return f"{place}:\n  kairos vpn peer {arguments} --via {shlex.quote(name)}"
