@@ -46,7 +46,7 @@ async def test_the_operator_inspects_restarts_and_reboots_machines_from_a_laptop
 
 async def read_logs(laptop: Machine, worker: Machine, network: Network) -> None:
     assert "the operator key" in await kairos(worker, "logs", "master", code=1)
-    assert "node is running as" in await kairos(laptop, "logs", "master", "-n", "1000")
+    assert "node is running with the peer id" in await kairos(laptop, "logs", "master", "-n", "1000")
     assert (await kairos(laptop, "logs", "master", "--engine")).strip()
     follower = await laptop.start("kairos", "logs", "worker", "-f", env=KEY, log="follower")
     with (worker.directory / "log" / "kairos.log").open("a") as log:
@@ -76,7 +76,7 @@ async def check_machines(laptop: Machine, network: Network) -> None:
 async def restart_agents(laptop: Machine) -> None:
     assert "The rollout is complete" in await kairos(laptop, "restart", "--yes", "master", "worker")
     for name in ("master", "worker"):
-        assert (await kairos(laptop, "logs", name, "-n", "5000")).count("node is running as") == 2
+        assert (await kairos(laptop, "logs", name, "-n", "5000")).count("node is running with the peer id") == 2
 
 
 async def reboot(laptop: Machine, master: Machine) -> None:
