@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kairos_testing.kubernetes.distribution import VERSION, fetch_older_kubernetes
+from kairos_testing.kubernetes.distribution import OLDER, VERSION, fetch_older_kubernetes
 from tests.system.browser import Operator, open_browser
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(2400)]
@@ -16,14 +16,11 @@ TIMEOUT = 600.0
 README_PICTURE = {"width": 1280, "height": 810}
 
 
-async def test_an_administrator_adds_upgrades_and_removes_a_real_kubernetes_node(site, tmp_path: Path) -> None:
+async def test_an_administrator_adds_restarts_and_removes_a_real_kubernetes_node(site, tmp_path: Path) -> None:
     async def nodes() -> list[str]:
         return (await site.sh("kubectl get nodes -o name")).stdout.replace("node/", "").split()
 
-    distribution, release = await asyncio.to_thread(fetch_older_kubernetes), f"{site.home}/release"
-    programs = [str(distribution.prefix / "bin" / name) for name in ("kubeadm", "kubelet", "kubectl")]
-    await site.laptop.run("install", "-D", "-t", release, *programs, timeout=TIMEOUT)
-    await site.deploy_cluster(real=True, distribution=distribution)
+    await site.deploy_cluster(real=True)
     async with open_browser(site.laptop, tmp_path) as operator:
         operator.page.set_default_timeout(TIMEOUT * 1000)
         await operator.page.goto(await site.dashboard_link())
@@ -37,11 +34,30 @@ async def test_an_administrator_adds_upgrades_and_removes_a_real_kubernetes_node
         await operator.read_logs("node-3", "worker", "kubelet")
         await operator.take_backup()
         await operator.follow_restart("node-3")
-        await upgrade(operator, release)
-        assert (await site.sh("kubectl get nodes")).stdout.count(f"v{VERSION}") == 3
         await take_pictures(operator)
         await operator.remove("node-3")
         assert await nodes() == ["node-1", "node-2"]
+
+
+async def test_an_administrator_upgrades_a_real_kubernetes_cluster(site, tmp_path: Path) -> None:
+    distribution, release = await asyncio.to_thread(fetch_older_kubernetes), f"{site.home}/release"
+    programs = [str(distribution.prefix / "bin" / name) for name in ("kubeadm", "kubelet", "kubectl")]
+    await site.laptop.run("install", "-D", "-t", release, *programs, timeout=TIMEOUT)
+    await site.deploy_cluster(real=True, distribution=distribution)
+    async with open_browser(site.laptop, tmp_path) as operator:
+        operator.page.set_default_timeout(TIMEOUT * 1000)
+        await operator.page.goto(await site.dashboard_link())
+        await operator.sees(f"(v{OLDER}.*){{2}}", "#rows")
+        await operator.click("Upgrade…")
+        await operator.page.get_by_label("New version").fill(VERSION)
+        await operator.page.get_by_label("Mirror").fill(release)
+        await operator.click("Show the plan")
+        await operator.confirm("Start the upgrade", "upgrade")
+        await operator.sees("1 of 2 done", "#rollout")
+        await operator.inspect("upgrade-rollout")
+        await operator.sees("complete · 2 of 2 done", "#rollout")
+        await operator.sees(f"(v{VERSION}.*){{2}}", "#rows")
+    assert (await site.sh("kubectl get nodes")).stdout.count(f"v{VERSION}") == 2
 
 
 async def add_machine(operator: Operator, host: str) -> None:
@@ -50,19 +66,6 @@ async def add_machine(operator: Operator, host: str) -> None:
     await operator.inspect("add-machine")
     await operator.click("Continue")
     await operator.confirm("Add the machine", "add-machine")
-
-
-async def upgrade(operator: Operator, release: str) -> None:
-    await operator.click("Upgrade…")
-    await operator.page.get_by_label("New version").fill(VERSION)
-    await operator.page.get_by_label("Mirror").fill(release)
-    await operator.click("Show the plan")
-    await operator.confirm("Start the upgrade", "upgrade")
-    await operator.sees("[12] of 3 done", "#rollout")
-    await operator.inspect("upgrade-rollout")
-    await operator.sees("complete · 3 of 3 done", "#rollout")
-    await operator.click("Dismiss")
-    await operator.sees(f"(v{VERSION}.*){{3}}", "#rows")
 
 
 async def take_pictures(operator: Operator) -> None:
