@@ -70,6 +70,28 @@ async def test_masters_renew_their_certificates_one_at_a_time(network):
     assert "renewal is automatic" in nodes[0].jobs["fleet"].facts()["certs"]
 
 
+async def test_an_overdue_worker_renews_its_certificates_only_after_the_master(network, monkeypatch):
+    monkeypatch.setattr("kairos_fleet.certificates.renewal.WORKER_DELAY", 0)
+    (master, worker), log, release = await masters(network, 2), [], asyncio.Event()
+    worker.me = replace(worker.me, role=Role.WORKER)
+    network.elect(master)
+    slow = FakeCertificates(20, [])
+    renew = slow.renew
+
+    async def renew_later():
+        await release.wait()
+        await renew()
+
+    slow.renew = renew_later
+    await restart_with(master, slow)
+    await network.until(lambda: "certs" in worker.jobs["fleet"].facts())
+    await restart_with(worker, FakeCertificates(20, log))
+    await asyncio.sleep(0.5)
+    assert log == []
+    release.set()
+    await network.until(lambda: log == ["begin", "end"])
+
+
 async def test_a_worker_that_waits_for_its_planned_renewal_causes_only_a_note(network):
     (master, worker), log = await masters(network, 2), []
     worker.me = replace(worker.me, role=Role.WORKER)

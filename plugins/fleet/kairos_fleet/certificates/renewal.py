@@ -98,6 +98,8 @@ class Renewal:
         if not self._error:  # a retry must not hide the earlier failure from other machines
             self._publish(replace(self._own, planned=int(time.time() + delay)))
         await asyncio.sleep(delay)
+        while not self._is_master() and time.time() < self._own.ends and self._is_a_master_due():  # noqa: ASYNC110
+            await asyncio.sleep(SHORTEST_PAUSE)
         deadline = time.monotonic() + (1 + self._share) * max(PATIENCE, (self._own.ends - time.time()) / 4)
         async with self._turns.turn("to renew its certificates", is_urgent=lambda: time.monotonic() > deadline):
             if await self._should_renew(certificates):  # another restart may have renewed them meanwhile
@@ -137,6 +139,16 @@ class Renewal:
             raise FleetError(f"the engine did not replace {first.name}. If you issued it yourself, issue a new one")
         logger.info("the certificates of Kubernetes are renewed")
         self._error, self._retry_at = "", 0.0
+
+    def _is_a_master_due(self) -> bool:
+        """Return True if an online master is about to renew its own certificates.
+
+        A k3s worker must wait for that, because it copies kube-proxy's certificate from a master.
+        """
+        host, machines = self._host, self._inventory.machines()
+        masters = (host.cluster.masters if host.cluster else frozenset()) & machines.keys()
+        expiries = (machines[peer].certificates for peer in masters if host.is_alive(peer))
+        return any(each and each.is_automatic and 0 < each.due <= time.time() for each in expiries)
 
     def _is_master(self) -> bool:
         return self._host.me.role is not None and self._host.me.role.is_master
