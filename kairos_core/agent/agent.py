@@ -138,6 +138,7 @@ class Node:
             lambda: (self.reconciler.view, self.reconciler.actions.decision),
             closes_all=kind == "node",
             find_forward=self._find_forward,
+            always_listens=kind == "operator",
         )
 
     def _connect_jobs_to_engine(self) -> None:

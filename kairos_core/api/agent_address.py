@@ -16,6 +16,9 @@ from kairos_core.model import Address
 DEFAULT_ENDPOINTS = ("unix:///run/kairos/api.sock", "http://127.0.0.1:8080")
 """The endpoints tried in this order when none is named: an agent's socket, then the port of `kairos bridge`."""
 
+USER_RUNTIMES = Path("/run/user")
+"""The parent of each user's $XDG_RUNTIME_DIR, which is named after the user ID. Source: pam_systemd(8)."""
+
 VARIABLES = ("KAIROS_API", "EDGEVPN_API")
 """Environment variables that name an endpoint; the second is EdgeVPN's."""
 
@@ -67,10 +70,15 @@ def find_endpoints(explicit: str | None, environment: Mapping[str, str]) -> tupl
     if named:
         return (Endpoint.parse(named),)
     agent, port = map(Endpoint.parse, DEFAULT_ENDPOINTS)
-    directory = user_run_directory(environment)
-    if directory is None or not os.path.exists(directory / "api.sock"):
-        return agent, port
-    return agent, Endpoint(str(directory / "api.sock"), None), port
+    return agent, *(Endpoint(str(path), None) for path in user_sockets(environment)), port
+
+
+def user_sockets(environment: Mapping[str, str]) -> list[Path]:
+    """Return the existing API sockets of this user's bridge without root. Under sudo, include the calling user's."""
+    directories = [user_run_directory(environment)]
+    if (caller := environment.get("SUDO_UID", "")).isdecimal() and os.geteuid() == 0:
+        directories.append(USER_RUNTIMES / caller / "kairos")  # sudo removes $XDG_RUNTIME_DIR
+    return [each / "api.sock" for each in dict.fromkeys(directories) if each and os.path.exists(each / "api.sock")]
 
 
 def user_run_directory(environment: Mapping[str, str]) -> Path | None:

@@ -87,6 +87,7 @@ class ApiClient:
         """`api` is the value of --api, if given; `environment` replaces os.environ. Raises ConfigError."""
         self._environment = os.environ if environment is None else environment
         self._endpoints = find_endpoints(api, self._environment)
+        self._denied: PermissionError | None = None
 
     def get(self, *segments: str) -> Any:
         """Send a GET request to the given path segments under /api/v1, and return the JSON. Raises ControlError."""
@@ -178,6 +179,7 @@ class ApiClient:
                 if isinstance(error, PermissionError) and endpoint.socket:
                     denied = PermissionError(error.errno, error.strerror, endpoint.socket)
             else:
+                self._denied = denied
                 return connection, endpoint
         if denied:
             message = f"this user has no permission to open the agent's socket {denied.filename}."
@@ -219,6 +221,9 @@ class ApiClient:
             parts = [part.rstrip(".") for part in (error["message"], error.get("advice")) if part]
         except (ValueError, LookupError, TypeError, AttributeError):
             _raise_not_an_agent(endpoint, f"status {response.status}")
+        if response.status == 401 and self._denied:  # the client used TCP only because the socket is root's
+            message = f"this command needs the socket {self._denied.filename}, which this user may not open."
+            raise ControlError(message) from self._denied
         raise (NotFoundError if response.status == 404 else ControlError)(
             " ".join(part if part.endswith("?") else f"{part}." for part in parts)
         )

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import os
+import socket
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -15,8 +17,9 @@ import click
 from kairos_core.cli.ignored_flags import GoFlags, pass_over
 from kairos_core.cli.local_agent import BRIDGE_RUN, LocalAgent, without_tunnel
 from kairos_core.cli.options import config_option
+from kairos_core.cli.other_bridges import choose_listening, find_users_bridge
 from kairos_core.cli.rootless import make_run_directory, needs_root, unprivileged
-from kairos_core.cli.start import DEFAULT_RUN, Documents, Listening, read_config, run_node
+from kairos_core.cli.start import DEFAULT_RUN, Documents, read_config, run_node
 
 if TYPE_CHECKING:
     from kairos_core.config import Config
@@ -28,6 +31,11 @@ LEAST_MTU = 1280
 _WITHOUT_ROOT = (
     "Without root this bridge has no tunnel. The dashboard and admin commands work; "
     "to reach a node's port, run: kairos forward NODE:PORT"
+)
+
+_SECOND_BRIDGE = (
+    "Commands with sudo now use this bridge. Commands without sudo still use your bridge without root, which may keep "
+    "running."
 )
 
 _switch: dict[str, Any] = {"type": click.BOOL, "is_flag": False, "flag_value": "true", "default": None}
@@ -73,7 +81,7 @@ def joining_options(command: Callable[..., None]) -> Callable[..., None]:
 )
 @click.option("--interface", default=None, help="Name of the tunnel interface.  [default: kairos0]")
 @click.option("--mtu", type=int, default=None, help="MTU of the VPN.  [default: what the LAN allows]")
-@click.option("--api", default="127.0.0.1:8080", show_default=True, help="Where to serve the API.")
+@click.option("--api", help="Where to serve the API.  [default: 127.0.0.1:8080, or the next free port]")
 @click.option(
     "--run-dir",
     type=click.Path(path_type=Path),
@@ -81,18 +89,30 @@ def joining_options(command: Callable[..., None]) -> Callable[..., None]:
 )
 @click.option("--log-level", default="info", show_default=True)
 @click.argument("others", nargs=-1, type=click.UNPROCESSED, metavar="")
-def bridge(run_dir: Path | None, api: str, lease_dir: Path | None, **given: Any) -> None:
-    """Join the network from an administrator's computer."""
+def bridge(run_dir: Path | None, api: str | None, lease_dir: Path | None, **given: Any) -> None:
+    """Join the network from an administrator's computer.
+
+    Without --token and --config, the bridge reads ~/.config/kairos/kairos.yaml, which kairos deploy writes.
+    """
+    from kairos_core.config import plain_hostname
     from kairos_core.registry.registry import load_plugins
 
     ignored = pass_over(given["others"])
     if ignored:
         click.echo(f"Warning: ignoring these EdgeVPN flags: {', '.join(dict.fromkeys(ignored))}", err=True)
+    if not (given["token"] or given["paths"]) and (file := _deployed_file()):
+        click.echo(f"Using {file}", err=True)
+        given["paths"] = (file,)
     plugins = load_plugins()
     agent, p2p = LocalAgent.find(), dict(_p2p(given))
     flags = agent.bridge_flags(p2p, plugins.sections()) if agent else {"p2p": p2p}
     config = read_operator_config("bridge", given, flags, plugins)
     run_dir = make_run_directory(run_dir or (BRIDGE_RUN if agent and agent.status else None))
+    other = find_users_bridge(run_dir)
+    listening = choose_listening(run_dir, api, other)
+    if other and run_dir == DEFAULT_RUN:
+        click.echo(f"{_SECOND_BRIDGE} {other.stop_advice}", err=True)
+        config = replace(config, hostname=plain_hostname(f"{socket.gethostname().partition('.')[0]}-root"))
     if agent and agent.status:
         click.echo(
             "An agent also runs on this machine. To send a command to `kairos bridge` instead, add: --api "
@@ -117,7 +137,15 @@ def bridge(run_dir: Path | None, api: str, lease_dir: Path | None, **given: Any)
             if lease_dir
             else Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bridge-", dir=run_dir)))
         )
-        run_node(config, plugins, state, "operator", Listening(run_dir, api))
+        run_node(config, plugins, state, "operator", listening)
+
+
+def _deployed_file() -> Path | None:
+    """Return the default file of `kairos deploy` and `kairos init`, if it exists. Under sudo, also try the user's."""
+    homes = [os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")]
+    if caller := os.environ.get("SUDO_USER"):
+        homes.append(os.path.expanduser(f"~{caller}/.config"))
+    return next(filter(os.path.exists, (Path(home, "kairos/kairos.yaml") for home in homes)), None)
 
 
 def read_operator_config(command: str, given: dict[str, Any], flags: dict[str, Any], plugins: PluginRegistry) -> Config:

@@ -98,6 +98,8 @@ class Failover:
 
     With `closes_all` it closes every process's connections to a dead master, else only the load balancer's.
     `find_forward` returns a function that serves the listener if this machine has no route to a server, else None.
+    With `always_listens` it serves the local port even for a single master, so that a bridge with root can replace a
+    bridge without root, whose kubeconfigs name that port.
     """
 
     def __init__(
@@ -106,7 +108,9 @@ class Failover:
         *,
         closes_all: bool,
         find_forward: Callable[[ApiServer], Forward | None] = lambda _: None,
+        always_listens: bool = False,
     ) -> None:
+        self._always_listens = always_listens
         self._read_view, self._closes_all, self._find_forward = look, closes_all, find_forward
         self._balancer = Balancer(lambda: [Address(server.endpoint, server.port) for server in self._servers()])
         self._port: LocalPort | None = None
@@ -123,6 +127,9 @@ class Failover:
         """
         if not needs_balancer(view, decision) and not any(map(self._find_forward, ranked_servers(view, decision))):
             return None
+        return self._listen(decision)
+
+    def _listen(self, decision: Decision) -> Address | None:
         if self._port is None:
             self._port = LocalPort(decision.cluster_id)
         self._port.open()
@@ -154,7 +161,9 @@ class Failover:
         view, decision = self._read_view()
         if self._port is not None and (decision is None or decision.cluster_id != self._port.cluster_id):
             self._release()
-        if decision is not None:
+        if decision is not None and self._always_listens:
+            self._listen(decision)
+        elif decision is not None:
             self.local_address(view, decision)
         port, servers = self._port, self._servers()
         if port is None or port.listener is None or not servers:

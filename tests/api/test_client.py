@@ -59,6 +59,17 @@ def test_the_client_tries_the_socket_of_kairos_bridge_before_the_tcp_port(tmp_pa
     assert find_endpoints(None, environment) == (agent, Endpoint(str(socket), None), port)
 
 
+@pytest.mark.parametrize("euid", [0, 1000])
+def test_a_command_under_sudo_finds_the_bridge_of_the_calling_user(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, euid: int
+) -> None:
+    monkeypatch.setattr(agent_address, "USER_RUNTIMES", tmp_path)
+    monkeypatch.setattr("os.geteuid", lambda: euid)
+    (path := tmp_path / "4242/kairos/api.sock").parent.mkdir(parents=True)
+    path.touch()
+    assert (Endpoint(str(path), None) in find_endpoints(None, {"SUDO_UID": "4242"})) == (euid == 0)
+
+
 @pytest.fixture
 def defaults(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode:
     """Point the default endpoints at the test's agent."""

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import base64
+import os
+import socket
 from pathlib import Path
 from typing import Any
 
@@ -10,7 +12,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from kairos_core.cli import bridge as module
-from kairos_core.cli import local_agent
+from kairos_core.cli import local_agent, other_bridges
 from kairos_core.cli.start import Listening
 from kairos_core.config import Config
 from kairos_core.crypto.token import format_token, new_token, parse_token
@@ -35,6 +37,16 @@ class Run:
 def no_local_agent(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(local_agent, "AGENT_SOCKET", tmp_path / "agent.sock")
     monkeypatch.setattr(local_agent, "AGENT_IDENTITY", tmp_path / "identity")
+    monkeypatch.setattr(other_bridges, "DEFAULT_PORTS", [free_port()])
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    for name in ("SUDO_UID", "SUDO_USER"):
+        monkeypatch.delenv(name, raising=False)
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return int(listener.getsockname()[1])
 
 
 @pytest.fixture
@@ -144,9 +156,10 @@ def test_unsupported_edgevpn_flags_are_ignored_with_a_warning(tmp_path: Path, ru
 
 def test_flags_and_listen_addresses_in_golang_syntax_are_accepted(tmp_path: Path, run: Run) -> None:
     (tmp_path / "token").write_text(TOKEN)
-    result = bridge(tmp_path, "-config", str(tmp_path / "token"), "-mtu=1300", "-concurrency", "4", "-api", ":8080")
+    api = f":{free_port()}"
+    result = bridge(tmp_path, "-config", str(tmp_path / "token"), "-mtu=1300", "-concurrency", "4", "-api", api)
     assert result.output == "Warning: ignoring these EdgeVPN flags: --concurrency\n"
-    assert (run.config.settings["p2p.vpn"].mtu, str(run.listening.tcp)) == (1300, "0.0.0.0:8080")
+    assert (run.config.settings["p2p.vpn"].mtu, str(run.listening.tcp)) == (1300, f"0.0.0.0{api}")
 
 
 @pytest.mark.parametrize("words", [["--tokne", "x"], ["x"], ["-x"]])
@@ -174,7 +187,7 @@ def test_a_bridge_without_root_runs_only_the_jobs_that_need_no_root(
 ) -> None:
     monkeypatch.setattr(module, "needs_root", lambda _: True)
     bridge(tmp_path, "--token", TOKEN)
-    assert run.config.p2p.plugins.jobs == ("fleet", "fleet-restore")
+    assert run.config.p2p.plugins.jobs == ("fleet", "fleet-restore", "monitoring")
 
 
 def test_a_bridge_remembers_its_configuration_file_unless_a_flag_selects_the_cluster(run: Run, tmp_path: Path) -> None:
@@ -184,3 +197,39 @@ def test_a_bridge_remembers_its_configuration_file_unless_a_flag_selects_the_clu
     assert run.config.paths == (str(file),)
     bridge(tmp_path, "--config", str(file), "--network-id", "other")
     assert run.config.paths == ()
+
+
+def test_a_bridge_without_a_token_reads_the_file_of_kairos_deploy(run: Run, tmp_path: Path) -> None:
+    assert "needs the network token" in str(CliRunner().invoke(module.bridge).exception)
+    (file := tmp_path / "kairos/kairos.yaml").parent.mkdir()
+    file.write_text(f"p2p:\n  network_token: {TOKEN}\n")
+    assert f"Using {file}\n" in bridge(tmp_path).output
+    assert run.config.paths == (str(file),)
+    bridge(tmp_path, KAIROS_TOKEN=TOKEN)
+    assert run.config.paths == ()
+
+
+def test_a_bridge_takes_the_next_port_if_the_default_port_is_in_use(
+    run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        free = free_port()
+        monkeypatch.setattr(other_bridges, "DEFAULT_PORTS", [taken.getsockname()[1], free])
+        assert f"serves its API on 127.0.0.1:{free}" in bridge(tmp_path, KAIROS_TOKEN=TOKEN).output
+    assert str(run.listening.tcp) == f"127.0.0.1:{free}"
+
+
+@pytest.mark.parametrize(("directory", "flag"), [("kairos", "--run-dir"), ("second", "--api")])
+def test_a_bridge_that_conflicts_with_another_does_not_join_and_says_how_to_stop_the_other(
+    run: Run, tmp_path: Path, directory: str, flag: str
+) -> None:
+    (tmp_path / "kairos").mkdir()
+    with (
+        socket.create_server(str(tmp_path / "kairos/api.sock"), family=socket.AF_UNIX),
+        socket.create_server(("127.0.0.1", 0)) as taken,
+    ):
+        options = [f"--run-dir={tmp_path / directory}", f"--api=127.0.0.1:{taken.getsockname()[1]}"]
+        error = str(CliRunner().invoke(module.bridge, options, env={"KAIROS_TOKEN": TOKEN}).exception)
+    assert f"with {flag}" in error
+    assert error.endswith(f"kill {os.getpid()}")
+    assert not hasattr(run, "config")

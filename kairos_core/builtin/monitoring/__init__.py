@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 @hookimpl
 def register_job(register: Register[Job]) -> None:
-    register(NAME, MetricsJob, settings=MetricsSettings, section="p2p.metrics")
+    register(NAME, MetricsJob, settings=MetricsSettings, section="p2p.metrics", needs_root=False)
 
 
 @hookimpl
