@@ -123,7 +123,6 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
     tcp = (listening.tcp.host, listening.tcp.port) if listening.tcp else None
     listen = Listen(listening.run_dir / "api.sock", tcp, listening.run_dir / "api.token")
     node.job_host.api_socket = (listening.run_dir / "api.sock").absolute()
-
     signals: set[int] = set()
 
     async def serve(running: Node) -> None:

@@ -9,7 +9,6 @@ event loop, which fails inside the agent's.
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import os
 import socket
@@ -28,8 +27,10 @@ from ipaddress import (
     ip_interface,
     ip_network,
 )
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
+from kairos_core.host.netlink_events import Cache as Cache  # noqa: PLC0414 - part of this public module
+from kairos_core.host.netlink_events import Monitor as Monitor  # noqa: PLC0414
 from kairos_core.prefixes import Prefix
 
 Ip: TypeAlias = IPv4Address | IPv6Address
@@ -37,9 +38,6 @@ _T = TypeVar("_T")
 
 PROTOCOL = 75
 """Marks the routes and rules that Kairos owns (`ip route show proto 75`). No other known software uses this number."""
-
-DEBOUNCE = 0.1
-"""Seconds that `Monitor.wait` collects further changes: a new DHCP lease removes one address and adds another."""
 
 # Sources: linux/netlink.h, rtnetlink.h, if.h, if_addr.h and fib_rules.h.
 MAIN_TABLE, LOCAL_TABLE, UNICAST, LOCAL, UNREACHABLE, THROW = 254, 255, 1, 2, 7, 9
@@ -51,7 +49,6 @@ _ERROR, _DONE, _INTERRUPTED, _HEADER_SIZE = 2, 3, 0x10, 16
 _IFF_UP, _IFF_LOOPBACK, _IFF_POINTOPOINT, _IFF_MULTICAST = 0x1, 0x8, 0x10, 0x1000
 _TEMPORARY, _UNUSABLE = 0x01, 0x08 | 0x20 | 0x40  # IFA_F_*; unusable is duplicate, deprecated or tentative
 _SCOPE_GLOBAL, _SCOPE_LINK, _SCOPE_HOST, _SCOPE_ANY, _CLONED, _LOOKUP, _UNSET = 0, 253, 254, 255, 0x200, 1, 2**32 - 1
-_LINK_GROUP, _ADDRESS_GROUPS, _ROUTE_GROUPS = 0x1, 0x10 | 0x100, 0x40 | 0x400
 _GET, _LOOKUP_TABLE = (2, 0x005), 0x1000
 _LINK_ATTRIBUTES, _TYPE_MASK, _IFLA_MASTER, _IFLA_LINKINFO, _IFLA_INFO_KIND = 32, 0x3FFF, 10, 18, 1  # linux/if_link.h
 _FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
@@ -279,64 +276,6 @@ def delete_rule(rule: Rule) -> None:
     """
     with suppress(FileNotFoundError):
         _request(_RULE, _DELETE, **_rule_fields(rule))
-
-
-class Monitor:
-    """Waits for this machine's addresses to change. If `links` is set, it watches interfaces too. Close after use."""
-
-    def __init__(self, *, links: bool = False) -> None:
-        self._socket = _subscribe(_ADDRESS_GROUPS | _LINK_GROUP * links)
-
-    async def wait(self, seconds: float) -> None:
-        """Wait until an address or a watched interface has changed since the last call, for at most `seconds`."""
-        try:
-            async with asyncio.timeout(seconds):
-                with suppress(OSError):  # ENOBUFS: the notifications overflowed the socket buffer
-                    await asyncio.get_running_loop().sock_recv(self._socket, 1)
-        except TimeoutError:
-            return
-        await asyncio.sleep(DEBOUNCE)
-        _drain(self._socket)
-
-    def close(self) -> None:
-        self._socket.close()
-
-
-class Cache(Generic[_T]):
-    """Keeps the result of `read` until the kernel reports a changed interface, address or route. Close after use."""
-
-    def __init__(self, read: Callable[[], _T]) -> None:
-        self._read, self._socket = read, _subscribe(_LINK_GROUP | _ADDRESS_GROUPS | _ROUTE_GROUPS)
-        self._result: list[_T] = []
-
-    def get(self) -> _T:
-        """Return the cached result, or call `read` again if the network has changed since the last call."""
-        if _drain(self._socket) or not self._result:
-            self._result.clear()  # if `read` raises, the next call tries again
-            self._result.append(self._read())
-        return self._result[0]
-
-    def close(self) -> None:
-        self._socket.close()
-
-
-def _subscribe(groups: int) -> socket.socket:
-    notifications = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
-    notifications.bind((0, groups))
-    return notifications
-
-
-def _drain(notifications: socket.socket) -> bool:
-    """Discard the pending netlink notifications, and return True if there were any."""
-    found = False
-    try:
-        while notifications.recv(1):  # discards the rest of the notification
-            found = True
-    except BlockingIOError:
-        return found
-    except OSError:  # ENOBUFS: the notifications overflowed the socket buffer
-        return True
-    return found
 
 
 # A decoder returns the interface index, and a function that builds the value from the interface name. Names are

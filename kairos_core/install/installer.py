@@ -49,7 +49,7 @@ class Installation:
 
     @property
     def program(self) -> str:
-        """What the service runs, for messages: "agent" or "relay"."""
+        """The name of the program that the service runs, for messages: "agent" or "relay"."""
         return self._init.program
 
     def runs(self, executable: Path) -> bool:

@@ -62,7 +62,7 @@ class DesiredState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ObservedState:
-    """What the kernel has: its interfaces, the routes of all tables, Kairos' rules, and the relevant sysctls."""
+    """The kernel's current interfaces, routes of all tables, routing rules of Kairos, and relevant sysctls."""
 
     interfaces: tuple[Interface, ...] = ()
     lan: tuple[str, ...] = ()

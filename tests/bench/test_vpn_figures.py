@@ -17,7 +17,7 @@ TCP = {
         "sum_received": {"seconds": 1.000033, "bytes": 3982294987, "bits_per_second": 31857308604.8},
     }
 }
-"""What iperf3 3.12 printed, shortened."""
+"""The output of iperf3 3.12, shortened."""
 
 UDP = {
     "end": {

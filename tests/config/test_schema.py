@@ -72,7 +72,7 @@ class Part(BaseModel):
 
 
 class Settings(BaseModel):
-    """What the plugin reads."""
+    """The settings of a plugin."""
 
     mtu: int | None = Field(None, description="Bytes in a packet.")
     part: Part = Part()

@@ -1,4 +1,4 @@
-"""What a node reads of the join tokens that masters share."""
+"""A node reads the join tokens that masters share."""
 
 from dataclasses import replace
 from secrets import token_bytes

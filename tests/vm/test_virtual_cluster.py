@@ -1,4 +1,4 @@
-"""What namespaces cannot test: clock skew, Debian's kernel, systemd, a reboot and a power cut.
+"""Tests that need virtual machines: clock skew, Debian's kernel, systemd, a reboot and a power cut.
 
 All tests share one cluster, which takes a minute or two to create. Each test leaves it healthy.
 """

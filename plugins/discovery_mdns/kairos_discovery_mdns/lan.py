@@ -14,7 +14,7 @@ class Lan:
     """The interfaces and addresses used for multicast DNS. zeroconf is updated only when this value changes."""
 
     sources: tuple[str | int, ...] = ()
-    """What zeroconf binds to: for each interface, one IPv4 address and, for IPv6, the interface index."""
+    """The interfaces that zeroconf binds to, each given as one IPv4 address and, for IPv6, an interface index."""
 
     addresses: tuple[str, ...] = ()
     """The addresses that we announce."""

@@ -50,7 +50,7 @@ class FoundFiles:
 
 
 class Action(Enum):
-    """What kubeadm must do next."""
+    """The next step that kubeadm must run."""
 
     NOTHING = auto()
     INIT = auto()

@@ -1,4 +1,4 @@
-"""What `kairos upgrade kubernetes` checks before anything changes: the versions, and the files of the release."""
+"""`kairos upgrade kubernetes` checks the versions and the files of the release before anything changes."""
 
 import os
 

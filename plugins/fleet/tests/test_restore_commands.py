@@ -1,4 +1,4 @@
-"""What `kairos restore` tells the administrator, and what it leaves behind if the agent refuses the restore."""
+"""The messages of `kairos restore`, and its cleanup if the agent refuses the restore."""
 
 from dataclasses import asdict, replace
 

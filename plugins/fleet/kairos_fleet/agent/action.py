@@ -28,7 +28,7 @@ ADVICE = {
     "package": "was installed from a .deb or .rpm. Upgrade it with the package manager",
     "unmanaged": "is not the service of `kairos install`. Replace its container image, or run install.sh there",
 }
-"""What to do about an agent that this rollout does not upgrade, by the result of `describe_installation`."""
+"""Advice for each kind of agent that this rollout does not upgrade, by the result of `describe_installation`."""
 
 
 class UpgradeAgent(TrialAction):
