@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 import socket
 import subprocess
 import time
@@ -214,9 +215,14 @@ def test_the_output_of_a_command_is_limited(bridge: Bridge, monkeypatch: pytest.
     assert (code, lines[0], "the rest is not shown" in lines[-1]) == (1, "Error", True)
 
 
-def test_a_command_is_stopped_at_the_time_limit(bridge: Bridge, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("handler", [signal.default_int_handler, signal.SIG_IGN], ids=["SIGINT", "SIGKILL"])
+def test_a_command_is_stopped_at_the_time_limit(bridge: Bridge, monkeypatch: pytest.MonkeyPatch, handler) -> None:
     monkeypatch.setattr(command_run, "TIME_LIMIT", 0.2)
-    code, lines = bridge.run("follow", {})
+    previous = signal.signal(signal.SIGINT, handler)  # the command inherits an ignored signal
+    try:
+        code, lines = bridge.run("follow", {})
+    finally:
+        signal.signal(signal.SIGINT, previous)
     assert (code, "was stopped" in lines[-1], bridge.children()) == (1, True, [])
 
 

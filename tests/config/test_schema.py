@@ -83,7 +83,7 @@ def test_a_plugins_keys_are_added_only_to_its_own_section() -> None:
     schema = config_schema(sections)
     found = dict(keys(schema, schema))
     assert found["p2p.vpn.mtu"] == {"description": "Bytes in a packet.", "type": "integer"}
-    assert found["p2p.file_discovery"]["description"] == "What the plugin reads."
+    assert found["p2p.file_discovery"]["description"] == "The settings of a plugin."
     assert "p2p.file_discovery.part.size" in found
     assert "k3s.mtu" in found
     assert "k3s-agent.mtu" not in found

@@ -129,16 +129,22 @@ class CommandRun:
 
 async def _stop(process: Process) -> None:
     """Interrupt a command as Ctrl-C does, so that it can clean up. Kill the command if it does not exit."""
-    for number in (signal.SIGINT, signal.SIGKILL):
-        if process.returncode is None:
-            with suppress(ProcessLookupError):
-                os.killpg(process.pid, number)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(STOP_TIMEOUT):
-                while process.stdout and await process.stdout.read(1 << 16):  # a full pipe would block the command
-                    pass
-                await process.wait()
-                return
+
+    async def finish() -> None:
+        while process.stdout and await process.stdout.read(1 << 16):  # a full pipe would block the command
+            pass
+        await process.wait()
+
+    finished = asyncio.create_task(finish())
+    try:
+        for number in (signal.SIGINT, signal.SIGKILL):
+            if process.returncode is None:
+                with suppress(ProcessLookupError):
+                    os.killpg(process.pid, number)
+            # Before Python 3.11.3, `asyncio.timeout` raises no TimeoutError in a task that was cancelled.
+            await asyncio.wait([finished], timeout=STOP_TIMEOUT)
+    finally:
+        finished.cancel()
 
 
 def _event(event: dict[str, Any]) -> bytes:
