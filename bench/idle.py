@@ -4,6 +4,9 @@ After a lab network has settled, it measures for S seconds: the CPU time and mem
 and the bytes sent on each LAN interface, including headers. By default no Kubernetes runs. With --engine a cluster is
 formed first, and the bytes include the engine's traffic; its CPU time and memory are never included.
 
+Peers use IPv4 or IPv6, whichever answers first, so the bytes differ between runs. `bytes_as_ipv4` removes that
+difference: it counts 20 bytes less for each IPv6 packet.
+
 With --against, a second network runs that commit of this repository at the same time, so both see the same load.
 """
 
@@ -83,8 +86,12 @@ def resident_mb(process: Path) -> float:
     return int((process / "statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 1e6
 
 
-async def sent_bytes(machine: Machine) -> int:
-    return int((await machine.run("cat", "/sys/class/net/eth0/statistics/tx_bytes")).stdout)
+async def sent(machine: Machine) -> dict[str, int]:
+    """Return the packets and bytes that a machine has sent on its LAN interface."""
+    files = [f"/sys/class/net/eth0/statistics/tx_{name}" for name in ("packets", "bytes")]
+    packets, size, *words = (await machine.run("cat", *files, "/proc/net/dev_snmp6/eth0")).stdout.split()
+    over_ipv6 = int(words[words.index("Ip6OutRequests") + 1])
+    return {"packets": int(packets), "bytes": int(size), "bytes_as_ipv4": int(size) - 20 * over_ipv6}
 
 
 def is_ready(seen: list[Status]) -> bool:
@@ -99,9 +106,11 @@ async def watch(agent: Agent, seconds: float) -> dict[str, float]:
     machine = agent.machine
     found = {name: processes(machine, marker) for name, marker in PROGRAMS.items()}
     before = {name: sum(map(cpu_seconds, those)) for name, those in found.items()}
-    bytes_before = await sent_bytes(machine)
+    sent_before = await sent(machine)
     await asyncio.sleep(seconds)
-    figures = {"bytes_per_second": (await sent_bytes(machine) - bytes_before) / seconds}
+    figures = {
+        f"{key}_per_second": (count - sent_before[key]) / seconds for key, count in (await sent(machine)).items()
+    }
     for name, those in found.items():
         figures[f"{name}_cpu_percent"] = 100 * (sum(map(cpu_seconds, those)) - before[name]) / seconds
         figures[f"{name}_rss_mb"] = sum(map(resident_mb, those))
