@@ -27,7 +27,7 @@ def full_swarm(entries: int) -> Swarm:
     swarm = Swarm(seed=1, nodes=2)
     raws = []
     for number in range(entries):
-        if number % 4000 == 0:  # an author may have 4096
+        if number % 3000 == 0:  # an author may set 3072 values
             author = Swarm(seed=number + 2, nodes=1).nodes[0]
         entry = draft(author.peer, "values", f"key-{number}", f"value of the entry with number {number}")
         author.ledger.network = swarm.keyring.network
