@@ -64,6 +64,7 @@ _EXPORTS = {
     ),
     "interfaces.action": "ActionParameter DashboardAction",
     "interfaces.certificates": "Certificate Certificates",
+    "interfaces.cluster_settings": "ClusterSetting ClusterSettings SettingScope",
     "interfaces.datastore": "Datastore Snapshot",
     "interfaces.drainer": "Drainer",
     "interfaces.job": "ClusterInfo Job JobHost Member Metric",

@@ -24,6 +24,7 @@ from kairos_core.model import Address, Attachment, EngineStatus, Finding, NodePl
 
 if TYPE_CHECKING:
     from kairos_core.interfaces.certificates import Certificates
+    from kairos_core.interfaces.cluster_settings import ClusterSettings
     from kairos_core.interfaces.drainer import Drainer
     from kairos_core.settings import SecretStr
 
@@ -400,6 +401,10 @@ class Engine(ABC):
 
     def certificates(self) -> Certificates | None:
         """Return the object that reads and renews this machine's certificates, or None if the engine cannot."""
+        return None
+
+    def cluster_settings(self) -> ClusterSettings | None:
+        """Return the object that names the settings that all masters share, or None if the engine has none."""
         return None
 
     def datastore(self) -> Datastore | None:

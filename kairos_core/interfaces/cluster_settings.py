@@ -1,0 +1,66 @@
+"""An optional ability of an engine: names the settings that belong to the cluster, not to one machine."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Any
+
+from kairos_core.model import Role
+from kairos_core.settings import SecretStr
+
+
+class SettingScope(StrEnum):
+    """Says when a setting of the cluster can change."""
+
+    SHARED = "shared"  # all masters need the same value, which may change or be removed
+    PERMANENT = "permanent"  # the same, but the data depends on it, so leaving it out does not remove it
+    CREATION = "creation"  # the same, and it cannot change after the cluster was created
+    REGISTRATION = "registration"  # Kubernetes reads it only when it creates a machine's Node
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterSetting:
+    """One setting, such as `--service-cidr`. `name` is how a user writes it, and is unique within an engine.
+
+    `value` is any text that `ClusterSettings.inherit` understands. `shown` is the value without secrets, which every
+    member may read; two values count as equal if it is. `files` are the absolute paths that the value names. `role`
+    is the role of the machines that read the setting, or None for all machines.
+    """
+
+    name: str
+    scope: SettingScope
+    value: SecretStr
+    shown: str
+    files: tuple[str, ...] = ()
+    role: Role | None = Role.MASTER
+
+
+class ClusterSettings(ABC):
+    """Finds the settings that belong to the cluster, and takes them over on a new master. Methods raise EngineError.
+
+    Leave out a setting that has its default value, and one that Kairos sets by itself.
+    """
+
+    @abstractmethod
+    def own(self) -> Sequence[ClusterSetting]:
+        """Return the masters' settings that this machine's configuration has, whatever its role is now.
+
+        That excludes inherited ones, and those of the scope REGISTRATION. This call may read files.
+        """
+
+    @abstractmethod
+    def among(self, values: Mapping[str, Any]) -> Sequence[ClusterSetting]:
+        """Return the cluster's settings in a part of a cloud-config, such as `{"k3s.args": [...]}`. No I/O.
+
+        The keys are the dotted paths of lists and single values. Needs no installed engine.
+        """
+
+    @abstractmethod
+    def inherit(self, values: Mapping[str, SecretStr]) -> None:
+        """Use these settings, by name, whenever this machine is a master and `own` lacks them. Skip unknown names.
+
+        Replaces the values of an earlier call, and takes effect at the next `Engine.apply` or `Datastore.restore`.
+        """
