@@ -85,3 +85,10 @@ def test_a_restore_asks_for_a_new_kubeconfig_only_if_the_master_changes(api, mon
     result = CliRunner().invoke(commands.restore, [listed(1).record.id, "--yes"])
     assert "The cluster is restored on one." in result.stdout
     assert result.stdout.endswith("kairos get-kubeconfig --merge\n") == needs_kubeconfig
+
+
+def test_a_dry_run_prints_the_plan_and_changes_nothing(api, monkeypatch) -> None:
+    monkeypatch.setattr(api, "put", lambda *_: pytest.fail("a request was sent"))
+    result = CliRunner().invoke(commands.restore, ["--dry-run", "--yes"])
+    assert result.exit_code == 0
+    assert "This restores the backup 11111111" in result.output

@@ -11,7 +11,10 @@ from kairos_fleet.restore.requests import Progress
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Machine:
-    """A cluster node, with its status and its published restore progress. `peer` is its peer id."""
+    """A cluster node, with its status and its published restore progress. `peer` is its peer id.
+
+    `engine` is the state of the engine `engine_name`. `has_pods` is False until Kubernetes was first ready there.
+    """
 
     peer: str
     name: str
@@ -20,6 +23,8 @@ class Machine:
     alive: bool = True
     engine: str = ""
     message: str = ""
+    engine_name: str = ""
+    has_pods: bool = False
     progress: Progress = field(default_factory=Progress)
 
 
@@ -70,11 +75,32 @@ def ranked_workers(cluster: Cluster, spares: Collection[str]) -> list[Machine]:
 
 
 def choose_target(cluster: Cluster, spares: Collection[str]) -> Machine:
-    """Return the machine to restore a backup on: an online master, or else the best worker. Raises ControlError."""
+    """Return the machine to restore a backup on. Raises ControlError.
+
+    An online master comes first, because kubeconfigs name it. Then come spares, and then machines without pods.
+    """
     online = [master for master in cluster.masters if master.alive and master.role]
-    for machine in (*online, *ranked_workers(cluster, spares)):
+    workers = sorted(ranked_workers(cluster, spares), key=lambda each: (each.peer not in spares, each.has_pods))
+    for machine in (*online, *workers):
         return machine
     raise ControlError("no node is online to restore the cluster on. Start one, then check: kairos status")
+
+
+def restarted_pods(cluster: Cluster, target: Machine) -> list[str]:
+    """Return the lines of a plan that say what happens to the pods of the machine that restores the data.
+
+    kubeadm resets that machine, which removes its containers. k3s and k0s only restart their service.
+    """
+    if not target.has_pods:
+        return []
+    is_master = target.peer in cluster.master_peers
+    if target.engine_name != "kubeadm":
+        return [] if is_master else [f"- Kubernetes restarts on {target.name}, so the pods there may restart."]
+    line = f"- All pods on {target.name} restart, because kubeadm resets that machine."
+    if is_master:
+        return [line]
+    unused = [each.name for each in ranked_workers(cluster, ()) if not each.has_pods]
+    return [f"{line} {unused[0]} runs no pods." if unused else line]
 
 
 def choose_additional(cluster: Cluster, count: int, named: Sequence[str], spares: Collection[str]) -> list[Machine]:

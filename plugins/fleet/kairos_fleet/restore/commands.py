@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import os
 import time
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
 import click
 
 from kairos_core import ApiClient, ControlError, api_option, complete_nodes
-from kairos_fleet.restore.choices import Machine, choose_additional, choose_target
+from kairos_fleet.restore.choices import Machine, choose_additional, choose_target, restarted_pods
+from kairos_fleet.restore.colleagues import Colleagues
 from kairos_fleet.restore.session import Session, Source
 from kairos_fleet.text import clean, format_age
 
@@ -23,13 +24,33 @@ _PROBE = "0"
 _FETCH_KUBECONFIG = "Fetch your kubeconfig again: kairos get-kubeconfig --merge"
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Consent:
+    """How a command gets the user's consent to its plan."""
+
+    yes: bool
+    dry_run: bool = False
+
+    def ask(self, lines: list[str], question: str) -> None:
+        """Print a plan, and return if the user accepts it. A dry run exits here. Raises ControlError."""
+        for line in lines:
+            _say(line)
+        if self.dry_run:
+            click.get_current_context().exit()
+        if not self.yes and not click.confirm(question, default=False, err=True):
+            raise ControlError("nothing was changed. To skip the confirmation, use --yes.")
+
+
 @click.command("restore")
 @click.argument("backup", required=False)
 @click.option("--to", "node", metavar="NODE", help="The new master. Default: an online master, a spare, or a worker.")
 @click.option("--force", is_flag=True, help="Accept the backup of another cluster. All running pods are replaced.")
+@click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
 @yes_option
 @api_option
-def restore(backup: str | None, node: str | None, force: bool, yes: bool, api: str | None) -> None:
+def restore(  # noqa: PLR0913 - one parameter for each option
+    backup: str | None, node: str | None, force: bool, yes: bool, api: str | None, *, dry_run: bool = False
+) -> None:
     """Restore the cluster after its master is lost. Workers keep their pods.
 
     This also takes a running cluster back to BACKUP, and recovers etcd without a quorum. BACKUP is an id from
@@ -46,13 +67,14 @@ def restore(backup: str | None, node: str | None, force: bool, yes: bool, api: s
             "kairos backup list. To change the master: kairos cluster move-master NODE"
         )
     had_several = len(cluster.master_peers) > 1
-    is_same_cluster = True
+    is_same_cluster, consent, colleagues = True, _Consent(yes=yes, dry_run=dry_run), Colleagues(session)
     if backup is None and cluster.survivors:
         survivor = target if target in cluster.survivors else cluster.survivors[0]
-        _rebuild(session, survivor, target if node else survivor, yes=yes)
+        _rebuild(session, survivor, target if node else survivor, consent)
     else:
-        is_same_cluster = _restore_backup(session, backup, target, force=force, yes=yes)
+        is_same_cluster = _restore_backup(session, backup, target, consent, force=force)
     _finish(session, "The cluster is restored")
+    _print(colleagues.settle(is_restore=True))
     if not is_same_cluster:
         click.echo(f"{_FETCH_KUBECONFIG} --replace")
     elif set(session.cluster.master_peers) != set(cluster.master_peers):
@@ -61,7 +83,7 @@ def restore(backup: str | None, node: str | None, force: bool, yes: bool, api: s
         click.echo("The restored cluster has one master now. To add more: kairos cluster grow --masters 3")
 
 
-def _restore_backup(session: Session, backup: str | None, target: Machine, *, force: bool, yes: bool) -> bool:
+def _restore_backup(session: Session, backup: str | None, target: Machine, consent: _Consent, *, force: bool) -> bool:
     """Restore a backup. Return True if it is known to be a backup of the current cluster."""
     backups = session.backups
     if backup is not None and (os.path.exists(backup) or os.sep in backup or backup.endswith(".age")):
@@ -84,7 +106,7 @@ def _restore_backup(session: Session, backup: str | None, target: Machine, *, fo
         f"This restores the backup {name} ({when}) on {target.name}, which {verb} the only master.",
         "- All changes to Kubernetes objects since then are lost. Volumes are not in the backup.",
         "- All running pods are replaced." if is_foreign else "- Workers keep the pods that are in the backup.",
-        *_other_masters(session, target),
+        *_side_effects(session, target),
     ]
     if newest is None:
         lines.append(
@@ -92,21 +114,22 @@ def _restore_backup(session: Session, backup: str | None, target: Machine, *, fo
         )
     elif backup is None and newest.record.id != name:
         lines.append(f"- The backup {newest.record.id} is newer, but no machine that holds it answers.")
-    _confirm(lines, "Restore the cluster?", yes=yes)
+    consent.ask(lines, "Restore the cluster?")
     if path is not None:
-        source = replace(source, holders=[backups.upload(path, source.blob)])
+        with session.waiting(f"the upload of {path}"):
+            source = replace(source, holders=[backups.upload(path, source.blob)])
     _hand_over(session, source, target)
     return newest is not None and not is_foreign
 
 
-def _rebuild(session: Session, survivor: Machine, target: Machine, *, yes: bool) -> None:
+def _rebuild(session: Session, survivor: Machine, target: Machine, consent: _Consent) -> None:
     """Restore the data of a remaining master, which is newer than any backup."""
     lines = [
         f"This makes {target.name} the only master, with the data that is now on {survivor.name}.",
         f"- Changes that {survivor.name} had not received from other masters are lost. Workers keep their pods.",
-        *_other_masters(session, target),
+        *_side_effects(session, target),
     ]
-    _confirm(lines, "Restore the cluster?", yes=yes)
+    consent.ask(lines, "Restore the cluster?")
     with session.paused():
         _say(f"Backing up the data of {survivor.name}.")
         try:
@@ -139,9 +162,11 @@ def move_master(node: str | None, cancel: bool, yes: bool, api: str | None) -> N
             f"this cluster has several masters, so none needs to be moved. Run: kairos role set {node} master/ha, and "
             "then on the master to retire: kairos leave"
         )
+    colleagues = Colleagues(session)
     if target.peer not in cluster.master_peers or cluster.is_paused:
         _move(session, target, yes=yes)
     _finish(session, "The cluster runs")
+    _print(colleagues.settle(is_restore=False))
     click.echo(_FETCH_KUBECONFIG)
 
 
@@ -154,12 +179,14 @@ def _move(session: Session, target: Machine, *, yes: bool) -> None:
     lines = [
         f"This moves the master from {masters[0].name} to {target.name}. The API is unavailable meanwhile.",
         f"- No write is lost, and workers keep their pods. Volumes on {masters[0].name} do not move.",
-        *_other_masters(session, target),
+        *_side_effects(session, target),
     ]
-    _confirm(lines, "Move the master?", yes=yes)
+    _Consent(yes=yes).ask(lines, "Move the master?")
     if not cluster.is_paused:
         _say(f"Checking with a backup that {target.name} can take over.")
-        session.stage(target, session.source(session.backups.create()))
+        with session.waiting(f"{masters[0].name} to take a backup"):
+            trial = session.backups.create()
+        session.stage(target, session.source(trial))
     with session.paused():
         _say("The API is paused. Taking the final backup.")
         _hand_over(session, session.final_backup(masters[0]), target)
@@ -191,7 +218,7 @@ def grow(nodes: tuple[str, ...], masters: int, yes: bool, api: str | None) -> No
             f"This promotes {', '.join(machine.name for machine in added)} to masters. Their pods may restart.",
             "- A backup is made first. A SQLite datastore is converted to etcd, permanently; the API pauses meanwhile.",
         ]
-        _confirm(lines, "Add the masters?", yes=yes)
+        _Consent(yes=yes).ask(lines, "Add the masters?")
         _say(f"Backing up and preparing {first.name}.")
         session.prepare_growth(first)
         session.order(add=[machine.peer for machine in added])
@@ -206,9 +233,14 @@ def _hand_over(session: Session, source: Source, target: Machine) -> None:
     _say(f"{target.name} takes over. It continues if you stop this command.")
 
 
-def _other_masters(session: Session, target: Machine) -> list[str]:
+def _side_effects(session: Session, target: Machine) -> list[str]:
+    """Return the lines of a plan about the new master's pods, the other masters, and colleagues' kubeconfigs."""
     others = [each.name for each in session.cluster.masters if each.peer != target.peer]
-    return [f"- {name} keeps its old data on disk, and rejoins as a worker when it is online." for name in others]
+    return [
+        *restarted_pods(session.cluster, target),
+        *(f"- {name} keeps its old data on disk, and rejoins as a worker when it is online." for name in others),
+        *Colleagues(session).plan(target),
+    ]
 
 
 def _finish(session: Session, result: str) -> None:
@@ -217,11 +249,9 @@ def _finish(session: Session, result: str) -> None:
     click.echo(f"{result} on {clean(names, 500)}.")
 
 
-def _confirm(lines: list[str], question: str, *, yes: bool) -> None:
+def _print(lines: list[str]) -> None:
     for line in lines:
-        _say(line)
-    if not yes and not click.confirm(question, default=False, err=True):
-        raise ControlError("nothing was changed. To skip the confirmation, use --yes.")
+        click.echo(clean(line, 1000))
 
 
 def _say(line: str) -> None:

@@ -6,7 +6,7 @@ import secrets
 import time
 from base64 import b64encode
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -15,6 +15,7 @@ from kairos_fleet.backup.client import BackupClient
 from kairos_fleet.backup.record import Listed
 from kairos_fleet.blobs.store import Blob
 from kairos_fleet.restore.choices import Cluster, Machine
+from kairos_fleet.restore.reminders import reminding
 from kairos_fleet.restore.requests import PREFIX, Progress, Request, State, Task
 
 POLL = 0.25
@@ -24,6 +25,12 @@ SILENCE = 60.0
 
 START = 600.0
 """Seconds that a command waits for new masters. They continue without the command."""
+
+_WORK = {
+    Task.STAGE: "fetch and check the backup",
+    Task.FINAL_BACKUP: "stop its API server and back up its data",
+    Task.PREPARE_GROWTH: "back up its data and prepare its datastore",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +48,7 @@ class Session:
     def __init__(self, client: ApiClient, purpose: str, say: Callable[[str], None]) -> None:
         self.client, self.backups, self.say = client, BackupClient(client), say
         self.signer = Signer.find(client, purpose)
+        self._details = {each["peer"]: each.get("details", {}) for each in client.get("status")["machines"]}
         self.cluster = self._read()
         self._generation = self.cluster.generation  # that this command has seen at its start, or has begun
         self._has_staged = False  # a node has a decrypted backup for this generation
@@ -50,6 +58,10 @@ class Session:
         """The peer ids of the nodes that `kairos role spare` has named."""
         orders = self.signer.book.of("lead") if self.signer else {}
         return {peer for peer, order in orders.items() if order.body.get("may")}
+
+    def waiting(self, subject: str | Callable[[], str]) -> AbstractContextManager[None]:
+        """Remind the user regularly that the command waits for `subject`, until the block ends."""
+        return reminding(self.say, subject)
 
     def check(self, **change: Any) -> None:
         """Raise ControlError if the agent would refuse this change, for example because a node is too old."""
@@ -67,9 +79,10 @@ class Session:
         if self.signer:
             self.signer.confirm(draft)
         self._generation, self._has_staged = draft["generation"], False
-        for _ in self._polls(SILENCE, "the agent does not follow the order. See: kairos status"):
-            if self.cluster.generation >= self._generation:
-                return
+        with self.waiting("the agent to follow the order"):
+            for _ in self._polls(SILENCE, "the agent does not follow the order. See: kairos status"):
+                if self.cluster.generation >= self._generation:
+                    return
 
     @contextmanager
     def paused(self) -> Iterator[None]:
@@ -99,9 +112,10 @@ class Session:
     def final_backup(self, master: Machine) -> Source:
         """Take a last backup of a master whose API server has been stopped."""
         backup_id = self._send(self._request(Task.FINAL_BACKUP, master), f"{master.name} cannot back up its data")
-        for _ in self._polls(SILENCE, f"the backup of {master.name} is not listed. See: kairos backup list"):
-            if any(each.record.id == backup_id for each in self.backups.listing()):
-                break
+        with self.waiting(f"the backup of {master.name} to be listed"):
+            for _ in self._polls(SILENCE, f"the backup of {master.name} is not listed. See: kairos backup list"):
+                if any(each.record.id == backup_id for each in self.backups.listing()):
+                    break
         return self.source(self.backups.find(backup_id))
 
     def source(self, listed: Listed) -> Source:
@@ -115,6 +129,16 @@ class Session:
 
     def wait_for_masters(self) -> None:
         """Wait until all masters are ready, and report their progress."""
+        with self.waiting(self._unready_masters):
+            self._follow_masters()
+
+    def _unready_masters(self) -> str:
+        cluster = self.cluster
+        waiting = [each for each in cluster.masters if each not in cluster.ready_masters]
+        states = [f"{m.name} ({(m.message or m.engine or 'waiting') if m.alive else 'offline'})" for m in waiting]
+        return f"Kubernetes on {', '.join(states) or 'the masters'}"
+
+    def _follow_masters(self) -> None:
         said: set[str] = set()
         advice = "They keep trying; watch them with: kairos status --watch"
         for _ in self._polls(START, f"the masters are not ready after {START / 60:.0f} minutes. {advice}"):
@@ -133,7 +157,8 @@ class Session:
         """Send a request, and return the node's result. A request that fails or is interrupted is withdrawn."""
         self._set(request.to_json())
         try:
-            return self._answer(request, failure)
+            with self.waiting(f"{self.cluster.find(request.node).name} to {_WORK[request.task]}"):
+                return self._answer(request, failure)
         except BaseException:
             self.withdraw()
             raise
@@ -182,5 +207,11 @@ class Session:
 
     def _read(self) -> Cluster:
         answer = self.client.get("fleet", "masters")
-        machines = [Machine(**row | {"progress": Progress.from_json(row["progress"])}) for row in answer["machines"]]
-        return Cluster(**answer | {"machines": machines})
+        return Cluster(**answer | {"machines": [self._machine(row) for row in answer["machines"]]})
+
+    def _machine(self, row: dict[str, Any]) -> Machine:
+        details = self._details.get(row["peer"], {})
+        # A machine reports its version of Kubernetes once it has been ready.
+        has_pods = row.get("engine") == "ready" or "kubernetes" in details
+        fields = row | {"progress": Progress.from_json(row["progress"])}
+        return Machine(**fields, has_pods=has_pods, engine_name=details.get("engine", ""))
