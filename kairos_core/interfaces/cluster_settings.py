@@ -23,7 +23,7 @@ class SettingScope(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterSetting:
-    """One setting, such as `--service-cidr`. `name` is how a user writes it, and is unique within an engine.
+    """One setting, such as `--service-cidr`. `name` is how a user writes it, and is unique for each `role`.
 
     `value` is any text that `ClusterSettings.inherit` understands. `shown` is the value without secrets, which every
     member may read; two values count as equal if it is. `files` are the absolute paths that the value names. `role`
@@ -41,7 +41,8 @@ class ClusterSetting:
 class ClusterSettings(ABC):
     """Finds the settings that belong to the cluster, and takes them over on a new master. Methods raise EngineError.
 
-    Leave out a setting that has its default value, and one that Kairos sets by itself.
+    Leave out a setting that Kairos sets by itself. Leave out one that is set to its default value, unless the last call
+    of `inherit` named it: then the default differs from the cluster's value.
     """
 
     @abstractmethod

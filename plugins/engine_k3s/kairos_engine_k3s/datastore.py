@@ -238,7 +238,7 @@ class K3sDatastore(Datastore):
 
 
 def _check_is_ours(launch: Launch) -> None:
-    if "K3S_DATASTORE_ENDPOINT" in launch.environment or argument_value(launch.effective, "datastore-endpoint"):
+    if launch.has_external_database:
         raise ExternalDatastoreError("p2p.auto.ha.external_db or --datastore-endpoint")
 
 

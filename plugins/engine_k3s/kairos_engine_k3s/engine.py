@@ -6,12 +6,14 @@ import asyncio
 import contextlib
 import json
 import logging
+import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
 from kairos_core import (
     Certificates,
+    ClusterSettings,
     Datastore,
     Disk,
     DiskState,
@@ -49,6 +51,7 @@ from kairos_engine_k3s.binary import (
     unlink_kubectl,
 )
 from kairos_engine_k3s.certificates import CERTIFICATES
+from kairos_engine_k3s.cluster_settings import K3sClusterSettings, in_running_order
 from kairos_engine_k3s.config_checks import advise
 from kairos_engine_k3s.configuration import read_configuration
 from kairos_engine_k3s.dual_stack import stable_ipv6
@@ -111,6 +114,7 @@ class K3sEngine(Engine):
         self._launch: Launch | None = None
         self._host: str | None = None
         self._tokens = TokenState()
+        self._cluster = K3sClusterSettings(self._disk, lambda: self._server)
 
     async def installed(self) -> str | None:
         program = await asyncio.to_thread(find_program, self._root)
@@ -223,8 +227,10 @@ class K3sEngine(Engine):
         ipv6 = stable_ipv6(self._disk, place.interface, place.endpoint)
         if ipv6 is None and is_preview:
             ipv6 = f"<the IPv6 address of {place.interface or 'this machine'}>"
-        launch = launch_of(plan, self._server, self._agent, configured, ipv6=ipv6)
-        return replace(launch, node_networks=node_networks(place))
+        inherited = tuple(map(str, self._cluster.missing(configured))) if plan.role.is_master else ()
+        launch = launch_of(plan, _with_flags(self._server, inherited), self._agent, configured, ipv6=ipv6)
+        arguments = in_running_order(launch.arguments, inherited, _arguments_on(self._disk) if inherited else ())
+        return replace(launch, arguments=arguments, inherited=inherited, node_networks=node_networks(place))
 
     def _launches(self, plans: Sequence[NodePlan]) -> list[Launch]:
         """Return the k3s start settings for each possible role, or only for the role of the installed k3s service."""
@@ -258,6 +264,9 @@ class K3sEngine(Engine):
 
     def certificates(self) -> Certificates:
         return RenewedAtStart(self._disk, self._supervisor, self._changing, CERTIFICATES)
+
+    def cluster_settings(self) -> ClusterSettings:
+        return self._cluster
 
     def datastore(self) -> Datastore:
         from kairos_engine_k3s.datastore import EngineParts, K3sDatastore  # noqa: PLC0415 - loads SQLite
@@ -304,7 +313,7 @@ class K3sEngine(Engine):
     def _check_data(self, plan: NodePlan, launch: Launch) -> None:
         """Refuse to start a first master that lost its data, because k3s would create a new, empty cluster."""
         server = self._disk.path(f"{launch.data_directory}/server")
-        begins = launch.is_server and plan.join is None and plan.datastore is None
+        begins = launch.is_server and plan.join is None and not launch.has_external_database
         is_gone = not (server / "db").exists() or (server / "db/etcd/tombstone").exists()
         before = TokenState.decode(self._disk.read(MEMORY))  # stored outside k3s' directory, so it survives its loss
         has_run = (server / "token").exists() or bool(before.found and before.given and before.given == token_of(plan))
@@ -390,6 +399,22 @@ class K3sEngine(Engine):
             if name:
                 self._disk.remove(name)
         self._disk.forget()
+
+
+def _with_flags(server: ServerSettings, flags: Sequence[str]) -> ServerSettings:
+    """Return the section `k3s` as if the user had added the flags to `args`."""
+    if not flags:
+        return server
+    block = ServerSettings() if server.enabled is False else server
+    return replace(block, args=(*block.args, *map(shlex.quote, flags)))
+
+
+def _arguments_on(disk: Disk) -> list[str]:
+    """Return the arguments of the installed k3s server, or none if they are unreadable (as without root)."""
+    try:
+        return [str(text) for text in json.loads(disk.read(ARGUMENTS) or "[]")]
+    except (EngineError, ValueError):
+        return []
 
 
 def _service_on(disk: Disk) -> str:

@@ -87,6 +87,7 @@ class Launch:
     does replacing `--cluster-init` with `rejoins` on the first master. `configured` are the flags from k3s' own config
     file, including secrets. `endpoint` is the control plane's elastic IP, if any. `of_masters` are the `k3s.args` in a
     worker's configuration. `node_networks` contain the other nodes. `replaces_env` is the setting `replace_env`.
+    `inherited` are the arguments, including secrets, that come from the cluster and not from this machine's settings.
     """
 
     service: str
@@ -100,6 +101,7 @@ class Launch:
     of_masters: tuple[str, ...] = field(default=(), repr=False)
     node_networks: tuple[str, ...] = field(default=(), kw_only=True)
     replaces_env: bool = field(default=False, kw_only=True)
+    inherited: tuple[str, ...] = field(default=(), kw_only=True, repr=False)
 
     @property
     def effective(self) -> tuple[str, ...]:
@@ -113,14 +115,17 @@ class Launch:
     @property
     def has_company(self) -> bool:
         """True if this is a k3s server with embedded etcd or an external datastore, so other servers can join."""
-        return self.has_etcd or (self.is_server and bool(self._variable("K3S_DATASTORE_ENDPOINT")))
+        return self.has_etcd or (self.is_server and self.has_external_database)
+
+    @property
+    def has_external_database(self) -> bool:
+        return bool(argument_value(self.effective, "datastore-endpoint") or self._variable("K3S_DATASTORE_ENDPOINT"))
 
     @property
     def has_etcd(self) -> bool:
         """Whether this is a server with embedded etcd."""
-        is_shared = bool(self._variable("K3S_DATASTORE_ENDPOINT"))
         joins = self.is_on("cluster-init") or argument_value(self.effective, "server") is not None
-        return self.is_server and joins and not is_shared
+        return self.is_server and joins and not self.has_external_database
 
     @property
     def api_port(self) -> int:
@@ -146,7 +151,7 @@ class Launch:
 
     @property
     def definition(self) -> Service:
-
+        has_data = self.is_server and not self.has_external_database
         return Service(
             self.service,
             self.arguments,
@@ -156,7 +161,7 @@ class Launch:
             block="k3s" if self.is_server else "k3s-agent",
             notifies=self.is_server,
             no_proxy=None if self.replaces_env else self._no_proxy,
-            guard=(HAS_DATA, f"{self.data_directory}/server/db") if self.is_server else None,
+            guard=(HAS_DATA, f"{self.data_directory}/server/db") if has_data else None,
         )
 
     @property

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from types import MappingProxyType
 
@@ -25,6 +26,7 @@ _ARGUMENTS = MappingProxyType(
         "cluster-init": "the first of several masters starts etcd, which the others join",
     }
 )
+_INHERITED = "a setting of the cluster, which every master inherits"
 _SHARED = "p2p.auto.ha.external_db, where all masters keep the cluster's state; in a file, since it holds a password"
 
 
@@ -40,8 +42,14 @@ def _arguments(plan: NodePlan, launch: Launch, settings: tuple[ServerSettings, A
     theirs, _ = take_secrets(parse_arguments(block.args))
     ours = our_arguments(plan, settings[0])
     given = {str(argument) for argument in theirs}
+    inherited = {text.partition("=")[0] for text in launch.inherited}
     for text in launch.arguments[1:]:
-        why = _user_argument_reason(text, theirs, ours, _section(plan)) if text in given else _why(text, plan)
+        if text in given:
+            why = _user_argument_reason(text, theirs, ours, _section(plan))
+        elif text.partition("=")[0] in inherited and text not in map(str, ours):
+            why = _INHERITED
+        else:
+            why = _why(text, plan)
         carrier = carrier_of(launch, plan.attachment) if text.startswith("--flannel-iface=") else ""
         yield Step(StepKind.ARGUMENT, text, f"{why}; {carrier}" if carrier else why)
 
@@ -67,6 +75,7 @@ def _why(text: str, plan: NodePlan) -> str:
 def _variables(plan: NodePlan, launch: Launch, settings: tuple[ServerSettings, AgentSettings]) -> Iterator[Step]:
     block, section = block_of(plan, *settings), _section(plan)
     _, secrets = take_secrets(parse_arguments(block.args))
+    _, inherited = take_secrets(parse_arguments(map(shlex.quote, launch.inherited)))
     ours = {
         "K3S_TOKEN": "the join token, which a master encrypted for this node in the ledger"
         if plan.join
@@ -80,6 +89,8 @@ def _variables(plan: NodePlan, launch: Launch, settings: tuple[ServerSettings, A
             why = f"{section}.args, moved here since every user of the machine can read arguments"
         elif name in block.env:
             why = f"{section}.env"
+        elif name in inherited:
+            why = _INHERITED
         else:
             why = ours[name]
         # A user's variable may hold a secret, whatever its name.

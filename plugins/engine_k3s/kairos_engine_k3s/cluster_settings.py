@@ -1,0 +1,237 @@
+"""Finds the flags of k3s that belong to the cluster, and adds inherited ones to a server's arguments.
+
+Each item of `--disable` and `--tls-san`, and each option of a component (`--kube-apiserver-arg=audit-log-path`), is a
+setting of its own. So a master that has one of them still inherits the others.
+
+Source: docs.k3s.io, cli/server ("Critical Configuration Values"), and k3s-io/k3s pkg/cli/cmds/server.go.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
+
+from kairos_core import Argument, ClusterSetting, ClusterSettings, Disk, EngineError, Role, SecretStr, SettingScope
+from kairos_engine_k3s.arguments import parse_arguments
+from kairos_engine_k3s.configuration import read_configuration
+from kairos_engine_k3s.flags import CRITICAL, SECRET, SWITCHES
+from kairos_engine_k3s.settings import ServerSettings
+
+_ITEMS = ("disable", "tls-san")
+_LISTS = ("cluster-cidr", "cluster-dns", "service-cidr", "node-label", "node-taint")
+_COMPONENTS = re.compile(r"(etcd|kube-(apiserver|scheduler|(cloud-)?controller(-manager)?))-arg")
+_OF_ONE_MACHINE = re.compile(
+    r"name|(.*-)?(address|hostname)|(listen|advertise|initial)-.*|(data|wal|cert)-dir|force-.*"
+)
+"""The options of components that describe one machine."""
+
+_SHARED = re.compile(
+    r"datastore-.*|etcd-s3.*|etcd-snapshot-(name|schedule-cron|retention|compress)|etcd-disable-snapshots|"
+    r"etcd-expose-metrics|default-local-storage-path|disable|disable-kube-proxy|helm-job-image|servicelb-namespace|"
+    r"service-node-port-range|system-default-registry|tls-san|tls-san-security"
+)
+"""k3s does not compare these flags between servers, but the cluster behaves differently without them."""
+
+_SCOPES = {
+    "--cluster-cidr": SettingScope.CREATION,
+    "--cluster-dns": SettingScope.CREATION,
+    "--cluster-domain": SettingScope.CREATION,
+    "--datastore-endpoint": SettingScope.CREATION,
+    "--service-cidr": SettingScope.CREATION,
+    "--kube-apiserver-arg=etcd-prefix": SettingScope.CREATION,
+    "--kube-apiserver-arg=etcd-servers": SettingScope.CREATION,
+    "--kube-apiserver-arg=service-cluster-ip-range": SettingScope.CREATION,
+    "--kube-apiserver-arg=encryption-provider-config": SettingScope.PERMANENT,
+    "--secrets-encryption": SettingScope.PERMANENT,
+    "--secrets-encryption-provider": SettingScope.PERMANENT,
+    "--kubelet-arg=node-labels": SettingScope.REGISTRATION,
+    "--kubelet-arg=register-with-taints": SettingScope.REGISTRATION,
+    "--node-label": SettingScope.REGISTRATION,
+    "--node-taint": SettingScope.REGISTRATION,
+}
+_DEFAULTS = {
+    "--cluster-cidr": "10.42.0.0/16",
+    "--cluster-dns": "10.43.0.10",
+    "--cluster-domain": "cluster.local",
+    "--egress-selector-mode": "agent",
+    "--flannel-backend": "vxlan",
+    "--secrets-encryption-provider": "aescbc",
+    "--service-cidr": "10.43.0.0/16",
+    "--service-node-port-range": "30000-32767",
+    "--servicelb-namespace": "kube-system",
+    "--tls-san-security": "true",
+}
+_VARIABLES = {variable: flag for flag, variable in SECRET.items()} | {
+    f"K3S_{flag.upper().replace('-', '_')}": flag
+    for flag in ("datastore-cafile", "datastore-certfile", "datastore-keyfile", "system-default-registry")
+}
+_READS_FILE = re.compile(r".*(?<!log-)(file|config|-ca)")
+_MADE_BY_K3S = re.compile(r".*/server/(tls|cred)/.*")
+_SECRET_OPTION = re.compile(r".*(password|secret|token)")
+_CREDENTIAL_PARAMETER = re.compile(r"(?<=[?&])\w*(pass|secret|token|ssl|tls)\w*=[^&]*&?", re.IGNORECASE)
+
+
+class K3sClusterSettings(ClusterSettings):
+    """The cluster's settings among k3s' flags. `server` returns the section `k3s` that is in use."""
+
+    def __init__(self, disk: Disk, server: Callable[[], ServerSettings]) -> None:
+        self._disk, self._server = disk, server
+        self._inherited: dict[str, list[Argument]] = {}
+
+    def own(self) -> Sequence[ClusterSetting]:
+        found = self._settings(self._own(read_configuration(self._disk, self._server().in_force)), Role.MASTER)
+        return [each for each in found if each.scope is not SettingScope.REGISTRATION]
+
+    def among(self, values: Mapping[str, Any]) -> Sequence[ClusterSetting]:
+        variables = {
+            path.removeprefix("k3s.env."): str(value) for path, value in values.items() if path.startswith("k3s.env.")
+        }
+        registry = values.get("k3s.embedded_registry") is True
+        masters = _by_name([*_implied(variables, registry=registry), *_parsed(values.get("k3s.args"))])
+        workers = self._settings(_by_name(_parsed(values.get("k3s-agent.args"))), Role.WORKER)
+        return [
+            *self._settings(masters, Role.MASTER),
+            *(each for each in workers if each.scope is SettingScope.REGISTRATION),
+        ]
+
+    def inherit(self, values: Mapping[str, SecretStr]) -> None:
+        self._inherited = {
+            name: _by_name(_parsed([values[name].get_secret_value()])).get(name, [])
+            for name in sorted(values)
+            if _scope(name) not in (None, SettingScope.REGISTRATION)
+        }
+
+    def missing(self, configured: Sequence[Argument]) -> list[Argument]:
+        """Return the inherited flags that this server lacks. `configured` are the flags from k3s' config.yaml."""
+        own = self._own(configured)
+        return [
+            argument
+            for name, arguments in self._inherited.items()
+            if arguments and name not in own and not _is_default(name, arguments)
+            for argument in arguments
+        ]
+
+    def _own(self, configured: Sequence[Argument]) -> dict[str, list[Argument]]:
+        server = self._server()
+        variables = {name: value.get_secret_value() for name, value in server.in_force.env.items()}
+        implied = _implied(variables, registry=server.embedded_registry and server.enabled is not False)
+        given = parse_arguments(server.in_force.args)
+        secrets = [each for each in given if each.name in SECRET]  # they become variables, which config.yaml overrides
+        return _by_name([*implied, *secrets, *configured, *(each for each in given if each not in secrets)])
+
+    def _settings(self, flags: Mapping[str, list[Argument]], role: Role) -> list[ClusterSetting]:
+        return [
+            ClusterSetting(
+                name=name,
+                scope=scope,
+                value=SecretStr(shlex.join(map(str, arguments))),
+                shown=_shown(name, arguments),
+                files=files_of(arguments),
+                role=role,
+            )
+            for name, arguments in sorted(flags.items())
+            if (scope := _scope(name)) and (name in self._inherited or not _is_default(name, arguments))
+        ]
+
+
+def files_of(arguments: Iterable[Argument]) -> tuple[str, ...]:
+    """Return the user's files that the flags make k3s read."""
+    options = map(_option, arguments)
+    paths = (value for key, value in options if _READS_FILE.fullmatch(key) and value.startswith("/"))
+    return tuple(path for path in paths if not _MADE_BY_K3S.fullmatch(path))
+
+
+def in_running_order(arguments: Sequence[str], inherited: Sequence[str], running: Sequence[str]) -> tuple[str, ...]:
+    """Give inherited arguments the place and spelling that they have in the running k3s, to avoid a restart."""
+    result = list(arguments)
+    waiting = [text for text in inherited if text in result]
+    kept = {}
+    for index, text in enumerate(running):
+        parts = [str(part) for argument in parse_arguments([shlex.quote(text)]) for part in _parts(argument)]
+        if parts and set(parts) <= set(waiting):
+            kept[index] = text
+            waiting = [each for each in waiting if each not in parts]
+            result = [each for each in result if each not in parts]
+    for index, text in kept.items():
+        result.insert(index, text)
+    return tuple(result)
+
+
+def _parsed(items: Any) -> tuple[Argument, ...]:
+    try:
+        return parse_arguments(map(str, items if isinstance(items, list | tuple) else [items or ""]))
+    except ValueError:
+        raise EngineError(
+            "an argument of k3s has a quote that is not closed. Fix k3s.args or k3s-agent.args."
+        ) from None
+
+
+def _implied(variables: Mapping[str, str], *, registry: bool) -> list[Argument]:
+    """Return the flags that environment variables and the setting `embedded_registry` stand for."""
+    flags = [Argument(_VARIABLES[name], value) for name, value in variables.items() if name in _VARIABLES]
+    return [*flags, Argument("embedded-registry")] if registry else flags
+
+
+def _parts(argument: Argument) -> list[Argument]:
+    if argument.name not in _ITEMS:
+        return [argument]
+    return [Argument(argument.name, item.strip()) for item in (argument.value or "").split(",") if item.strip()]
+
+
+def _option(argument: Argument) -> tuple[str, str]:
+    """Return the name and value of a flag, or of the option that it passes to a component."""
+    if argument.name.endswith("-arg"):
+        key, equals, value = (argument.value or "").lstrip("-").partition("=")
+        return key, value if equals else "true"
+    if argument.name in SWITCHES:
+        return argument.name, "false" if (argument.value or "").lower() in ("0", "f", "false") else "true"
+    return argument.name, argument.value or ""
+
+
+def _by_name(arguments: Iterable[Argument]) -> dict[str, list[Argument]]:
+    """Group flags by setting. Of a flag that takes one value, the last one counts."""
+    found: dict[str, list[Argument]] = {}
+    for argument in (part for each in arguments for part in _parts(each)):
+        name, is_repeatable = f"--{argument.name}", argument.name in _LISTS
+        if argument.name in _ITEMS:
+            name = str(argument)
+        elif argument.name.endswith("-arg"):
+            name, is_repeatable = f"{name}={_option(argument)[0]}", True
+        earlier = found.get(name, []) if is_repeatable else []
+        found[name] = list(dict.fromkeys([*earlier, argument]))
+    return found
+
+
+def _scope(name: str) -> SettingScope | None:
+    flag, _, key = name.removeprefix("--").partition("=")
+    if name in _SCOPES:
+        return _SCOPES[name]
+    is_option = _COMPONENTS.fullmatch(flag) and not _OF_ONE_MACHINE.fullmatch(key)
+    return SettingScope.SHARED if is_option or flag in CRITICAL or _SHARED.fullmatch(flag) else None
+
+
+def _shown(name: str, arguments: Sequence[Argument]) -> str:
+    flag, (key, first) = arguments[0].name, _option(arguments[0])
+    if flag in _ITEMS:
+        return "true"
+    is_secret = flag in SECRET or (_SECRET_OPTION.fullmatch(key) and flag.endswith("-arg"))
+    if is_secret and first and name != "--datastore-endpoint":
+        return "***"
+    return ",".join(_without_password(_option(argument)[1]) for argument in arguments)
+
+
+def _without_password(value: str) -> str:
+    """Remove the password, and the parameters for credentials and TLS, if the value is a URL."""
+    scheme, separator, rest = value.partition("://")
+    if not separator:
+        return value
+    login, _, place = _CREDENTIAL_PARAMETER.sub("", rest).rstrip("?&").rpartition("@")
+    user, colon, _ = login.partition(":")
+    is_name = user and (colon or scheme != "nats")  # NATS takes a token in place of the name
+    return f"{scheme}://{user}@{place}" if is_name else f"{scheme}://{place}"
+
+
+def _is_default(name: str, arguments: Sequence[Argument]) -> bool:
+    return _shown(name, arguments) == _DEFAULTS.get(name, "false" if arguments[0].name in SWITCHES else "")
