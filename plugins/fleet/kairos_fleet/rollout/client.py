@@ -74,6 +74,7 @@ class Proposal:
     is_lasting: bool = False
     masters_first: bool = False
     needs_backup: bool = False
+    origin: str = ""
 
 
 class RolloutClient:
@@ -91,6 +92,16 @@ class RolloutClient:
         They are read only once, so that later changes by other operators can be detected.
         """
         return Signer.signed_values(self.api, self._prefix)
+
+    @property
+    def definition(self) -> Mapping[str, Any]:
+        """The cluster's definition in JSON types. Empty if the agent knows none."""
+        return self._document.get("definition") or {}
+
+    @property
+    def differences(self) -> Sequence[Mapping[str, str]]:
+        """Where machines differ from the cluster's definition. Each has the fields of a `Difference`."""
+        return list(self._document.get("differences", ()))
 
     def machines(self) -> list[Machine]:
         """Return the machines of the cluster, sorted by name."""
@@ -118,10 +129,13 @@ class RolloutClient:
         return read_orders(self._values)
 
     def current_target(self, kind: str) -> Mapping[str, Any] | None:
-        """Return the desired state that the last completed rollout of this kind has set, or None if it is unknown."""
+        """Return the desired state that the cluster's definition has for this kind, or None if it is unknown."""
         order = self.orders().get(kind)
-        is_complete = any(each.kind == kind and each.has_completed for each in self.summaries())
-        return None if order is None else order.target if is_complete else order.previous
+        if order and any(each.kind == kind and each.has_completed for each in self.summaries()):
+            return order.target  # a master may not have recorded it yet
+        if kind in (targets := self.definition.get("targets", {})):
+            return dict(targets[kind])
+        return order.previous if order else None
 
     def start(self, proposal: Proposal, options: Options, *, is_undo: bool = False) -> None:
         """Preview a rollout, ask for confirmation, start it, and show its progress. Raises FleetError if it halts."""
@@ -136,16 +150,7 @@ class RolloutClient:
             raise FleetError("nothing was changed. To skip the confirmation, use --yes")
         source = str(proposal.upload()) if proposal.upload else ""
         self._require_idle()
-        flags = ("target", "previous", "is_lasting", "masters_first", "needs_backup", "canary", "skipped")
-        order = Order(
-            kind=proposal.kind,
-            id=secrets.token_hex(6),
-            title=proposal.title,
-            time=int(time.time()),
-            batches=tuple(" ".join(key_of(each.peer) for each in batch) for batch in batches),
-            source=source,
-            **{name: getattr(proposal, name) for name in flags},
-        )
+        order = order_for(proposal, batches, source)
         if is_undo:
             self.amend(order, UNDO_PRIORITY)
         elif Signer.signed_values(self.api, self._prefix).get(order.kind) == replaced:
@@ -256,6 +261,20 @@ class RolloutClient:
         if not followers:
             raise FleetError("no machine would change")
         return followers
+
+
+def order_for(proposal: Proposal, batches: Sequence[Sequence[Machine]], source: str = "") -> Order:
+    """Return a new order for a rollout, not yet signed. `source` is the peer ID of the member that has its files."""
+    flags = ("target", "previous", "is_lasting", "masters_first", "needs_backup", "canary", "skipped", "origin")
+    return Order(
+        kind=proposal.kind,
+        id=secrets.token_hex(6),
+        title=proposal.title,
+        time=int(time.time()),
+        batches=tuple(" ".join(key_of(each.peer) for each in batch) for batch in batches),
+        source=source,
+        **{name: getattr(proposal, name) for name in flags},
+    )
 
 
 def _excuse(machine: Machine, kind: str) -> str:

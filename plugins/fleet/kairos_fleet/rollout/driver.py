@@ -6,7 +6,7 @@ import asyncio
 import json
 import logging
 import time
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
@@ -65,6 +65,8 @@ class Rollouts:
         self._last_ready = time.monotonic()
         self.without_turns: frozenset[PeerId] = frozenset()
         """The masters that a local turn does not wait for, because their agents do not take turns."""
+        self.in_force: Callable[[View], View] = lambda view: view
+        """Removes the orders that the cluster's definition has superseded, and adds the halts that it records."""
         blobs.store.pins.append(lambda: actions.files(self.orders().values()))
 
     async def run(self) -> None:
@@ -88,11 +90,15 @@ class Rollouts:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     def orders(self) -> Mapping[str, Order]:
-        """Return this cluster's signed rollout orders, keyed by kind of rollout, oldest first."""
+        """Return this cluster's signed rollout orders, also those that are not in force, by kind, oldest first."""
         return read_orders(self._host.signed_values(prefix(self._host.me.cluster)))
 
     def view(self) -> View:
-        """Return this node's current knowledge of the rollouts: the orders, the machines and their progress."""
+        """Return this node's knowledge of the rollouts: the orders in force, the machines and their progress."""
+        return self.in_force(self.full_view())
+
+    def full_view(self) -> View:
+        """Like `view`, but with all signed orders."""
         me, cluster = self._host.me, self._host.cluster
         nodes = {peer for peer, entry in self._host.published("peers").items() if entry.get("kind") == "node"}
         members = [each for each in self._host.members() if each.cluster == me.cluster and each.peer in nodes]

@@ -43,6 +43,7 @@ class Order:
     the order also applies to machines that join later. With `masters_first`, no worker changes before all masters have.
     `attempt` increases when the operator resumes a halted rollout. `source` is the peer ID of the first member that has
     the order's files. `has_completed` records that the rollout was complete when the operator paused or aborted it.
+    An order with an `origin` belongs to the restore with that ID, and has no effect unless that restore happens.
     """
 
     kind: str
@@ -61,6 +62,7 @@ class Order:
     needs_backup: bool = False
     canary: bool = False
     has_completed: bool = False
+    origin: str = ""
 
     @cached_property
     def positions(self) -> Mapping[str, int]:
@@ -85,7 +87,7 @@ class Order:
         """Parse a rollout order from JSON, ignoring unknown keys. Raises KeyError, TypeError or ValueError."""
         known = {each.name: value[each.name] for each in fields(cls) if each.name in value}
         order = cls(**known | {"batches": tuple(value["batches"]), "mode": Mode(value["mode"])})
-        texts = (order.kind, order.id, order.title, order.skipped, order.source, *order.batches)
+        texts = (order.kind, order.id, order.title, order.skipped, order.source, order.origin, *order.batches)
         if not (
             all(isinstance(each, str) for each in texts)
             and all(type(each) is int and 0 <= each < 1 << 53 for each in (order.time, order.attempt))

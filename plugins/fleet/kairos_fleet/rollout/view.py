@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from kairos_core import PeerId
 from kairos_fleet.rollout.order import Order, key_of
@@ -17,7 +17,7 @@ class View:
     `masters` comes from the election and signed orders, so a worker cannot add itself. `is_ready` describes Kubernetes
     on this machine, and `is_down` is True once it has not been ready for some time. `has_cordons` is True if this
     master has seen a node that a rollout has cordoned. `wants_local_turn` is True while this master wants to restart
-    Kubernetes without an order.
+    Kubernetes without an order. `halts` are those that the cluster's definition records, by kind.
     """
 
     me: PeerId
@@ -30,6 +30,7 @@ class View:
     is_down: bool = False
     has_cordons: bool = False
     wants_local_turn: bool = False
+    halts: Mapping[str, Progress] = field(default_factory=dict)
 
     def name(self, peer: PeerId) -> str:
         """Return a machine's name for messages."""
@@ -57,8 +58,9 @@ class View:
 
 def halt_reason(view: View, order: Order) -> str:
     """Return why a rollout has halted, or "". Only a master or a machine in the rollout can halt it."""
-    for master in sorted(view.masters & view.states.keys()):
-        halt = view.states[master].halts.get(order.kind)
+    tables = (view.states[master].halts for master in sorted(view.masters & view.states.keys()))
+    for table in (*tables, view.halts):
+        halt = table.get(order.kind)
         if halt is not None and halt.is_for(order):
             return halt.reason
     return failure_among(view, order, view.planned(order))
