@@ -24,7 +24,8 @@ def config(files: tuple[Path, ...], with_defaults: bool, state: Path, as_json: b
     reads the files of this machine, and what `kairos apply` has set. Secrets are shown as ***.
     """
     from kairos_core.doctor.effective_config import effective_settings
-    from kairos_core.host.files import APPLIED_SETTINGS, read_documents, with_applied
+    from kairos_core.host.files import APPLIED_SETTINGS, read_documents
+    from kairos_core.host.network_files import with_applied
     from kairos_core.registry.registry import load_plugins
 
     documents = read_documents(files) if files else with_applied(read_documents(), state)

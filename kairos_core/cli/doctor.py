@@ -99,7 +99,8 @@ def _report_others(node: str | None, bundle: Path | None, api: str | None, *, as
 
 def _machine(paths: tuple[Path, ...], *, has_agent: bool) -> list[dict[str, Any]]:
     """Check this machine. Without a configuration, as on an administrator's laptop, there are no findings."""
-    from kairos_core.host.files import read_documents, with_applied
+    from kairos_core.host.files import read_documents
+    from kairos_core.host.network_files import with_applied
 
     try:
         documents = with_applied(read_documents(paths))
@@ -156,7 +157,8 @@ def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]]
     from kairos_core.config import parse_config
     from kairos_core.crypto.token import parse_token
     from kairos_core.doctor.support_bundle import write_bundle
-    from kairos_core.host.files import read_documents, with_applied
+    from kairos_core.host.files import read_documents
+    from kairos_core.host.network_files import with_applied
     from kairos_core.host.redaction import secrets_in
     from kairos_core.registry.registry import Kind, load_plugins
 

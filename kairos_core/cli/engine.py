@@ -118,7 +118,8 @@ def configured_engine(paths: Sequence[str | Path]) -> Engine | None:
 def configuration(paths: Sequence[str | Path]) -> tuple[Config | None, PluginRegistry]:
     """Return this machine's configuration and plugins. If the configuration is unreadable, warn and use None."""
     from kairos_core.config import parse_config
-    from kairos_core.host.files import read_documents, with_applied
+    from kairos_core.host.files import read_documents
+    from kairos_core.host.network_files import with_applied
     from kairos_core.registry.registry import load_plugins
 
     plugins = load_plugins()

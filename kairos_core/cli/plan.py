@@ -59,7 +59,8 @@ def plan(files: tuple[Path, ...], role: str | None, as_json: bool) -> None:
 def _read(files: tuple[Path, ...], plugins: PluginRegistry) -> Config:
     from kairos_core.agent.standalone import with_network
     from kairos_core.config import parse_config
-    from kairos_core.host.files import read_documents, with_applied
+    from kairos_core.host.files import read_documents
+    from kairos_core.host.network_files import with_applied
 
     documents = read_documents(files) if files else with_applied(read_documents())
     if not documents:

@@ -54,7 +54,8 @@ def start(paths: tuple[Path, ...], state: Path, run_dir: Path, api: str | None) 
 
     with watched(state):
         with permanent_objects():
-            from kairos_core.host.files import DEFAULT_DIRECTORIES, read_documents, with_applied
+            from kairos_core.host.files import DEFAULT_DIRECTORIES, read_documents
+            from kairos_core.host.network_files import with_applied
             from kairos_core.registry.registry import load_plugins
 
             plugins = load_plugins()
@@ -115,9 +116,9 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
     set_up_logging(config.p2p.loglevel if config.p2p else "info")
     notifier = Notifier()
     _wait_for_rejoin(state, notifier)
-    for warning in config.warnings:
-        logging.getLogger("kairos").warning("%s", warning)
+    _warn(*config.warnings)
     routes = route_table(plugins, config.settings)
+    _enter_network(config, plugins, state, kind)
     node = Node(config, plugins, state, kind, operator_keys(config) if kind == "operator" else ())
     show_names_in_logs(node.driver.replica.names.insert)
     tcp = (listening.tcp.host, listening.tcp.port) if listening.tcp else None
@@ -153,12 +154,45 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
     if signals == {RESTART_SIGNAL}:
         run_command_again()
     if node.is_copy:
-        logging.getLogger("kairos").warning(
-            "this machine's disk is a copy of another machine's, including its identity; creating a new identity"
-        )
+        _warn("this machine's disk is a copy of another machine's, including its identity; creating a new identity")
         run_node(config, plugins, state, kind, listening)
     if node.has_left:
         _wait_for_rejoin(state, notifier)
+
+
+def _warn(*messages: str) -> None:
+    for message in messages:
+        logging.getLogger("kairos").warning("%s", message)
+
+
+def _enter_network(config: Config, plugins: PluginRegistry, state: Path, kind: str = "node") -> None:
+    """Put the state files of the configured network in place. Raises KairosError.
+
+    If the machine comes from another network, a change that is still being tested is undone: nobody could confirm it.
+    """
+    from kairos_core.agent.standalone import with_network
+    from kairos_core.agent.state_directory import StateDirectory
+    from kairos_core.errors import StoreError
+    from kairos_core.host.network_files import enter_network, files_network, network_name
+    from kairos_core.install.trial import Trial, TrialStep
+
+    if kind != "node" or with_network(config, plugins).p2p is None:  # the agent refuses the latter
+        return
+    name, trial, locked = network_name(config), Trial(state), StateDirectory(state)
+    try:
+        if files_network(state, name) != name:
+            _warn("this machine is now in another network; settings that were applied in the previous one are not used")
+            if trial.step in (TrialStep.PENDING, TrialStep.FAILED):
+                trial.restore()
+            trial.close()
+        enter_network(state, name)
+    except OSError as error:
+        raise StoreError(
+            f"cannot set aside the files of the previous network in {state}: {error.strerror}. Free some space, or "
+            "check the disk"
+        ) from error
+    finally:
+        locked.release()
 
 
 def operator_keys(config: Config) -> list[Identity]:
@@ -187,7 +221,7 @@ def _wait_for_rejoin(state: Path, notifier: Notifier) -> None:
     from kairos_core.install.this_agent import run_command_again
 
     why = str(left_error(left_mark(state))).removesuffix(".")
-    logging.getLogger("kairos").warning("%s", why)
+    _warn(why)
     notifier.ready(why)
     while has_left(state):
         time.sleep(LOOK_FOR_RETURN)

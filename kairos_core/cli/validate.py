@@ -22,7 +22,8 @@ def validate(files: tuple[Path, ...], as_json: bool) -> None:
     line, with its file and line number, and exits with status 1 if there is any.
     """
     from kairos_core.config import parse_config
-    from kairos_core.host.files import read_documents, with_applied
+    from kairos_core.host.files import read_documents
+    from kairos_core.host.network_files import with_applied
     from kairos_core.registry.registry import load_plugins
 
     names: list[str] = []

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from kairos_core.config.yaml.encoding import MAX_TEXT, decode_text
 from kairos_core.config.yaml.tree import printable
+from kairos_core.deprecation import keep_old_names
 from kairos_core.errors import ConfigError
 
 DEFAULT_DIRECTORIES = (Path("/etc/kairos"), Path("/usr/local/cloud-config"), Path("/oem"))
@@ -28,12 +29,6 @@ def read_documents(paths: Sequence[Path] = (), defaults: Sequence[Path] = DEFAUL
     directories that exist are read. Raises ConfigError if a path is missing, unreadable, not text, or too large.
     """
     return [(str(file), _text(file)) for file in _files(paths, defaults)]
-
-
-def with_applied(documents: Sequence[tuple[str, str]], state: Path = Path("/var/lib/kairos")) -> list[tuple[str, str]]:
-    """Append the settings from `kairos apply`, if any, to this machine's configuration files. Raises ConfigError."""
-    file = state / APPLIED_SETTINGS
-    return [*documents, *(read_documents([file]) if documents and os.path.exists(file) else ())]
 
 
 def write_whole(file: Path, content: bytes) -> None:
@@ -109,3 +104,6 @@ def _advice(error: OSError) -> str:
     if isinstance(error, PermissionError):
         return "Run as root, or give this user read permission."
     return "Check the path." if isinstance(error, FileNotFoundError) else "Specify another path."
+
+
+keep_old_names(__name__)
