@@ -108,11 +108,9 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
     from kairos_core.api.sessions import sudo_or_own_uid
     from kairos_core.control.agent_control import AgentControl
     from kairos_core.install.this_agent import RESTART_SIGNAL, run_command_again
-    from kairos_core.registry.registry import load_plugins
     from kairos_core.service.sd_notify import Notifier
 
-    if config.p2p and config.p2p.plugins.disabled:
-        plugins = load_plugins(config.p2p.plugins.disabled)
+    plugins = _without_disabled(plugins, config)
     set_up_logging(config.p2p.loglevel if config.p2p else "info")
     notifier = Notifier()
     _wait_for_rejoin(state, notifier)
@@ -158,6 +156,12 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
         run_node(config, plugins, state, kind, listening)
     if node.has_left:
         _wait_for_rejoin(state, notifier)
+
+
+def _without_disabled(plugins: PluginRegistry, config: Config) -> PluginRegistry:
+    from kairos_core.registry.registry import load_plugins
+
+    return load_plugins(config.p2p.plugins.disabled) if config.p2p and config.p2p.plugins.disabled else plugins
 
 
 def _warn(*messages: str) -> None:
