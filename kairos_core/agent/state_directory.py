@@ -224,6 +224,8 @@ def _encode(durable: DurableState) -> dict[str, Any]:
         "serves": durable.serves,
         "origin": durable.origin,
         "demoted": durable.is_demoted,
+        "replaces": durable.replaces,
+        "name": durable.name,
         "past": list(durable.past),
         "leaving": durable.leaving.value,
         "max_round": ballots.max_round,
@@ -258,6 +260,8 @@ def _decode(document: Mapping[str, Any]) -> DurableState:
         leaving=Leaving(document.get("leaving", "")),
         origin=str(document.get("origin", "")),
         is_demoted=bool(document.get("demoted")),
+        replaces=str(document.get("replaces", "")),
+        name=str(document.get("name", "")),
     )
 
 

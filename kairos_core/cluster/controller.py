@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from kairos_core.cluster import continuation, master_replacement, node_removal, roles
+from kairos_core.cluster import continuation, master_replacement, node_removal, roles, succession
 from kairos_core.cluster.actions import Actions, Publication, Spec
 from kairos_core.cluster.durable_state import ClusterTokens, DurableState, fenced_off, in_generation, without_kubernetes
 from kairos_core.cluster.election import SETTLE, Candidacy, Moment, elect
@@ -29,7 +29,7 @@ from kairos_core.cluster.role_authorization import (
     operators,
 )
 from kairos_core.cluster.secret_distribution import KUBECONFIG, tokens_to_share
-from kairos_core.cluster.view import GENERATION_BYTES, View
+from kairos_core.cluster.view import GENERATION_BYTES, Replacement, View
 from kairos_core.deprecation import keep_old_names
 from kairos_core.ledger import buckets
 from kairos_core.model import API_PORT, EngineState, EngineStatus, NodePlan, Role
@@ -74,9 +74,33 @@ def reconcile(view: View, spec: Spec, local: LocalState, moment: Moment) -> Acti
         base = replace(base, publish=(*base.publish, *continuation.withdrawn_secrets(view, decision)))
     if (is_outdated and view.me != decision.init) or master_replacement.is_replaced(view, decision, local.durable):
         base = _step_down(base, view, decision)
-    if base.phase == "waiting":
+    if base.phase != "waiting" and (replacement := succession.pending(view, decision, base.local.durable)):
+        base = _take_over(base, view, spec, replacement, moment)
+    if base.phase in ("waiting", "leaving"):
         return base
     return _follow(base, view, spec, decision, moment)
+
+
+def _take_over(base: Actions, view: View, spec: Spec, replacement: Replacement, moment: Moment) -> Actions:
+    """Take the next step to replace a dead machine. The phase is "waiting" or "leaving" if the node must not run."""
+    decision, durable = base.decision, base.local.durable
+    assert decision is not None
+    done = succession.taken_over(durable, replacement, spec.name)
+    if succession.is_only_master(view, decision, view.me):
+        return replace(base, local=replace(base.local, durable=done))
+    is_deleted = succession.is_node_deleted(view, decision, replacement)
+    if durable.runs is not None:  # first the dead machine: if both are masters, etcd needs this one to remove it
+        return _leave(base, view, spec, moment) if is_deleted and durable.runs == decision.cluster_id else base
+    base = _with_durable(base, node_name=None)
+    if not is_deleted:
+        step = "a master to delete its Node"
+    elif succession.is_in_use(view, replacement.node):  # even by this machine: masters do not delete such a Node
+        step = f"the node name {replacement.node}, which is still in use"
+    elif base.local.attachment is None:
+        step = "its address"
+    else:
+        return replace(base, local=replace(base.local, durable=replace(done, node_name=replacement.node or None)))
+    return replace(base, phase="waiting", message=f"replacing {replacement.name}: waiting for {step}")
 
 
 def _leave(base: Actions, view: View, spec: Spec, moment: Moment) -> Actions:
@@ -102,6 +126,8 @@ def _leave(base: Actions, view: View, spec: Spec, moment: Moment) -> Actions:
 def _step_down(base: Actions, view: View, decision: Decision) -> Actions:
     """Stop this replaced master and request its removal from the cluster, so that it can rejoin as a worker."""
     is_outdated = continuation.is_outdated(decision, base.local.durable)
+    if base.local.is_stopped and is_outdated and succession.has_lost_name(view, decision, base.local.durable):
+        return _with_durable(base, is_demoted=True, tokens=None, intent=None, serves=False, node_name=None)
     if base.local.is_stopped and node_removal.is_over(view, decision, base.local.durable):
         base = _with_durable(base, is_demoted=True, tokens=None, intent=None) if is_outdated else base
         return _with_durable(base, serves=False)
@@ -222,6 +248,8 @@ def _restore(base: Actions, view: View, spec: Spec, decision: Decision) -> Actio
         if not decision.origin or (local.durable.served and not local.is_stopped):
             message = continuation.WAITING if decision.origin else continuation.NO_DATA
             return replace(base, stop=bool(local.durable.served), phase="waiting", message=message)
+        if not local.durable.served and (name := succession.name_for_restore(view, decision, spec.name)):
+            base = _with_durable(base, node_name=name)
         base = _with_durable(base, runs=cluster_id, serves=True, origin=continuation.RESTORING, is_demoted=False)
     elif (done := local.restored) is not None and done.origin == decision.origin:
         masters = done.plan.cluster_token or spec.cluster_token(cluster_id)
@@ -385,7 +413,7 @@ def _name_node(base: Actions, view: View, spec: Spec) -> Actions:
     name = base.local.durable.node_name
     if name and kubernetes_name(name) == name:
         return base
-    return _with_durable(base, node_name=own_name(spec.name, view))
+    return _with_durable(base, node_name=own_name(base.local.durable.name or spec.name, view))
 
 
 def _with_durable(base: Actions, **changes: Any) -> Actions:

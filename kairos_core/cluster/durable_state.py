@@ -43,6 +43,8 @@ class DurableState:
     tokens: ClusterTokens | None = None  # of the cluster in `intent`; None if its token is derived
     origin: str = field(default="", kw_only=True)  # the restore that this master's data comes from
     is_demoted: bool = field(default=False, kw_only=True)  # outdated data is here until it has run as a worker
+    replaces: str = field(default="", kw_only=True)  # the peer id of the machine that this one has taken over from
+    name: str = field(default="", kw_only=True)  # that machine's name, if it is not this machine's host name
 
     @classmethod
     def after_loss(cls, incarnation: str) -> DurableState:

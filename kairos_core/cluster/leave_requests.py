@@ -3,7 +3,8 @@
 A request is the role `none` with a `leave` flag, so a machine with an older release still leaves Kubernetes. With an
 operator key, the request is a signed order. An online machine obeys it as it obeys `kairos leave`. An offline machine
 is hidden from the ledger's readers, and a master deletes its Kubernetes node. Gossip still accepts the machine: when it
-returns, it is visible again, reads the request and leaves.
+returns, it is visible again, reads the request and leaves. A replaced machine stays hidden, because its successor has
+its name and its address.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from collections.abc import Collection
 
 from kairos_core.cluster import roles
 from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.view import NodeEntry, View
+from kairos_core.cluster.view import NodeEntry, Replacement, View
 from kairos_core.model import PeerId, Role
 
 FEATURE = "removal"
@@ -33,16 +34,29 @@ def may_request(view: View, decision: Decision | None, author: PeerId) -> bool:
 def requested(view: View, decision: Decision | None) -> dict[PeerId, NodeEntry]:
     """Return the machines with an authorized removal request, each with its last known description."""
     return {
-        peer: view.nodes.get(peer) or view.removed.get(peer) or NodeEntry(peer, name=name, node=name)
+        peer: view.nodes.get(peer) or view.removed.get(peer) or _expired(view, peer, name)
         for peer, name in view.leave_requests.items()
         if peer not in view.setters or may_request(view, decision, view.setters[peer])
     }
 
 
+def _expired(view: View, peer: PeerId, node: str) -> NodeEntry:
+    if replacement := view.replacements.get(peer):
+        return NodeEntry(peer, name=replacement.name, node=replacement.node)
+    return NodeEntry(peer, name=node, node=node)
+
+
+def replacements(view: View, decision: Decision | None) -> dict[PeerId, Replacement]:
+    """Return the authorized requests that name a successor, by dead machine."""
+    authorized = requested(view, decision) if view.replacements else {}
+    return {peer: each for peer, each in view.replacements.items() if peer in authorized}
+
+
 def to_hide(view: View, decision: Decision | None, online: Collection[PeerId]) -> set[PeerId]:
-    """Return the removed machines that are offline and still have a `peers` entry in the ledger."""
+    """Return the replaced machines, and the removed ones that are offline and still have a `peers` entry."""
     offline = (peer for peer in requested(view, decision) if peer not in online)
-    return {peer for peer in offline if peer in view.nodes or peer in view.removed}
+    listed = {peer for peer in offline if peer in view.nodes or peer in view.removed}
+    return listed.union(replacements(view, decision))
 
 
 def deletable_name(view: View, machine: NodeEntry) -> str:

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from kairos_core.cluster import roles
 from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.view import OrderedState, View
+from kairos_core.cluster.view import OrderedState, Replacement, View
 from kairos_core.model import PeerId, Role
 from kairos_core.trust.signed_orders import GENERATION, LEAD, OPERATOR, REVOKE, ROLE, OrderBook
 
@@ -34,6 +34,7 @@ class OrderedStateReader:
                 revoked=self._by_peer(REVOKE, lambda body: str(body.get("node", ""))),
                 cluster=self._latest_cluster(),
                 leave_requests=self._by_peer(ROLE, _removed_node),
+                replacements=self._replacements(),
             )
         return self._state
 
@@ -42,6 +43,13 @@ class OrderedStateReader:
         for subject, order in self._book.of(kind).items():
             with suppress(ValueError, KeyError):
                 found[PeerId.parse(subject)] = read(order.body)
+        return found
+
+    def _replacements(self) -> dict[PeerId, Replacement]:
+        found = {}
+        for peer, body in self._by_peer(ROLE, lambda body: body).items():
+            with suppress(ValueError, KeyError):
+                found[peer] = Replacement.decode(peer, body)
         return found
 
     def _latest_cluster(self) -> Decision | None:

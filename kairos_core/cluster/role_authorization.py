@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from kairos_core.cluster import roles
+from kairos_core.cluster import leave_requests, roles
 from kairos_core.cluster.durable_state import Leaving
 from kairos_core.cluster.election import SETTLE
 from kairos_core.cluster.local_state import LocalState
@@ -43,6 +43,8 @@ def authorized_view(view: View, decision: Decision | None) -> View:
         view = replace(
             view, overrides={peer: role for peer, role in view.overrides.items() if peer not in unauthorized}
         )
+    if (replacements := leave_requests.replacements(view, decision)) != view.replacements:
+        view = replace(view, replacements=replacements)
     if late:
         nodes = {peer: replace(node, wish=None) if peer in late else node for peer, node in view.nodes.items()}
         view = replace(view, nodes=nodes)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 
@@ -161,6 +161,10 @@ def assignment(
     barred.update(p for p, n in view.nodes.items() if n.serves == decision.cluster_id and n.origin != decision.origin)
     ranked = [p for p in order(view.candidates(), generation) if p not in barred and p not in kept]
     ranked = _nearest(view, ranked, kept[0] if is_headless and kept else init)
+    for heir, has_taken_over in _heirs(view, decision):
+        if heir not in kept and len(kept) < wanted:
+            kept, wanted = ((*kept, heir), wanted) if has_taken_over and heir in ranked else (kept, wanted - 1)
+            ranked = [p for p in ranked if p != heir]
     if view.mandate is not None:
         return _fill_by_orders(kept, view, decision, ranked, wanted)
     full = _fill(kept, view, ranked, wanted, decision.cluster_id)
@@ -168,6 +172,19 @@ def assignment(
     free = [p for p in ranked if view.wish_of(p) is None and _is_worker(view, p)]
     workers = [p for p in free if p not in full][: min(vacant, max(0, wanted - len(full)))]
     return (*full, *workers)
+
+
+def _heirs(view: View, decision: Decision) -> Iterator[tuple[PeerId, bool]]:
+    """Yield the successors of dead masters, each with True if it has taken over. A vacant position is kept for them."""
+    for dead, replacement in sorted(view.replacements.items()):
+        heir = view.nodes.get(replacement.successor)
+        if heir is None or not replacement.is_master or heir.peer in view.leave_requests:
+            continue
+        if view.overrides.get(heir.peer, heir.wish) in (Role.WORKER, Role.NONE):
+            continue
+        has_taken_over = heir.replaces == str(dead)
+        if not has_taken_over or (heir.peer in view.alive and not _serves(view, decision, heir.peer)):
+            yield heir.peer, has_taken_over
 
 
 def is_first_come(view: View, decision: Decision) -> bool:

@@ -10,6 +10,7 @@ from typing import Any
 
 from kairos_core.cluster.paxos import Ballot, Decision, VoterRegister
 from kairos_core.deprecation import keep_old_names
+from kairos_core.machine_names import is_safe_name
 from kairos_core.model import API_PORT, PeerId, Role
 
 GENERATION_BYTES = 4
@@ -42,6 +43,7 @@ class NodeEntry:
     twin: str = ""  # a clone: another machine with this identity, from a copied disk
     origin: str = field(default="", kw_only=True)  # the restore that its control plane's data comes from
     maintenance: str = field(default="", kw_only=True)  # not empty while it may be offline on purpose
+    replaces: str = field(default="", kw_only=True)  # the peer id of the machine that it has taken over from
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +111,27 @@ class RemovalStatus:
         return {"done": self.is_done, "message": self.message, "stopped": self.stopped, **listed}
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Replacement:
+    """An administrator's request that `successor` takes over from the dead machine `peer`. See `succession`."""
+
+    peer: PeerId
+    successor: PeerId
+    name: str = ""
+    node: str = ""  # the name in Kubernetes
+    address: str = ""  # in the VPN
+    is_master: bool = False
+
+    @classmethod
+    def decode(cls, peer: PeerId, request: Mapping[str, Any]) -> Replacement:
+        """Read the request that removes `peer`. Raises KeyError or ValueError unless it names a successor."""
+        successor = PeerId.parse(str(request["successor"]))
+        if (request["role"], request["leave"]) != (Role.NONE, True) or successor == peer:
+            raise ValueError("not a replacement")
+        texts = {key: request[key] for key in ("name", "node", "address") if is_safe_name(request.get(key))}
+        return cls(peer=peer, successor=successor, is_master=request.get("master") is True, **texts)
+
+
 @dataclass(frozen=True, slots=True)
 class OrderedState:
     """The settings of one cluster that result from the administrator's signed orders. See `ordered_state`."""
@@ -119,6 +142,7 @@ class OrderedState:
     revoked: Mapping[PeerId, str] = field(default_factory=dict)  # each with its name in Kubernetes
     cluster: Decision | None = None  # of the latest generation that an order has started or confirmed
     leave_requests: Mapping[PeerId, str] = field(default_factory=dict, kw_only=True)  # each with its name in Kubernetes
+    replacements: Mapping[PeerId, Replacement] = field(default_factory=dict, kw_only=True)
 
     def may_lead(self, peer: PeerId) -> bool:
         """Return True if a signed order names this node as a master or a spare master."""
@@ -160,6 +184,7 @@ class View:
     # The machines that an administrator removes; see `leave_requests`. A signed order also has the name in Kubernetes.
     leave_requests: Mapping[PeerId, str] = field(default_factory=dict, kw_only=True)
     removed: Mapping[PeerId, NodeEntry] = field(default_factory=dict, kw_only=True)  # those hidden from `nodes`
+    replacements: Mapping[PeerId, Replacement] = field(default_factory=dict, kw_only=True)  # by dead machine
 
     @property
     def revoked(self) -> Mapping[PeerId, str]:

@@ -23,6 +23,7 @@ from kairos_core.cluster.view import (
     NodeEntry,
     OrderedState,
     RemovalStatus,
+    Replacement,
     Report,
     View,
 )
@@ -126,7 +127,7 @@ class ViewBuilder:
             view = self._assemble(me, alive | {me}, stale)
             if mandate is not None:
                 view = replace(view, mandate=mandate, overrides=mandate.roles, setters={}, asked=0, continued=None)
-                view = replace(view, leave_requests=mandate.leave_requests)
+                view = replace(view, leave_requests=mandate.leave_requests, replacements=mandate.replacements)
             self._view = view
         return view
 
@@ -191,7 +192,7 @@ class ViewBuilder:
             self._tables[bucket] = dict(self._rows[bucket].values())
         tables: Mapping[str, Mapping[Any, Any]] = self._tables
         assigned = tables[buckets.ASSIGNMENTS]
-        servers = tables[buckets.CLUSTERS]
+        servers, requests = tables[buckets.CLUSTERS], tables[buckets.ROLES]
         return View(
             me=me,
             generation=self._generation,
@@ -207,9 +208,10 @@ class ViewBuilder:
             assignments={place: ha for place, (ha, _, _) in assigned.items()},
             epochs={place: epoch for place, (_, epoch, _) in assigned.items()},
             expelled={place: expelled for place, (_, _, expelled) in assigned.items() if expelled},
-            overrides={peer: role for peer, (role, _, _) in tables[buckets.ROLES].items()},
-            setters={peer: setter for peer, (_, setter, _) in tables[buckets.ROLES].items()},
-            leave_requests={peer: "" for peer, (_, _, leaves) in tables[buckets.ROLES].items() if leaves},
+            overrides={peer: role for peer, (role, *_) in requests.items()},
+            setters={peer: setter for peer, (_, setter, *_) in requests.items()},
+            leave_requests={peer: "" for peer, (_, _, leaves, _) in requests.items() if leaves},
+            replacements={peer: each for peer, (*_, each) in requests.items() if each},
             reports=tables[buckets.REPORTS],
             departures=tables[buckets.DEPARTURES],
             farewells=tables[buckets.FAREWELLS],
@@ -247,7 +249,7 @@ def _read_node(entry: Entry, election: str) -> Row | None:
     if entry.key != str(entry.author) or content["network_id"] != election.rpartition("/")[0]:
         return None
     names = ("name", "kind", "incarnation", "serves", "node", "os", "arch", "version", "site", "twin", "origin")
-    texts = {name: str(content.get(name, ""))[:MAX_NAME] for name in (*names, "maintenance")}
+    texts = {name: str(content.get(name, ""))[:MAX_NAME] for name in (*names, "maintenance", "replaces")}
     wish, seal_key = content.get("wish"), content.get("seal_key")
     addresses = tuple(str(text)[:128] for text in (content.get("addresses") or ())[:8])
     reads = tuple(str(name)[:64] for name in (content.get("reads") or ())[:8])
@@ -325,8 +327,9 @@ def _read_removal_status(entry: Entry, _: str) -> Row | None:
 
 
 def _read_override(entry: Entry, _: str) -> Row | None:
-    role = Role(entry.content["role"])
-    return PeerId.parse(entry.key), (role, entry.author, role is Role.NONE and entry.content.get("leave") is True)
+    peer, role = PeerId.parse(entry.key), Role(entry.content["role"])
+    replacement = Replacement.decode(peer, entry.content) if "successor" in entry.content else None
+    return peer, (role, entry.author, role is Role.NONE and entry.content.get("leave") is True, replacement)
 
 
 _READERS: Mapping[str, Callable[[Entry, str], Row | None]] = {

@@ -113,6 +113,9 @@ class Situation:
         replaced = roles.assigned(view, decision).replaced if decision else frozenset()
         # A replaced master may have returned as a worker since.
         gone = {peer for peer in replaced if view.reports.get(peer, Report()).role != Role.WORKER}
+        # After a restore on a namesake, the new master has the lost one's Node.
+        taken = {view.nodes[peer].node for peer in self.masters & view.alive & view.nodes.keys()} - {""}
+        gone |= {peer for peer, node in view.nodes.items() if node.serves and node.node in taken} - self.masters
         return ((self.deleted - self.masters if self.deleted else self.deleted) | gone) - view.alive
 
     @property

@@ -26,7 +26,8 @@ class Member:
 
     `name`, `cluster` (its `p2p.network_id`) and `role` are self-reported; the first two may be any text of up to 253
     characters. `address` is a valid IP address: its VPN lease if `is_in_vpn`, otherwise its self-reported LAN address.
-    `site` is its self-reported `p2p.site`, or empty.
+    `site` is its self-reported `p2p.site`, or empty. `predecessors` are the identities that this machine has replaced
+    (`kairos node replace`), the latest first; they come from the administrator, and can be trusted.
     """
 
     peer: PeerId
@@ -37,6 +38,7 @@ class Member:
     alive: bool = True
     is_in_vpn: bool = False
     site: str = field(default="", kw_only=True)
+    predecessors: tuple[PeerId, ...] = field(default=(), kw_only=True)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -179,7 +181,7 @@ class JobHost(ABC):
 
     @abstractmethod
     def members(self) -> Sequence[Member]:
-        """Return all members, including this node, sorted by peer ID."""
+        """Return all members, including this node, sorted by peer ID. Removed and replaced machines are omitted."""
 
     @abstractmethod
     def publish(self, topic: str, value: Mapping[str, Any] | None) -> None:

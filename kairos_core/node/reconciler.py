@@ -15,7 +15,7 @@ from math import inf
 from random import Random
 from typing import Any
 
-from kairos_core.cluster import continuation, leave_requests, roles
+from kairos_core.cluster import continuation, leave_requests, roles, succession
 from kairos_core.cluster.actions import Actions, Spec
 from kairos_core.cluster.controller import reconcile
 from kairos_core.cluster.durable_state import DurableState, Leaving, adopted, forgotten
@@ -208,8 +208,11 @@ class Reconciler:
 
     def bid_farewell(self, who: NodeRemoval, farewell: RemovalStatus) -> None:
         """Publish the removal status of a leaving node."""
+        view = self.look()
+        if who.stopped and who.peer in view.nodes and (who.cluster_id, who.peer) not in view.departures:
+            return  # another master was faster, and the machine may be back in the cluster by now
         key = f"{who.cluster_id}/{who.peer}/{self._replica.me}"
-        farewell = with_secrets_of(farewell, self.look().farewells.get((who.cluster_id, who.peer, self._replica.me)))
+        farewell = with_secrets_of(farewell, view.farewells.get((who.cluster_id, who.peer, self._replica.me)))
         self._write_entry(FAREWELLS, key, farewell.content)
         self._replica.output.is_changed = True
 
@@ -218,14 +221,15 @@ class Reconciler:
         spec, durable = self.spec, self.actions.local.durable
         value = {
             "network_id": spec.rules.network_id,
-            "name": spec.name,
+            "name": durable.name or spec.name,
             "kind": spec.kind,
             "wish": spec.wish.value if spec.wish else "",
             "incarnation": durable.incarnation,
             "serves": durable.served,
             "node": durable.node_name or "",
             "seal_key": self.vault.public_key,
-            "reads": [SERVER_TOKEN, continuation.FEATURE, leave_requests.FEATURE],
+            "reads": [SERVER_TOKEN, continuation.FEATURE, leave_requests.FEATURE, succession.FEATURE],
+            **({"replaces": durable.replaces} if durable.replaces else {}),
             **({"origin": durable.origin} if durable.origin else {}),
             **({"site": spec.site} if spec.site else {}),
             **self._sources.marks(),
@@ -313,6 +317,6 @@ def _essentials(report: Any) -> tuple[object, ...]:
     return role if role != Role.WORKER else "", engine if engine in (EngineState.READY, EngineState.FAILED) else ""
 
 
-def _introduction(durable: DurableState) -> tuple[str, str, str | None, str]:
+def _introduction(durable: DurableState) -> tuple[str | None, ...]:
     """Return the parts of the durable state that this node publishes in its `peers` entry."""
-    return durable.incarnation, durable.served, durable.node_name, durable.origin
+    return durable.incarnation, durable.served, durable.node_name, durable.origin, durable.replaces

@@ -11,13 +11,15 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
-from kairos_core.cluster import roles
+from kairos_core.cluster import roles, succession
 from kairos_core.cluster.continuation import has_current_data
 from kairos_core.cluster.fencing import is_disputed
+from kairos_core.cluster.view import Replacement
 from kairos_core.cluster.view_builder import MAX_NAME
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.errors import KairosError
+from kairos_core.health.summary import Situation
 from kairos_core.interfaces import Engine, Stream
 from kairos_core.interfaces.datastore import Snapshot
 from kairos_core.interfaces.job import ClusterInfo, Job, JobHost, Member
@@ -26,6 +28,7 @@ from kairos_core.model import Attachment, EngineState, NodePlan, PeerId, Role
 from kairos_core.node.reconciler import RESTS
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.leases import Leases
+from kairos_core.runtime.master_reports import read_master_reports
 from kairos_core.runtime.peer_services import is_admitted
 from kairos_core.runtime.plugin_hosts import publish_topic, read_topic
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
@@ -73,8 +76,17 @@ class NodeJobHost(JobHost):
     def me(self) -> Member:
         peer, spec, address = self._driver.me, self._reconciler.spec, self._reconciler.attachments.address
         is_leased = self._driver.get(LEASES, f"{address}/{peer}") is not None
-        role = self._reconciler.actions.role
-        return Member(peer, spec.name, spec.rules.network_id, address, role, is_in_vpn=is_leased, site=spec.site)
+        actions = self._reconciler.actions
+        return Member(
+            peer,
+            name=actions.local.durable.name or spec.name,
+            cluster=spec.rules.network_id,
+            address=address,
+            role=actions.role,
+            is_in_vpn=is_leased,
+            site=spec.site,
+            predecessors=succession.predecessors(self._replacements(), peer),
+        )
 
     @property
     def kubeconfig(self) -> SecretStr | None:
@@ -165,8 +177,20 @@ class NodeJobHost(JobHost):
     def members(self) -> Sequence[Member]:
         held = self._leases.node_addresses()
         leases = {peer: str(address) for address, peer in sorted(held.items(), reverse=True)}
-        peers = sorted({entry.author for entry in self._driver.entries(PEERS)})
-        return [self.me if peer == self._driver.me else self._member(peer, leases.get(peer)) for peer in peers]
+        peers = sorted({entry.author for entry in self._driver.entries(PEERS)} - self._removed())
+        me, replacements = self.me, self._replacements()
+        return [me if peer == me.peer else self._member(peer, leases.get(peer), replacements) for peer in peers]
+
+    def _replacements(self) -> Mapping[PeerId, Replacement]:
+        return succession.inherited(self._reconciler.view, self._reconciler.actions.decision)
+
+    def _removed(self) -> frozenset[PeerId]:
+        """Return the offline machines that the status calls removed."""
+        view, decision = self._reconciler.view, self._reconciler.actions.decision
+        if view.nodes.keys() <= view.alive:
+            return frozenset()
+        deleted = read_master_reports(self._driver, Situation(view, decision)).deleted
+        return Situation(view, decision, deleted=deleted).removed
 
     def publish(self, topic: str, value: Mapping[str, Any] | None) -> None:
         publish_topic(self._driver, topic, value)
@@ -193,7 +217,7 @@ class NodeJobHost(JobHost):
         )
 
     def is_member(self, peer: PeerId) -> bool:
-        return is_admitted(self._driver, peer)
+        return is_admitted(self._driver, peer) and (self.is_alive(peer) or peer not in self._removed())
 
     def is_alive(self, peer: PeerId) -> bool:
         return peer in self._driver.gossip.membership.alive_peers
@@ -201,7 +225,7 @@ class NodeJobHost(JobHost):
     def dropped(self, name: str) -> None:
         self._driver.gossip.drops[name] += 1
 
-    def _member(self, peer: PeerId, lease: str | None) -> Member:
+    def _member(self, peer: PeerId, lease: str | None, replacements: Mapping[PeerId, Replacement]) -> Member:
         return Member(
             peer,
             name=self._text(PEERS, peer, "name"),
@@ -211,6 +235,7 @@ class NodeJobHost(JobHost):
             alive=self.is_alive(peer),
             is_in_vpn=lease is not None,
             site=self._text(PEERS, peer, "site"),
+            predecessors=succession.predecessors(replacements, peer),
         )
 
     def _text(self, bucket: str, peer: PeerId, field: str) -> str:

@@ -175,7 +175,7 @@ class ReconcilerDriver:
     def _announce_cluster(self, actions: Actions) -> None:
         """Wake the background jobs if the cluster has changed: they may have run before the controller did."""
         decision, view = actions.fenced_by or actions.decision, self.view
-        cluster = decision and (decision, roles.masters(view, decision), is_disputed(view, decision))
+        cluster = decision and (decision, roles.masters(view, decision), is_disputed(view, decision), view.replacements)
         if cluster != self._announced:
             self._announced = cluster
             self._driver.wake()

@@ -141,7 +141,8 @@ async def obey_leave_requests(driver: GossipDriver, reconciler: ReconcilerDriver
             continue
         try:
             # Masters never delete a node whose name another machine uses, so this machine must not wait for that.
-            await request_leave(reconciler, at_once=machine.node != leave_requests.deletable_name(view, machine))
+            is_shared = machine.node != leave_requests.deletable_name(view, machine)
+            await request_leave(reconciler, at_once=is_shared or driver.me in view.replacements)
         except KairosError as error:
             if logged != str(error):
                 logged = str(error)

@@ -101,6 +101,7 @@ class InvariantChecker:
         is_asked = (
             is_leaving or who.peer in master.view().revoked or (who.cluster_id, who.peer) in node.view().departures
         )
+        is_asked |= who.peer in master.view().replacements
         # A fenced master withdraws its request when it hears of a later restore, which the remover may not know yet.
         ours = master.actions.decision
         is_asked |= who.stopped and ours is not None and ours.continues is not None

@@ -167,8 +167,10 @@ class SimulatedKubernetes:
             return
         if who.is_revoked:  # the controller keeps requesting this removal
             self._expelling.add(who)
-        node.world.watch.expelled(node, who)
-        node.world.etcd.remove(who.peer, datastore)
+        machine = next(each for each in node.world.nodes if each.peer == who.peer)
+        if not machine.durable.replaces or machine.durable.node_name == who.node_name:  # Kubernetes knows only names
+            node.world.watch.expelled(node, who)
+            node.world.etcd.remove(who.peer, datastore)
         node.steering.bid_farewell(who, RemovalStatus(is_done=True, stopped=who.stopped))
         node.flush()
 
