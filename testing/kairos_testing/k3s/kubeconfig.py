@@ -65,7 +65,9 @@ class Administrator:
         client = _decoded(user["client-certificate-data"]) + _decoded(user["client-key-data"])
         return cls(cluster["server"], _decoded(cluster["certificate-authority-data"]), client)
 
-    def ask(self, method: str, path: str, body: Mapping[str, Any] | None = None) -> tuple[int, str]:
+    def ask(
+        self, method: str, path: str, body: Mapping[str, Any] | None = None, *, headers: Mapping[str, str] | None = None
+    ) -> tuple[int, str]:
         """Send a request to the API server, and return the response's status and text. Raises OSError."""
         context = ssl.create_default_context(cadata=self.authority)
         descriptor = memfd_create("client")  # load_cert_chain reads files only, and the key must touch no disk
@@ -76,7 +78,7 @@ class Administrator:
         parts = urlsplit(self.server)
         connection = http.client.HTTPSConnection(parts.hostname or "", parts.port, timeout=5, context=context)
         try:
-            connection.request(method, path, None if body is None else json.dumps(body))
+            connection.request(method, path, None if body is None else json.dumps(body), headers or {})
             response = connection.getresponse()
             return response.status, response.read().decode()
         finally:

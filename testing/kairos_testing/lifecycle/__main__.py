@@ -1,0 +1,129 @@
+"""The command `python -m kairos_testing.lifecycle`."""
+
+from __future__ import annotations
+
+import asyncio
+import pkgutil
+import sys
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import click
+
+from kairos_testing.agents import fork_server
+from kairos_testing.lab import ForkServer, LabError
+from kairos_testing.lifecycle.adapter import EngineAdapter
+from kairos_testing.lifecycle.runner import Result, play, shrink
+from kairos_testing.lifecycle.sequence import Move, generate, pairs_of
+from kairos_testing.lifecycle.steps import STEPS
+
+_ADAPTERS = {
+    "fake": "kairos_testing.lifecycle.fake_k3s:FakeK3s",
+    "kubeadm": "kairos_testing.lifecycle.kubeadm:Kubeadm",
+}
+
+STAGGER = 5.0
+"""Seconds between the first seeds, which would otherwise all need the CPU at the same moments."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Options:
+    jobs: int
+    shrinks: bool
+    verbose: bool
+    logs: Path | None
+
+
+def _seeds(context: click.Context, parameter: click.Parameter, text: str) -> list[int]:
+    try:
+        ranges = [(int(part.partition("-")[0]), int(part.rpartition("-")[2])) for part in text.split(",")]
+    except ValueError:
+        ranges = []
+    if not ranges or not all(1 <= first <= last for first, last in ranges):
+        raise click.BadParameter(f"{text!r} is not a list of seeds from 1 (example: 1-5,9)")
+    return [seed for first, last in ranges for seed in range(first, last + 1)]
+
+
+def _moves(context: click.Context, parameter: click.Parameter, text: str | None) -> list[Move] | None:
+    try:
+        return None if text is None else [Move.parse(word) for word in text.split()]
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+
+
+def _adapter(name: str) -> EngineAdapter:
+    try:
+        adapter: type[EngineAdapter] = pkgutil.resolve_name(_ADAPTERS.get(name, name))
+    except (ImportError, AttributeError, ValueError) as error:
+        raise click.UsageError(f"cannot load the engine {name!r}: {error}. Use fake, kubeadm or MODULE:CLASS") from None
+    return adapter()
+
+
+@click.command(context_settings={"help_option_names": ["-h", "--help"], "show_default": True})
+@click.option("--seeds", default="1", callback=_seeds, metavar="LIST", help="The seeds to play, such as 1-40 or 3,7.")
+@click.option("--steps", default=12, type=click.IntRange(2), help="Steps for each seed.")
+@click.option("--jobs", default=1, type=click.IntRange(1), help="Seeds at a time. A CPU carries 4 with the fake.")
+@click.option("--engine", default="fake", help="fake, kubeadm, or MODULE:CLASS of your EngineAdapter.")
+@click.option("--play", "moves", callback=_moves, metavar="MOVES", help="Play these moves, as a failure prints them.")
+@click.option("--shrink", "shrinks", is_flag=True, help="Drop the steps that a failure does not need. This is slow.")
+@click.option("--logs", type=click.Path(path_type=Path, file_okay=False), help="Keep the logs of failed seeds here.")
+@click.option("--list", "only_lists", is_flag=True, help="Print the moves of each seed, and play nothing.")
+@click.option("--verbose", "-v", is_flag=True, help="Print each command as it runs.")
+def main(seeds: list[int], steps: int, moves: list[Move] | None, only_lists: bool, **options: Any) -> None:
+    """Play an operator against real agents, with faults, and check the cluster after each step. Needs root."""
+    plans = {seed: generate(seed, steps) if moves is None else moves for seed in seeds}
+    if only_lists:
+        for seed, plan in plans.items():
+            click.echo(f"{seed}: {' '.join(map(str, plan))}")
+        return
+    began = time.monotonic()
+    try:
+        engine = _adapter(options.pop("engine"))
+        with fork_server() as forks:
+            results = asyncio.run(_play_all(plans, engine, forks, _Options(**options)))
+    except LabError as error:
+        raise click.ClickException(str(error)) from None
+    failed = [str(each.seed) for each in results if each.failure]
+    pairs = set().union(*(pairs_of(each.played[:-1] if each.failure else each.played) for each in results))
+    cpu = sum(each.cpu for each in results) + time.process_time()
+    click.echo(f"{len(results) - len(failed)} of {len(results)} seeds passed in {time.monotonic() - began:.0f} s.")
+    click.echo(f"They used {cpu:.0f} s of CPU, and passed {len(pairs)} of the {len(STEPS) ** 2} pairs of steps.")
+    if failed:
+        click.echo(f"Failed: {','.join(failed)}")
+        sys.exit(1)
+
+
+async def _play_all(
+    plans: dict[int, list[Move]], engine: EngineAdapter, forks: ForkServer, options: _Options
+) -> list[Result]:
+    slots = asyncio.Semaphore(options.jobs)
+
+    async def play_seed(seed: int, delay: float) -> Result:
+        def report(line: str) -> None:
+            if options.verbose:
+                click.echo(f"seed {seed}: {line}")
+
+        async def once(moves: Sequence[Move]) -> Result:
+            logs = options.logs / f"seed-{seed}" if options.logs else None
+            return await play(seed, moves, engine, forks, logs=logs, report=report)
+
+        async with slots:
+            await asyncio.sleep(delay)
+            result = await once(plans[seed])
+            verdict = "FAILED" if result.failure else "passed"
+            click.echo(f"Seed {seed} {verdict} after {result.seconds:.0f} s, with {result.cpu:.0f} s of CPU.")
+            if result.failure:
+                click.echo(result.describe())
+            if result.failure and options.shrinks:
+                click.echo(f"Seed {seed}, shrunk:\n{(await shrink(result, once)).describe()}")
+            return result
+
+    delays = [STAGGER * at if at < options.jobs else 0 for at in range(len(plans))]
+    return await asyncio.gather(*map(play_seed, plans, delays))
+
+
+if __name__ == "__main__":
+    main(prog_name="python -m kairos_testing.lifecycle")

@@ -1,0 +1,64 @@
+"""Waits until the invariants hold. Where the operator has left work undone, it follows the status' advice."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from collections.abc import Iterator, Sequence
+
+from kairos_testing.lifecycle.invariants import problems_of
+from kairos_testing.lifecycle.model import Violation
+from kairos_testing.lifecycle.world import POLL, World
+
+STEADY = 2
+"""Observations in a row that must agree. A higher value catches later relapses, and makes each step longer."""
+
+MAX_REPAIRS = 3
+"""Commands that the status may ask for, one after the other."""
+
+_COMMAND = re.compile(r"kairos [a-z](?:[\w+=/ -]|\.(?=\w))*")
+_NO_REPAIRS = ("status", "doctor", "logs", "rollout status", "rollout resume", "node remove")
+"""Commands that only show something, need a fixed cause, or give up a machine that is only off."""
+
+
+async def check(world: World) -> None:
+    """Wait until all invariants hold. Raises Violation."""
+    model, deadline = world.model, time.monotonic() + world.engine.patience
+    history: list[list[str]] = []
+    repairs = MAX_REPAIRS if model.may_need_repair else 0
+    while True:
+        seen = await world.observe()
+        problems = problems_of(model, seen)
+        history.append(problems)
+        is_steady = history[-STEADY:] == [problems] * STEADY
+        if is_steady and not problems:
+            break
+        is_idle = all(each["status"] != "running" for each in seen.rollouts)
+        if repairs and is_steady and is_idle and (advice := next(advised_commands(seen.complaints), None)):
+            await _follow(world, advice)
+            repairs, history, deadline = repairs - 1, [], time.monotonic() + world.engine.patience
+        elif problems and time.monotonic() > deadline:
+            raise Violation("\n".join(problems))
+        await asyncio.sleep(POLL)
+    model.may_need_repair = False
+    model.recent.clear()
+    for host in world.live:
+        host.checked_starts = len(world.engine.starts(host.machine))
+
+
+def advised_commands(complaints: Sequence[str]) -> Iterator[list[str]]:
+    """Yield the arguments of each command in a status that could repair something."""
+    for complaint in complaints:
+        for found in _COMMAND.findall(complaint):
+            if not found.removeprefix("kairos ").startswith(_NO_REPAIRS):
+                yield found.split()[1:]
+
+
+async def _follow(world: World, words: list[str]) -> None:
+    world.terminal.note("  the status advises:")
+    if words[:2] == ["upgrade", "kubernetes"]:  # the lab has no internet
+        words = [*words, "--from", world.release(words[2])]
+    if "--yes" not in words and "--yes" in await world.terminal.read(*words, "--help"):
+        words = [*words, "--yes"]
+    await world.terminal.run(*words)

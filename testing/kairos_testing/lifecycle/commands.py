@@ -1,0 +1,59 @@
+"""Runs the main command of a step. If a fault strikes meanwhile, the operator sees the work through afterwards."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Collection
+
+from kairos_testing.lifecycle.hosts import Host
+from kairos_testing.lifecycle.terminal import Outcome
+from kairos_testing.lifecycle.world import World
+
+RETRY = 5.0
+"""Seconds until the operator repeats a command that a fault has broken."""
+
+
+async def perform(
+    world: World,
+    *words: str,
+    seconds: float = 2.0,
+    needs: Collection[Host] = (),
+    again: Callable[[], Awaitable[Outcome]] | None = None,
+) -> str:
+    """Run a command that must succeed, and return its output. Raises Violation.
+
+    The step's fault strikes within `seconds`, and destroys none of the machines in `needs`. Only then may the command
+    fail: it is repeated, or `again` is called, until it succeeds.
+    """
+    fault, world.fault = world.fault, None
+    if fault is None:
+        return await world.terminal.run(*words)
+    bystanders = [host for host in await world.workers() if host not in needs]
+    process, ending = await world.terminal.start(*words)
+    try:
+        await asyncio.wait([ending], timeout=world.random.uniform(0.2, seconds))
+        await fault(world, process, bystanders)
+        outcome = await ending
+    finally:
+        ending.cancel()
+    deadline = time.monotonic() + world.engine.patience
+    while outcome.code and time.monotonic() < deadline:
+        await asyncio.sleep(RETRY)
+        outcome = await (again() if again else world.terminal.attempt(*words))
+    return outcome.require_success()
+
+
+async def roll_out(world: World, kind: str, *words: str, seconds: float) -> None:
+    """Run a command that starts a rollout of this kind, until the rollout is complete. Raises Violation."""
+    before = await world.rollout(kind)
+
+    async def again() -> Outcome:
+        rollout = await world.rollout(kind)
+        if rollout is None or (before and rollout["id"] == before["id"]):
+            return await world.terminal.attempt(*words)
+        if rollout["status"] == "halted":
+            return await world.terminal.attempt("rollout", "resume", kind)
+        return await world.terminal.attempt("rollout", "status", kind, "--watch")
+
+    await perform(world, *words, seconds=seconds, again=again)

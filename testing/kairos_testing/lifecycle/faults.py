@@ -1,0 +1,86 @@
+"""The faults. Each strikes during a command or between two steps, and most heal before they return."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+
+from kairos_testing.lab import Process
+from kairos_testing.lifecycle.hosts import Host
+from kairos_testing.lifecycle.membership import ensure_workers, set_up_laptop, switch_off
+from kairos_testing.lifecycle.world import Disturbance, World
+
+OUTAGE = (2.0, 12.0)
+"""The range of seconds for which a fault lasts. The others notice a loss after about five."""
+
+
+async def power_cut(world: World, command: Process | None, bystanders: list[Host]) -> None:
+    """One machine, or all of them, lose power."""
+    hosts = world.live if world.random.random() < 0.3 else [world.random.choice(world.live)]
+    await asyncio.gather(*(host.power_off() for host in hosts))
+    await _last(world, f"{', '.join(host.name for host in hosts)}: no power")
+    await asyncio.gather(*(host.power_on() for host in hosts))
+
+
+async def partition(world: World, command: Process | None, bystanders: list[Host]) -> None:
+    """One machine, or the laptop, is cut off from the others."""
+    hosts = [world.laptop, *world.live]
+    alone = world.random.choice(hosts)
+    await world.lab.partition([alone.machine], [host.machine for host in hosts if host is not alone])
+    await _last(world, f"{alone.name}: cut off")
+    await asyncio.gather(*(host.machine.link.block(()) for host in hosts))
+
+
+async def full_disk(world: World, command: Process | None, bystanders: list[Host]) -> None:
+    """The disk with a machine's state directory is full."""
+    host = world.random.choice(world.live)
+    await host.fill_disk()
+    await _last(world, f"{host.name}: a full disk")
+    await host.free_disk()
+
+
+async def lost_disk(world: World, command: Process | None, bystanders: list[Host]) -> None:
+    """A worker dies. The operator lets a rollout skip it, and replaces or removes it after the step."""
+    if command is None:
+        bystanders = await ensure_workers(world, 1)
+    if not bystanders:
+        await power_cut(world, command, bystanders)
+        return
+    host = world.random.choice(bystanders)
+    await switch_off(world, host, loses_disk=True)
+    world.lost.append(host)
+    for kind in ("kubernetes", "settings", "restart"):
+        if (rollout := await world.rollout(kind)) and rollout["status"] == "running":
+            await world.terminal.run("rollout", "resume", kind, "--skip", host.name, "--no-wait")
+
+
+async def killed_command(world: World, command: Process | None, bystanders: list[Host]) -> None:
+    """The operator presses Ctrl-C, or the command is killed."""
+    number = world.random.choice([signal.SIGINT, signal.SIGKILL])
+    if command is not None and command.is_running:
+        world.terminal.note(f"  the command gets {number.name}")
+        await command.kill(number)
+
+
+async def long_absence(world: World, command: Process | None, bystanders: list[Host]) -> None:
+    """A worker stays off for several steps."""
+    [host] = await ensure_workers(world, 1)
+    await switch_off(world, host)
+    world.absent[host.name] = world.random.randint(2, 4)
+
+
+async def new_laptop(world: World, command: Process | None, bystanders: list[Host]) -> None:
+    """The laptop is lost. The new one has only the cluster's first file, the operator key and downloaded backups."""
+    await world.laptop.destroy()
+    await set_up_laptop(world)
+
+
+async def _last(world: World, what: str) -> None:
+    seconds = world.random.uniform(*OUTAGE)
+    world.terminal.note(f"  {what} for {seconds:.0f} s")
+    await asyncio.sleep(seconds)
+
+
+_ANY_TIME = {"power-cut": power_cut, "partition": partition, "full-disk": full_disk, "lost-disk": lost_disk}
+DURING: dict[str, Disturbance] = {**_ANY_TIME, "killed-command": killed_command}
+BETWEEN: dict[str, Disturbance] = {**_ANY_TIME, "long-absence": long_absence, "new-laptop": new_laptop}

@@ -1,0 +1,110 @@
+"""A machine of the lifecycle test: its power, its disk, and an init system that keeps the agent running."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import secrets
+import shutil
+import signal
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from kairos_core.api.client import ApiClient
+from kairos_core.errors import ControlError
+from kairos_testing.agents import CONFIG, SOCKET, Agent
+from kairos_testing.fleets import KEY_FILE
+from kairos_testing.lab import LabError, Machine
+
+ENVIRONMENT = {"KAIROS_OPERATOR_KEY": KEY_FILE}
+
+RESTART_DELAY = 2.0
+"""Seconds until an agent that has exited starts again, as under systemd."""
+
+_STATE, _STATE_SIZE = "/var/lib/kairos", "4g"
+
+
+class Host:
+    """A lab machine that runs `kairos COMMAND` whenever it is on. Methods raise LabError.
+
+    Kairos' state directory is a file system of its own, so that it can become full.
+    """
+
+    def __init__(self, machine: Machine, command: str = "start") -> None:
+        self.machine, self.name, self._command = machine, machine.name, command
+        self.is_on = False
+        self.checked_starts = 0  # of Kubernetes, from this disk
+        self._agent = Agent(machine)
+        self._service: asyncio.Task[None] | None = None
+        self._state: int | None = None  # an open directory keeps the file system over a power cut
+
+    @property
+    def disk(self) -> str:
+        """An id that changes when the disk is replaced."""
+        return self.machine.machine_id
+
+    def configure(self, cloud_config: str) -> None:
+        self._agent.configure(cloud_config)
+
+    async def power_on(self) -> None:
+        """Boot the machine, and start the agent."""
+        await self.machine.power_on()
+        await self.machine.run("mount", "-t", "tmpfs", "-o", f"size={_STATE_SIZE},mode=0700", "tmpfs", _STATE)
+        if self._state is not None:
+            old, new = f"/proc/self/fd/{self._state}", self.machine.path(_STATE)
+            shutil.copytree(old, new, symlinks=True, dirs_exist_ok=True, ignore=_sockets)
+            os.close(self._state)
+        self._state = os.open(self.machine.path(_STATE), os.O_RDONLY)
+        self.is_on, self._service = True, asyncio.create_task(self._serve())
+
+    async def power_off(self) -> None:
+        self.is_on = False
+        if self._service is not None:
+            self._service.cancel()
+            await asyncio.wait([self._service])
+        await self.machine.power_off()
+
+    async def destroy(self) -> None:
+        """Switch the machine off, and give it a blank disk."""
+        await self.power_off()
+        if self._state is not None:
+            os.close(self._state)
+        self._state, self.checked_starts = None, 0
+        for part in ("disk", "overlays"):
+            await asyncio.to_thread(shutil.rmtree, self.machine.directory / part, ignore_errors=True)
+        self.machine.machine_id = secrets.token_hex(16)
+        self.machine.on_boot.clear()
+
+    async def restart_agent(self) -> None:
+        """Stop the agent as `systemctl restart` does, and wait until it has exited."""
+        await self._agent.stop(signal.SIGTERM)
+
+    async def fill_disk(self) -> None:
+        usage = shutil.disk_usage(self.machine.path(_STATE))
+        await self.machine.run("mount", "-o", f"remount,size={usage.used + (8 << 20)}", _STATE)
+        with suppress(OSError), self.machine.path(f"{_STATE}/filler").open("wb", buffering=0) as file:
+            while file.write(bytes(1 << 20)):
+                pass
+
+    async def free_disk(self) -> None:
+        self.machine.path(f"{_STATE}/filler").unlink(missing_ok=True)
+        await self.machine.run("mount", "-o", f"remount,size={_STATE_SIZE}", _STATE)
+
+    async def get(self, route: str) -> Any:
+        """Return an answer of the agent's API, or None. This costs far less than a command."""
+        try:
+            return await asyncio.to_thread(ApiClient(f"unix://{self.machine.path(SOCKET)}", {}).get, route)
+        except (ControlError, LabError):
+            return None
+
+    async def _serve(self) -> None:
+        while True:
+            command = ("kairos", self._command, "--config", CONFIG)
+            self._agent.process = await self.machine.start(*command, env=ENVIRONMENT, log="agent")
+            await self._agent.process.wait()
+            await asyncio.sleep(RESTART_DELAY)
+
+
+def _sockets(directory: str, names: list[str]) -> list[str]:
+    return [name for name in names if Path(directory, name).is_socket()]

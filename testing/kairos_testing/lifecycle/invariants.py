@@ -1,0 +1,123 @@
+"""What must hold after each step, once the network has healed. Each invariant yields its problems. No I/O.
+
+The fifth invariant is about commands: see `World.refuse` and `Terminal`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Set
+
+from kairos_testing.lifecycle.adapter import KubernetesProcess
+from kairos_testing.lifecycle.model import Definition, Model
+from kairos_testing.lifecycle.observation import Observation
+
+Invariant = Callable[[Model, Observation], Iterator[str]]
+
+
+def data_is_kept(model: Model, seen: Observation) -> Iterator[str]:
+    """The cluster has its UID, and exactly the acknowledged objects, except those after a restored backup."""
+    if isinstance(seen.api, str):
+        yield f"the API does not answer: {seen.api}"
+        return
+    if seen.api.uid != model.uid:
+        yield f"the cluster's UID has changed from {model.uid} to {seen.api.uid}"
+    yield from _differences("objects", model.contents.objects, seen.api.objects)
+    yield from _differences("colleagues", model.contents.colleagues, seen.api.colleagues)
+
+
+def machines_run_the_definition(model: Model, seen: Observation) -> Iterator[str]:
+    """Every live machine runs the definition, and a new machine or master had it at its first start."""
+    for name, machine in seen.machines.items():
+        if machine.process is not None:
+            yield from (f"{name} runs {each}" for each in _deviations(model, machine.process, {model.definition}))
+        elif machine.is_on:
+            yield f"{name} runs no Kubernetes"
+        for start in machine.first_starts:
+            role = "master" if start.is_master else "worker"
+            for each in _deviations(model, start, {model.definition, *model.recent}):
+                yield f"{name} first started as a {role} {each}"
+
+
+def nodes_match_members(model: Model, seen: Observation) -> Iterator[str]:
+    """Machines, members, Nodes and the plans of rollouts have the same names. Only the user's cordons remain."""
+    names = seen.machines.keys()
+    listed = [each["name"] for each in seen.members if each["state"] != "removed" or each["name"] in names]
+    for where, found in (("the status", listed), ("a rollout", seen.rollout_machines)):
+        if sorted(found) != sorted(names):
+            yield f"{where} lists {', '.join(sorted(found))}, but the machines are {', '.join(sorted(names))}"
+    if isinstance(seen.api, str):
+        return
+    nodes, cordons = seen.api.nodes, model.contents.cordons
+    live = {name for name, machine in seen.machines.items() if machine.is_on}
+    # A machine that is off cannot register again after the restore of an older backup.
+    yield from _differences("Nodes", live, nodes.keys() - (names - live))
+    for name in sorted(names & nodes.keys()):
+        if name in live and not nodes[name].is_ready:
+            yield f"the Node {name} is not Ready"
+        if nodes[name].is_cordoned and name not in cordons:
+            yield f"the Node {name} is cordoned, but not by the user"
+        if not nodes[name].is_cordoned and cordons.get(name) == seen.machines[name].disk:
+            yield f"the user's cordon of {name} is gone"
+
+
+def rollouts_are_at_rest(model: Model, seen: Observation) -> Iterator[str]:
+    """No rollout still runs, and one that has halted has touched no further machine."""
+    for each in seen.rollouts:
+        if each["status"] == "running":
+            yield f"the rollout '{each['title']}' is running: {each['message']}"
+        if model.halt and each["id"] == model.halt.id:
+            failed = {row["name"] for row in each["machines"] if row["step"] == "failed"}
+            if each["status"] not in ("halted", "aborted") or failed - model.halt.failed:
+                yield f"the halted rollout went on: it is {each['status']}, and has failed on {sorted(failed)}"
+
+
+def status_is_truthful(model: Model, seen: Observation) -> Iterator[str]:
+    """The status is healthy exactly when the other invariants hold, all machines are on, and no rollout has halted."""
+    problems = [problem for each in INVARIANTS if each is not status_is_truthful for problem in each(model, seen)]
+    known = [name for name, machine in seen.machines.items() if not machine.is_on]
+    if model.tolerates_halt and any(each["status"] == "halted" for each in seen.rollouts):
+        known.append("halted")
+    if problems and not seen.complaints:
+        yield "the status is healthy nevertheless"
+    for word in known:
+        if not any(word in each for each in seen.complaints):
+            yield f"the status does not mention '{word}'"
+    for each in seen.complaints:
+        if not any(word in each for word in known):
+            yield f"the status says: {each}"
+    for row in seen.members:
+        machine = seen.machines.get(row["name"])
+        if machine and machine.process and row["alive"]:
+            shown = (row["state"], row["details"].get("kubernetes"), (row["role"] or "").startswith("master"))
+            if shown != ("ready", machine.process.version, machine.process.is_master):
+                yield f"the status shows {row['name']} as {row['role']}, {shown[0]}, {shown[1]}: {row['message']}"
+
+
+INVARIANTS: tuple[Invariant, ...] = (
+    data_is_kept,
+    machines_run_the_definition,
+    nodes_match_members,
+    rollouts_are_at_rest,
+    status_is_truthful,
+)
+
+
+def problems_of(model: Model, seen: Observation) -> list[str]:
+    """Return the problems that all invariants find, each after the invariant's name."""
+    return [f"{each.__name__}: {problem}" for each in INVARIANTS for problem in each(model, seen)]
+
+
+def _deviations(model: Model, process: KubernetesProcess, allowed: Set[Definition]) -> Iterator[str]:
+    if process.version not in {each.version for each in allowed}:
+        yield f"with {process.version} instead of {model.definition.version}"
+    if process.max_pods not in {each.max_pods(is_master=process.is_master) for each in allowed}:
+        yield f"with max-pods {process.max_pods} instead of {model.definition.max_pods(is_master=process.is_master)}"
+    if process.is_master and model.has_shared_settings and not process.has_shared_settings:
+        yield "without the settings that all masters must share"
+
+
+def _differences(what: str, expected: Set[str], found: Set[str]) -> Iterator[str]:
+    if missing := expected - found:
+        yield f"{what} are missing: {', '.join(sorted(missing))}"
+    if extra := found - expected:
+        yield f"{what} should be gone: {', '.join(sorted(extra))}"

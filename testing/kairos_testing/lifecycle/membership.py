@@ -1,0 +1,125 @@
+"""How the operator sets up, adds, replaces and removes machines. Steps and faults share these."""
+
+from __future__ import annotations
+
+from kairos_testing.fleets import KEY_FILE
+from kairos_testing.lifecycle.checking import check
+from kairos_testing.lifecycle.commands import perform
+from kairos_testing.lifecycle.hosts import Host
+from kairos_testing.lifecycle.observation import ApiView
+from kairos_testing.lifecycle.terminal import Outcome
+from kairos_testing.lifecycle.world import World
+
+MAX_MACHINES = 4
+"""Machines above which a step removes one before it adds one. Each makes every rollout longer."""
+
+
+async def form_cluster(world: World) -> None:
+    """Set up the laptop, a master and a worker. In half of the runs, only the master's file has shared settings."""
+    world.model.has_shared_settings = world.random.random() < 0.5
+    await set_up_laptop(world)
+    await install(world, await new_host(world), is_first=True)
+    await world.until("there is a master", world.masters)
+    await install(world, await new_host(world))
+
+    async def uid() -> str | None:
+        seen = await world.observe()
+        return seen.api.uid if isinstance(seen.api, ApiView) else None
+
+    world.model.uid = await world.until("the API answers", uid)
+
+
+async def set_up_laptop(world: World) -> None:
+    """Give a blank laptop the cluster's first file and the operator key, and start its bridge."""
+    await world.laptop.machine.power_on()
+    world.laptop.configure(world.network.cloud_config())
+    world.laptop.machine.path(KEY_FILE).touch(0o600)
+    world.laptop.machine.path(KEY_FILE).write_text(world.network.operator_key)
+    await world.laptop.power_on()
+
+
+async def new_host(world: World) -> Host:
+    """Return a blank machine with a new name."""
+    host = Host(await world.lab.add(f"node-{len(world.every_host):02}"))
+    world.every_host.append(host)
+    return host
+
+
+async def install(world: World, host: Host, *, version: str = "", is_first: bool = False) -> None:
+    """Install a blank machine, and wait until it is a member. Approve it if it asks for that."""
+    engine, version = world.engine, version or world.engine.first_version
+    sections = engine.own_settings(with_shared=is_first and world.model.has_shared_settings and not world.model.uid)
+    role = {"role": "master"} if is_first else {}
+    shared = " and shared settings" if sections != engine.own_settings(with_shared=False) else ""
+    world.terminal.note(f"  {host.name} is installed with {version}{', the role master' if role else ''}{shared}")
+    await host.machine.power_on()
+    await engine.install(host.machine, version)
+    host.configure(world.network.cloud_config(sections=sections, plugins={"engine": engine.name}, **role))
+    await host.power_on()
+    world.hosts[host.name] = host
+    is_approved = False
+
+    async def is_member() -> bool:
+        nonlocal is_approved
+        if (status := await host.get("status")) is None:
+            return False
+        if "pending approval" in status["verdict"]["message"] and not is_approved:
+            await world.terminal.run("admit", status["me"]["peer"], "--yes")
+            is_approved = True
+        return any(each["peer"] == status["me"]["peer"] and each["alive"] for each in await world.members())
+
+    await world.until(f"{host.name} is a member", is_member)
+
+
+async def ensure_workers(world: World, count: int) -> list[Host]:
+    """Add machines until that many workers are on, and return that many."""
+    if missing := max(0, count - len(await world.workers())):
+        for _ in range(missing):
+            await install(world, await new_host(world))
+        await check(world)
+    return world.random.sample(await world.workers(), count)
+
+
+async def switch_off(world: World, *hosts: Host, loses_disk: bool = False) -> None:
+    """Cut the power of machines, and wait until the status shows that."""
+    names = [host.name for host in hosts]
+    world.terminal.note(f"  {', '.join(names)}: {'the disk is lost' if loses_disk else 'switched off'}")
+    for host in hosts:
+        await (host.destroy() if loses_disk else host.power_off())
+
+    async def is_noticed() -> bool:
+        return not any(each["alive"] for each in await world.members() if each["name"] in names)
+
+    await world.until("the loss is noticed", is_noticed)
+
+
+async def forget(world: World, host: Host) -> None:
+    """Scrap a machine that is no member any more."""
+    world.hosts.pop(host.name, None)
+    world.absent.pop(host.name, None)
+    await host.destroy()
+
+
+async def remove(world: World, host: Host) -> None:
+    await perform(world, "node", "remove", host.name, "--yes", needs=[host])
+    await forget(world, host)
+
+
+async def take_over(world: World, host: Host) -> None:
+    """Let a reinstalled machine take over from its dead namesake."""
+    words = ("node", "replace", host.name, "--yes")
+
+    async def again() -> Outcome:
+        is_done = [each["name"] for each in await world.members()].count(host.name) == 1
+        return Outcome("", 0, "") if is_done else await world.terminal.attempt(*words)
+
+    await perform(world, *words, needs=[host], again=again)
+
+
+async def replace_or_remove(world: World, host: Host) -> None:
+    """Deal with a machine that has lost its disk."""
+    if world.random.random() < 0.5:
+        await install(world, host)
+        await take_over(world, host)
+    else:
+        await remove(world, host)

@@ -1,0 +1,80 @@
+"""What the operator expects of the cluster. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+
+class Violation(Exception):
+    """Kairos did not do what the operator expects."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Definition:
+    """The version of Kubernetes, and the applied `--max-pods` of each role."""
+
+    version: str
+    master_pods: int | None = None
+    worker_pods: int | None = None
+
+    def max_pods(self, *, is_master: bool) -> int | None:
+        return self.master_pods if is_master else self.worker_pods
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Contents:
+    """All that a backup brings back. `cordons` has the id of the disk that each cordoned Node had."""
+
+    definition: Definition
+    objects: frozenset[str] = frozenset()
+    colleagues: frozenset[str] = frozenset()
+    cordons: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Backup:
+    """A backup that the operator took and downloaded."""
+
+    id: str
+    file: Path
+    contents: Contents
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Halt:
+    """A rollout that has halted, and the machines on which it has failed."""
+
+    id: str
+    failed: frozenset[str]
+
+
+@dataclass(slots=True, kw_only=True)
+class Model:
+    """The expected state. Steps change it when a command has succeeded."""
+
+    contents: Contents
+    has_shared_settings: bool
+    uid: str = ""
+    backups: list[Backup] = field(default_factory=list)
+    undoable: dict[str, Contents] = field(default_factory=dict)  # by kind of rollout: the contents before the last one
+    recent: set[Definition] = field(default_factory=set)  # those that were in force since the last check
+    halt: Halt | None = None
+    tolerates_halt: bool = False  # the operator knows of it, and does something else first
+    may_need_repair: bool = False  # the operator has left machines different, so the status may ask for a command
+
+    @property
+    def definition(self) -> Definition:
+        return self.contents.definition
+
+    def define(self, definition: Definition) -> None:
+        """Record that a rollout has completed."""
+        self.recent.add(self.definition)
+        self.contents = replace(self.contents, definition=definition)
+
+    def restore(self, contents: Contents) -> None:
+        """Record that a backup was restored."""
+        self.recent.add(self.definition)
+        self.contents = contents
+        self.undoable.clear()

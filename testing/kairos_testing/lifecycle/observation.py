@@ -1,0 +1,65 @@
+"""What the lifecycle test sees of a cluster at one moment. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from kairos_testing.lifecycle.adapter import KubernetesProcess
+
+Row = Mapping[str, Any]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MachineView:
+    """A machine that should be a member. `process` is None if it is off, or Kubernetes does not run there."""
+
+    disk: str
+    is_on: bool = True
+    process: KubernetesProcess | None = None
+    first_starts: Sequence[KubernetesProcess] = ()  # since the last check: its very first, or the first as a master
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Node:
+    """A Node of Kubernetes."""
+
+    is_ready: bool = True
+    is_cordoned: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ApiView:
+    """What the API server has."""
+
+    uid: str
+    nodes: Mapping[str, Node]
+    objects: frozenset[str] = frozenset()
+    colleagues: frozenset[str] = frozenset()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Observation:
+    """The machines, the laptop's status and rollouts, and Kubernetes. `api` is a text if the API does not answer."""
+
+    machines: Mapping[str, MachineView]
+    api: ApiView | str
+    members: Sequence[Row] = ()  # the status' rows, without laptops
+    complaints: Sequence[str] = ()  # what the status shows above its table, unless all is well
+    rollouts: Sequence[Row] = ()
+    rollout_machines: Sequence[str] = field(default=())  # the names that a new rollout would plan
+
+
+def members_of(status: Row | None) -> list[Row]:
+    """Return the rows of a status that are not laptops."""
+    return [each for each in status["machines"] if each["kind"] == "node"] if status else []
+
+
+def complaints_of(status: Row | None) -> list[str]:
+    """Return a status' problems with their advice. There are none if it is healthy."""
+    if status is None:
+        return ["the laptop's bridge does not answer"]
+    verdict = status["verdict"]
+    first = [] if verdict["verdict"] == "ok" else [f"{verdict['message']} -> {verdict['remedy']}"]
+    return [*first, *status["warnings"]]

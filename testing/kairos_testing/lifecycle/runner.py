@@ -1,0 +1,163 @@
+"""Plays the moves of a seed in a lab, and shrinks a failure."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from random import Random
+
+from kairos_testing.lab import ForkServer, Lab, LabError
+from kairos_testing.lifecycle.adapter import EngineAdapter
+from kairos_testing.lifecycle.checking import check
+from kairos_testing.lifecycle.faults import BETWEEN, DURING
+from kairos_testing.lifecycle.hosts import Host
+from kairos_testing.lifecycle.membership import form_cluster, replace_or_remove
+from kairos_testing.lifecycle.model import Violation
+from kairos_testing.lifecycle.sequence import Move
+from kairos_testing.lifecycle.steps import STEPS
+from kairos_testing.lifecycle.steps.objects import create_object
+from kairos_testing.lifecycle.world import World
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Result:
+    """The end of a run. `played` includes the move that failed. `cpu` is the seconds that the machines used."""
+
+    seed: int
+    played: Sequence[Move]
+    failure: str = ""
+    transcript: Sequence[str] = ()
+    seconds: float = 0.0
+    cpu: float = 0.0
+
+    def describe(self) -> str:
+        """Return the commands that ran, what went wrong, and how to play it again."""
+        again = f"To play it again: --seeds {self.seed} --play '{' '.join(map(str, self.played))}'"
+        return "\n".join([*self.transcript, f"Seed {self.seed} has failed:", self.failure, again])
+
+
+async def play(  # noqa: PLR0913 - keyword options
+    seed: int,
+    moves: Sequence[Move],
+    engine: EngineAdapter,
+    forks: ForkServer,
+    *,
+    logs: Path | None = None,
+    report: Callable[[str], None] = lambda line: None,
+) -> Result:
+    """Form a cluster, and play moves until one fails. Needs root. Raises LabError if no lab can be made.
+
+    After a failure, the machines' logs are copied to the directory `logs`. `report` gets the transcript as it grows.
+    """
+    began, failure = time.monotonic(), ""
+    played: list[Move] = []
+    async with Lab(forks=forks, containers=True) as lab:
+        world = World(lab, Host(await lab.add("laptop"), "bridge"), engine, report)
+        world.random = Random(seed)
+        try:
+            await form_cluster(world)
+            await check(world)
+            for move in moves:
+                played.append(move)
+                await _play_move(world, move)
+            await _finish(world)
+        except (Violation, LabError) as error:
+            failure = str(error)
+            if logs is not None:
+                _save_logs(world, await world.terminal.read("status", "--verbose"), logs)
+        finally:
+            cpu = _cpu_seconds(lab)
+            for host in world.every_host:
+                await host.destroy()
+    transcript = [line.replace(f"{lab.directory}/", "") for line in world.terminal.transcript]
+    seconds = time.monotonic() - began
+    return Result(seed=seed, played=played, failure=failure, transcript=transcript, seconds=seconds, cpu=cpu)
+
+
+async def shrink(failed: Result, play_again: Callable[[Sequence[Move]], Awaitable[Result]]) -> Result:
+    """Drop moves, and then faults during steps, as long as the run still fails in the same step."""
+
+    async def attempt(moves: Sequence[Move]) -> bool:
+        nonlocal failed
+        result = await play_again(moves)
+        is_same = bool(result.failure) and [each.name for each in result.played[-1:]] == [failed.played[-1].name]
+        if is_same:
+            failed = result
+        return is_same
+
+    size = len(failed.played) - 1
+    while size > 0:
+        at = 0
+        while at < len(failed.played) - 1:
+            moves = failed.played
+            if not await attempt([*moves[:at], *moves[min(at + size, len(moves) - 1) :]]):
+                at += size
+        size = min(size // 2, len(failed.played) - 1)
+    for at in range(len(failed.played)):
+        moves = failed.played
+        if at < len(moves) and moves[at].fault:
+            await attempt([*moves[:at], replace(moves[at], fault=""), *moves[at + 1 :]])
+    return failed
+
+
+async def _play_move(world: World, move: Move) -> None:
+    model, world.random = world.model, Random(move.variant)
+    world.terminal.note(str(move))
+    old_halt = model.halt
+    if move.name in STEPS:
+        await create_object(world)
+        world.fault = DURING.get(move.fault)
+        await STEPS[move.name](world)
+        fault, world.fault = world.fault, None
+        if fault is not None:  # the step had no command for it
+            await fault(world, None, [])
+    else:
+        await BETWEEN[move.name](world, None, [])
+    while world.lost:
+        await replace_or_remove(world, world.lost.pop())
+    await check(world)
+    if move.name in STEPS:
+        world.absent = {name: steps - 1 for name, steps in world.absent.items()}
+        await _catch_up(world, ends_halt=model.halt is old_halt)
+
+
+async def _finish(world: World) -> None:
+    world.absent = dict.fromkeys(world.absent, 0)
+    await _catch_up(world, ends_halt=True)
+
+
+async def _catch_up(world: World, *, ends_halt: bool) -> None:
+    """Switch on the machines whose absence is over, and attend to a rollout that was left halted."""
+    model, due = world.model, [name for name, steps in world.absent.items() if steps <= 0]
+    for name in due:
+        world.terminal.note(f"  {name}: switched on")
+        del world.absent[name]
+        await world.hosts[name].power_on()
+    if ends_halt and model.tolerates_halt:
+        model.tolerates_halt, model.may_need_repair = False, True
+    if due or model.may_need_repair:
+        await check(world)
+
+
+def _save_logs(world: World, status: str, directory: Path) -> None:
+    shutil.rmtree(directory, ignore_errors=True)
+    directory.mkdir(0o700, parents=True)  # the output of some commands is a kubeconfig
+    (directory / "status.txt").write_text(status)
+    for host in world.every_host:
+        for part in ("log", "disk/var/log"):
+            with suppress(OSError):
+                shutil.copytree(host.machine.directory / part, directory / host.name, dirs_exist_ok=True)
+
+
+def _cpu_seconds(lab: Lab) -> float:
+    """Read the CPU time of a lab from its cgroup, of version 2 or 1."""
+    root, name = Path("/sys/fs/cgroup"), lab.directory.name
+    with suppress(OSError):
+        return int((root / name / "cpu.stat").read_text().split()[1]) / 1e6
+    with suppress(OSError):
+        return int((root / "cpuacct" / name / "cpuacct.usage").read_text()) / 1e9
+    return 0.0

@@ -1,0 +1,70 @@
+"""Chooses the steps and faults of a seed, so that consecutive seeds make every step follow every other. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import count, islice, pairwise
+from random import Random
+
+from kairos_testing.lifecycle.faults import BETWEEN, DURING
+from kairos_testing.lifecycle.steps import STEPS
+
+FAULT_BEFORE, FAULT_DURING = 0.25, 0.3
+"""The share of steps with a fault before them, and with one during them."""
+
+
+@dataclass(frozen=True, slots=True)
+class Move:
+    """A step, or a fault between steps. `variant` seeds its choices, and `fault` strikes during a step."""
+
+    name: str
+    variant: int = 0
+    fault: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.name}:{self.variant}{'+' if self.fault else ''}{self.fault}"
+
+    @classmethod
+    def parse(cls, text: str) -> Move:
+        """Read `NAME[:VARIANT][+FAULT]`. Raises ValueError."""
+        rest, _, fault = text.partition("+")
+        name, _, variant = rest.partition(":")
+        if name not in STEPS and name not in BETWEEN:
+            raise ValueError(f"{name!r} is not a step or fault. Use one of: {', '.join([*STEPS, *BETWEEN])}")
+        if fault and fault not in DURING:
+            raise ValueError(f"{fault!r} is not a fault during a step. Use one of: {', '.join(DURING)}")
+        return cls(name, int(variant or 0), fault)
+
+
+def generate(seed: int, steps: int) -> list[Move]:
+    """Return the moves of a seed, which counts from 1. Each seed begins with the last step of the seed before."""
+    random, first, moves = Random(seed), (seed - 1) * (steps - 1), []
+    for name in islice(_endless_tour(), first, first + steps):
+        if random.random() < FAULT_BEFORE:
+            moves.append(Move(random.choice(list(BETWEEN)), random.randrange(1000)))
+        fault = random.choice(list(DURING)) if random.random() < FAULT_DURING else ""
+        moves.append(Move(name, random.randrange(1000), fault))
+    return moves
+
+
+def pairs_of(moves: Iterable[Move]) -> set[tuple[str, str]]:
+    """Return each step with the step that follows it."""
+    return set(pairwise(move.name for move in moves if move.name in STEPS))
+
+
+def _endless_tour() -> Iterator[str]:
+    for lap in count():
+        yield from _tour(list(STEPS), Random(lap))[:-1]
+
+
+def _tour(names: Sequence[str], random: Random) -> list[str]:
+    """Return a walk from the first name back to it, in which each name follows each name once (Hierholzer)."""
+    unused = {name: random.sample(names, len(names)) for name in names}
+    path, tour = [names[0]], []
+    while path:
+        if unused[path[-1]]:
+            path.append(unused[path[-1]].pop())
+        else:
+            tour.append(path.pop())
+    return tour

@@ -1,0 +1,34 @@
+"""The operator's steps.
+
+Each makes itself possible first, chooses its variant with `world.random`, and updates the model.
+To add one, write such a function and name it in `STEPS`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from kairos_testing.lifecycle.steps import backups, machines, masters, objects, rollouts
+from kairos_testing.lifecycle.world import World
+
+STEPS: dict[str, Callable[[World], Awaitable[None]]] = {
+    "add": machines.add,
+    "replace": machines.replace,
+    "remove": machines.remove,
+    "revoke": machines.revoke,
+    "rotate": machines.rotate,
+    "write": objects.write,
+    "access": objects.access,
+    "backup": backups.back_up,
+    "restore-in-place": backups.restore_in_place,
+    "restore-elsewhere": backups.restore_elsewhere,
+    "restore-on-new": backups.restore_on_new_machines,
+    "move-master": masters.move,
+    "grow": masters.grow,
+    "upgrade-kubernetes": rollouts.upgrade_kubernetes,
+    "upgrade-kairos": rollouts.upgrade_kairos,
+    "apply": rollouts.apply,
+    "apply-bad": rollouts.apply_bad,
+    "interrupt": rollouts.interrupt,
+    "undo": rollouts.undo,
+}

@@ -1,0 +1,114 @@
+"""Steps that take and restore backups."""
+
+from __future__ import annotations
+
+import json
+
+from kairos_testing.lifecycle import membership
+from kairos_testing.lifecycle.commands import perform
+from kairos_testing.lifecycle.hosts import Host
+from kairos_testing.lifecycle.model import Backup
+from kairos_testing.lifecycle.steps.objects import create_object
+from kairos_testing.lifecycle.world import World
+
+
+async def back_up(world: World) -> None:
+    """The operator takes a backup, and downloads it."""
+    output = await perform(world, "backup", "create", "--json")
+    name, file = json.JSONDecoder().raw_decode(output, output.index("{"))[0]["id"], world.new_path("backup.age")
+
+    async def is_downloaded() -> bool:  # a machine that holds it may still be starting after a fault
+        return not (await world.terminal.attempt("backup", "download", name, "--output", str(file))).code
+
+    await world.until("the backup is downloaded", is_downloaded)
+    world.model.backups.append(Backup(id=name, file=file, contents=world.model.contents))
+
+
+async def restore_in_place(world: World) -> None:
+    """A running cluster goes back to a backup."""
+    backup = await _any_backup(world)
+    if world.random.random() < 0.3:
+        await world.refuse("restore", world.random.choice(["--yes", "0badc0de"]), "--yes")
+    await restore(world, backup, world.random.choice(await world.masters()))
+
+
+async def restore_elsewhere(world: World) -> None:
+    """The masters are lost, and a backup is restored on a worker or a reinstalled master. The others may return."""
+    backup, masters = await _any_backup(world), await world.masters()
+    variant = world.random.choice(["they return", "they are dead", "one is reinstalled"])
+    [target] = masters[:1] if variant == "one is reinstalled" else await membership.ensure_workers(world, 1)
+    await membership.switch_off(world, *masters, loses_disk=variant != "they return")
+    if variant == "one is reinstalled":
+        await membership.install(world, target, is_first=world.random.random() < 0.5)
+    await restore(world, backup, target)
+    if variant == "they return":
+        world.terminal.note(f"  {', '.join(host.name for host in masters)}: switched on")
+        for host in masters:
+            await host.power_on()
+    else:
+        await _clear_away(world, masters)
+
+
+async def restore_on_new_machines(world: World) -> None:
+    """All machines are lost, and perhaps the laptop. Two new ones, with old or new names, get a downloaded backup."""
+    backup, lost = await _any_backup(world), list(world.hosts.values())
+    await membership.switch_off(world, *lost, loses_disk=True)
+    world.absent.clear()
+    if is_laptop_lost := world.random.random() < 0.5:
+        world.terminal.note("  the laptop is lost too")
+        await world.laptop.destroy()
+        await membership.set_up_laptop(world)
+    reused = lost[:2] if world.random.random() < 0.5 else []
+    first, second = [*reused, *[await membership.new_host(world) for _ in range(2 - len(reused))]]
+    await membership.install(world, first, is_first=True)
+    await membership.install(world, second)
+    if is_laptop_lost:  # nobody knows of the old cluster, so they form an empty one
+
+        async def is_formed() -> bool:
+            return [each["state"] for each in await world.members()] == ["ready", "ready"]
+
+        await world.until("the new machines are ready", is_formed)
+        for host in (first, second):
+            host.checked_starts = len(world.engine.starts(host.machine))
+    await restore(world, backup, first, "--force")
+    await _clear_away(world, lost)
+
+
+async def restore(world: World, backup: Backup, target: Host, *options: str) -> None:
+    """Restore a backup by its id if a machine still has it, or else from its file."""
+    listed = {each["id"] for each in json.loads(await world.terminal.read("backup", "list", "--json") or "[]")}
+    source = backup.id if backup.id in listed and world.random.random() < 0.7 else str(backup.file)
+    await perform(world, "restore", source, "--to", target.name, "--yes", *options, seconds=5, needs=[target])
+    world.model.restore(backup.contents)
+    await require_masters(world, [target])
+
+
+async def require_masters(world: World, expected: list[Host]) -> None:
+    """Raise Violation unless exactly these machines become the live masters."""
+    names = sorted(host.name for host in expected)
+
+    async def is_so() -> bool:
+        return sorted(host.name for host in await world.masters() if host.is_on) == names
+
+    await world.until(f"the masters are {', '.join(names)}", is_so)
+
+
+async def _any_backup(world: World) -> Backup:
+    if not world.model.backups:
+        fault, world.fault = world.fault, None
+        await back_up(world)
+        await create_object(world)
+        world.fault = fault
+    return world.random.choice(world.model.backups)
+
+
+async def _clear_away(world: World, lost: list[Host]) -> None:
+    """Replace or remove the lost machines that the status still waits for."""
+    silent = {each["name"] for each in await world.members() if not each["alive"] and each["state"] != "removed"}
+    for host in lost:
+        if host.is_on and host.name in silent:
+            await membership.take_over(world, host)
+        elif host.name in silent:
+            await membership.remove(world, host)
+        elif not host.is_on:
+            await membership.forget(world, host)

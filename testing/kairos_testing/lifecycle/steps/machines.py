@@ -1,0 +1,69 @@
+"""Steps that change who is a member."""
+
+from __future__ import annotations
+
+from kairos_testing.lifecycle import membership
+from kairos_testing.lifecycle.checking import check
+from kairos_testing.lifecycle.commands import perform
+from kairos_testing.lifecycle.hosts import Host
+from kairos_testing.lifecycle.world import World
+
+
+async def add(world: World) -> None:
+    """A machine joins with the first version of Kubernetes, the cluster's, or a newer one."""
+    if len(world.hosts) >= membership.MAX_MACHINES and (workers := await world.workers()):
+        await membership.remove(world, world.random.choice(workers))
+    current = world.model.definition.version
+    newer = world.engine.next_version(current, is_minor=False)
+    version = world.random.choice([world.engine.first_version, world.engine.first_version, current, newer])
+    host = await membership.new_host(world)
+    await membership.install(world, host, version=version)
+    if version == newer != current:
+        world.model.may_need_repair = True
+        host.checked_starts = 1  # it is not downgraded unasked
+
+
+async def replace(world: World) -> None:
+    """A machine loses its disk, is installed again, and takes over its own name."""
+    host = await _dispensable(world)
+    if world.random.random() < 0.3:
+        await world.refuse("node", "replace", host.name, "--yes")
+    await membership.switch_off(world, host, loses_disk=True)
+    await membership.install(world, host)
+    await membership.take_over(world, host)
+
+
+async def remove(world: World) -> None:
+    """A machine is removed while it is online or offline."""
+    host, masters = await _dispensable(world), await world.masters()
+    if len(masters) == 1 and world.random.random() < 0.3:
+        await world.refuse("node", "remove", masters[0].name, "--yes")
+    if world.random.random() < 0.4:
+        await membership.switch_off(world, host)
+    await membership.remove(world, host)
+
+
+async def revoke(world: World) -> None:
+    """A worker is stolen, and may still be online."""
+    [host] = await membership.ensure_workers(world, 1)
+    if world.random.random() < 0.3:
+        await world.refuse("revoke", (await world.masters())[0].name, "--yes")
+    peer = next(each["peer"] for each in await world.members() if each["name"] == host.name)
+    if world.random.random() < 0.5:
+        await membership.switch_off(world, host)
+    await perform(world, "revoke", peer, "--yes", needs=[host])
+    await membership.forget(world, host)
+    await check(world)
+
+
+async def rotate(world: World) -> None:
+    """The network gets a new secret, so later machines need approval."""
+    await perform(world, "rotate", "--yes")
+
+
+async def _dispensable(world: World) -> Host:
+    """Return a worker, or sometimes one of three masters."""
+    masters = await world.masters()
+    if len(masters) >= 3 and world.random.random() < 0.5:
+        return world.random.choice(masters)
+    return (await membership.ensure_workers(world, 1))[0]

@@ -1,0 +1,181 @@
+"""Steps that start, interrupt and undo rollouts."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from functools import partial
+
+import yaml
+
+from kairos_testing.lifecycle.adapter import Sections, minor_of
+from kairos_testing.lifecycle.checking import check
+from kairos_testing.lifecycle.commands import perform, roll_out
+from kairos_testing.lifecycle.membership import ensure_workers
+from kairos_testing.lifecycle.model import Definition, Halt, Violation
+from kairos_testing.lifecycle.observation import Row
+from kairos_testing.lifecycle.world import World
+
+_TURN = {"kubernetes": 6.0, "settings": 18.0}
+"""The usual seconds for a machine's turn, over which faults are spread."""
+
+_BAD_FOR_AGENTS: tuple[Sections, ...] = ({"p2p": {"no_such_key": 1}}, {"p2p": {"plugins": {"transport": "pigeon"}}})
+
+
+@dataclass(frozen=True, slots=True)
+class _Change:
+    """A command that starts a rollout, and the definition when that is complete."""
+
+    kind: str
+    words: tuple[str, ...]
+    result: Definition
+
+
+async def upgrade_kubernetes(world: World) -> None:
+    """Kubernetes is upgraded to the next patch or minor version."""
+    change = _upgrade(world, is_minor=world.random.random() < 0.5)
+    if world.random.random() < 0.3:
+        too_new = f"v1.{minor_of(world.model.definition.version) + 2}.0"
+        await world.refuse("upgrade", "kubernetes", too_new, *change.words[3:])
+    await _complete(world, change)
+
+
+async def upgrade_kairos(world: World) -> None:
+    """The agents restart one after the other, as in an upgrade with pip: by hand, or by a rollout."""
+    if world.random.random() < 0.5:
+        await roll_out(world, "restart", "restart", *(host.name for host in world.live), "--yes", seconds=8)
+        return
+    for host in world.live:
+        world.terminal.note(f"  {host.name}: the agent restarts")
+        await host.restart_agent()
+        await world.until(f"the agent of {host.name} answers", partial(host.get, "status"))
+
+
+async def apply(world: World) -> None:
+    """A setting is applied to all machines or to one role, or all applied settings are removed."""
+    await _complete(world, await _settings(world))
+
+
+async def apply_bad(world: World) -> None:
+    """A bad setting is refused, or its rollout halts. The operator may leave it so until after the next step."""
+    model = world.model
+    settings = world.random.choice([*_BAD_FOR_AGENTS, *world.engine.bad_settings(world.lab.directory)])
+    before, last = await world.fingerprint(), await world.rollout("settings")
+    outcome = await world.terminal.attempt("apply", _file(world, settings), "--yes")
+    rollout = await world.rollout("settings")
+    if not outcome.code:
+        await check(world)  # it names the damage, if there is any
+        raise Violation(f"`{outcome.line}` reports success for {settings}")
+    if rollout is None or (last and rollout["id"] == last["id"]):
+        await world.require_unchanged(before, outcome.line)
+        return
+    rollout = await _until_resting(world, "settings")
+    failed = frozenset(row["name"] for row in rollout["machines"] if row["step"] == "failed")
+    model.halt = Halt(id=rollout["id"], failed=failed)
+    model.undoable.pop("settings", None)
+    model.tolerates_halt = world.random.random() < 0.7
+    model.may_need_repair = True
+
+
+async def interrupt(world: World) -> None:
+    """A rollout is paused or aborted in its first turn. It is then resumed, undone, or left as it is."""
+    await ensure_workers(world, 1)
+    is_upgrade = world.random.random() < 0.5
+    change = _upgrade(world, is_minor=False) if is_upgrade else await _settings(world, roles=("",))
+    if (
+        minor_of(change.result.version) != minor_of(world.model.definition.version)
+        or change.result == world.model.definition
+    ):
+        change = await _settings(world, roles=("",))  # the engine has no patch version
+    kind, ending = change.kind, world.random.choice(["resume", "abort", "abort at once", "undo"])
+    await world.terminal.run(*change.words, "--no-wait")
+
+    async def has_begun() -> bool:
+        rollout = await world.rollout(kind)
+        return rollout is not None and any(row["step"] in ("applying", "done") for row in rollout["machines"])
+
+    await world.until("a turn has begun", has_begun)
+    await world.terminal.run("rollout", "abort" if ending == "abort at once" else "pause", kind)
+    rollout = await _until_resting(world, kind)
+    if ending == "resume" or rollout["has_completed"]:
+        await perform(world, "rollout", "resume", kind, seconds=_TURN[kind])
+        _record(world, change)
+        return
+    world.model.undoable.pop(kind, None)
+    if ending == "undo":
+        await world.terminal.run("rollout", "abort", kind)
+        await roll_out(world, kind, "rollout", "undo", kind, "--yes", seconds=_TURN[kind])
+        return
+    if ending == "abort":
+        await perform(world, "rollout", "abort", kind)
+    world.model.may_need_repair = True
+
+
+async def undo(world: World) -> None:
+    """The last upgrade or change of settings is undone. For a minor version, that restores the backup before it."""
+    model = world.model
+    if not model.undoable:
+        fault, world.fault = world.fault, None
+        upgrade = _upgrade(world, is_minor=world.random.random() < 0.6)
+        await _complete(world, await _settings(world) if upgrade.result == model.definition else upgrade)
+        await check(world)
+        world.fault = fault
+    kind = world.random.choice(sorted(model.undoable))
+    before = model.undoable.pop(kind)
+    await roll_out(world, kind, "rollout", "undo", kind, "--yes", seconds=_TURN[kind] * len(world.live))
+    if kind == "settings":
+        model.define(replace(before.definition, version=model.definition.version))
+    elif minor_of(before.definition.version) == minor_of(model.definition.version):
+        model.define(replace(model.definition, version=before.definition.version))
+    else:
+        model.restore(before)
+
+
+def _upgrade(world: World, *, is_minor: bool) -> _Change:
+    definition = world.model.definition
+    version = world.engine.next_version(definition.version, is_minor=is_minor)
+    words = ("upgrade", "kubernetes", version, "--from", world.release(version), "--yes")
+    return _Change("kubernetes", words, replace(definition, version=version))
+
+
+async def _settings(world: World, roles: tuple[str, ...] = ("", "master", "worker", "reset")) -> _Change:
+    definition, role, count = world.model.definition, world.random.choice(roles), 110 + world.number()
+    if role == "reset" and definition != Definition(version=definition.version):
+        return _Change("settings", ("apply", "--reset", "--yes"), Definition(version=definition.version))
+    if role == "worker":
+        await ensure_workers(world, 1)
+    if role != "worker":
+        definition = replace(definition, master_pods=count)
+    if role != "master":
+        definition = replace(definition, worker_pods=count)
+    selection = ("--role", role) if role in ("master", "worker") else ()
+    file = _file(world, world.engine.max_pods_settings(count))
+    return _Change("settings", ("apply", file, *selection, "--yes"), definition)
+
+
+def _file(world: World, settings: Sections) -> str:
+    file = world.new_path("change.yaml")
+    file.write_text(yaml.safe_dump(dict(settings), default_flow_style=True, width=1000))
+    world.terminal.note(f"  {file.name}: {file.read_text().strip()}")
+    return str(file)
+
+
+async def _complete(world: World, change: _Change) -> None:
+    await roll_out(world, change.kind, *change.words, seconds=_TURN[change.kind] * len(world.live))
+    _record(world, change)
+
+
+def _record(world: World, change: _Change) -> None:
+    model = world.model
+    if change.result == model.definition:
+        model.undoable.pop(change.kind, None)
+    else:
+        model.undoable[change.kind] = model.contents
+    model.define(change.result)
+
+
+async def _until_resting(world: World, kind: str) -> Row:
+    async def resting() -> Row | None:
+        rollout = await world.rollout(kind)
+        return rollout if rollout and rollout["status"] != "running" else None
+
+    return await world.until("the turn has ended", resting)

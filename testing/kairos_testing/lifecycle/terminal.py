@@ -1,0 +1,96 @@
+"""Runs the operator's commands on the laptop, keeps a transcript, and notices a command that waits in silence."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import count
+
+from kairos_testing.lab import LabError, Process
+from kairos_testing.lifecycle.hosts import ENVIRONMENT, Host
+from kairos_testing.lifecycle.model import Violation
+
+LONGEST_SILENCE = 30.0
+"""Seconds for which a command may wait without saying for what."""
+
+_LOOK = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """A command that has ended, with all its output."""
+
+    line: str
+    code: int
+    text: str
+
+    def require_success(self) -> str:
+        """Return the output. Raises Violation if the command has failed."""
+        if self.code:
+            raise Violation(f"`{self.line}` failed with {self.code}: {last_line(self.text)}")
+        return self.text
+
+
+class Terminal:
+    """The operator's terminal. `report` gets each line of the transcript."""
+
+    def __init__(self, laptop: Host, timeout: float, report: Callable[[str], None]) -> None:
+        self._laptop, self._timeout, self._report = laptop, timeout, report
+        self._began, self._numbers = time.monotonic(), count(1)
+        self.transcript: list[str] = []
+
+    def note(self, text: str) -> None:
+        self.transcript.append(f"{time.monotonic() - self._began:5.0f} s  {text}")
+        self._report(self.transcript[-1])
+
+    async def start(self, *words: str) -> tuple[Process, asyncio.Task[Outcome]]:
+        """Start `kairos`. The task raises Violation if the command is silent for too long, or does not end."""
+        line = " ".join(("kairos", *words))
+        self.note(f"  $ {line}")
+        log = f"command-{next(self._numbers):03}"
+        process = await self._laptop.machine.start("kairos", *words, env=ENVIRONMENT, log=log)
+        return process, asyncio.create_task(self._follow(line, process))
+
+    async def attempt(self, *words: str) -> Outcome:
+        """Run a command that may fail."""
+        _, outcome = await self.start(*words)
+        return await outcome
+
+    async def run(self, *words: str) -> str:
+        """Run a command that must succeed, and return its output."""
+        return (await self.attempt(*words)).require_success()
+
+    async def read(self, *words: str) -> str:
+        """Return the standard output of a command that changes nothing, or "". It is left out of the transcript."""
+        with suppress(LabError):
+            return (await self._laptop.machine.run("kairos", *words, env=ENVIRONMENT, check=False, timeout=60)).stdout
+        return ""
+
+    async def _follow(self, line: str, process: Process) -> Outcome:
+        began = spoke = time.monotonic()
+        size = 0
+        while process.is_running:
+            now, new_size = time.monotonic(), process.log.stat().st_size
+            if new_size != size:
+                spoke, size = now, new_size
+            if now - spoke > LONGEST_SILENCE + _LOOK or now - began > self._timeout:
+                await process.kill()
+                what = "has not ended" if now - began > self._timeout else f"was silent for {now - spoke:.0f} s"
+                raise Violation(f"`{line}` {what}, after: {last_line(process.last_lines())}")
+            with suppress(TimeoutError):
+                await process.wait(_LOOK)
+        outcome = Outcome(line, await process.wait(), process.log.read_text(errors="replace"))
+        if outcome.code:
+            self.note(f"    exit {outcome.code}: {last_line(outcome.text)}")
+        if "Traceback (most recent call last)" in outcome.text:
+            raise Violation(f"`{line}` crashed: {last_line(outcome.text)}")
+        return outcome
+
+
+def last_line(text: str) -> str:
+    """Return a command's error, or else its last line."""
+    _, has_error, error = text.rpartition("Error: ")
+    return " ".join(error.split()) if has_error else text.strip().rpartition("\n")[2].strip()

@@ -1,0 +1,174 @@
+"""One run's lab, laptop, machines and model, and the ways to observe them."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from random import Random
+from typing import TypeVar
+
+from kairos_testing.agents import Network
+from kairos_testing.kubernetes.kubectl import is_ready
+from kairos_testing.lab import Lab, Process
+from kairos_testing.lifecycle.adapter import EngineAdapter
+from kairos_testing.lifecycle.hosts import Host
+from kairos_testing.lifecycle.kubernetes_api import OBJECT_PREFIX, OBJECTS, ApiUnavailable, KubernetesApi
+from kairos_testing.lifecycle.model import Contents, Definition, Model, Violation
+from kairos_testing.lifecycle.observation import (
+    ApiView,
+    MachineView,
+    Node,
+    Observation,
+    Row,
+    complaints_of,
+    members_of,
+)
+from kairos_testing.lifecycle.terminal import Terminal
+
+POLL = 1.0
+"""Seconds between two looks at the cluster. A lower value ends steps sooner, and costs CPU time."""
+
+Disturbance = Callable[["World", Process | None, list[Host]], Awaitable[None]]
+"""A fault. It gets the running command, if any, and the workers that the step does not need."""
+
+_T = TypeVar("_T")
+_COLLEAGUES = "/api/v1/serviceaccounts?labelSelector=kairos.io/user"
+
+
+class World:
+    """All that a step can use. `random` is seeded anew for each step, so that other steps can be dropped."""
+
+    def __init__(self, lab: Lab, laptop: Host, engine: EngineAdapter, report: Callable[[str], None]) -> None:
+        self.lab, self.laptop, self.engine = lab, laptop, engine
+        self.network = Network.new(1, operator=True)
+        self.terminal = Terminal(laptop, 5 * engine.patience, report)
+        self.api = KubernetesApi(laptop, self.terminal)
+        self.model = Model(
+            contents=Contents(definition=Definition(version=engine.first_version)), has_shared_settings=False
+        )
+        self.random = Random(0)
+        self.hosts: dict[str, Host] = {}  # the machines that should be members
+        self.every_host = [laptop]
+        self.absent: dict[str, int] = {}  # the steps for which a machine stays off
+        self.lost: list[Host] = []  # those that have lost their disk during this step
+        self.fault: Disturbance | None = None  # for the main command of this step
+        self._numbers = count(1)
+
+    def number(self) -> int:
+        """Return a number that this run has not used yet."""
+        return next(self._numbers)
+
+    def new_path(self, name: str) -> Path:
+        """Return an unused path that all machines can read, and that outlives their disks."""
+        return self.lab.directory / f"{self.number()}-{name}"
+
+    def release(self, version: str) -> str:
+        return str(self.engine.release(version, self.lab.directory / version))
+
+    @property
+    def live(self) -> list[Host]:
+        return [host for host in self.hosts.values() if host.is_on]
+
+    async def members(self) -> list[Row]:
+        return members_of(await self.laptop.get("status"))
+
+    async def masters(self) -> list[Host]:
+        """Return the machines that the status shows as masters."""
+        rows = [each for each in await self.members() if each["state"] != "removed"]
+        names = {each["name"] for each in rows if (each["role"] or "").startswith("master")}
+        return [host for host in self.hosts.values() if host.name in names]
+
+    async def workers(self) -> list[Host]:
+        """Return the workers that are on."""
+        masters = await self.masters()
+        return [host for host in self.live if host not in masters]
+
+    async def rollout(self, kind: str) -> Row | None:
+        """Return the last rollout of a kind, as `kairos rollout status --json` does."""
+        answer = await self.until("the bridge answers", lambda: self.laptop.get("rollouts"))
+        return next((each for each in answer["rollouts"] if each["kind"] == kind), None)
+
+    async def until(self, what: str, look: Callable[[], Awaitable[_T | None]]) -> _T:
+        """Return the first true result of `look`. Raises Violation when the engine's patience has run out."""
+        deadline = time.monotonic() + self.engine.patience
+        while not (result := await look()):
+            if time.monotonic() > deadline:
+                raise Violation(f"waited {self.engine.patience:.0f} s in vain until {what}")
+            await asyncio.sleep(POLL)
+        return result
+
+    async def refuse(self, *words: str) -> None:
+        """Run a command that must fail, and change nothing. Raises Violation."""
+        before = await self.fingerprint()
+        outcome = await self.terminal.attempt(*words)
+        if not outcome.code:
+            raise Violation(f"`{outcome.line}` should have been refused")
+        await self.require_unchanged(before, outcome.line)
+
+    async def require_unchanged(self, before: dict[str, object], command: str) -> None:
+        """Raise Violation unless the cluster still has this fingerprint."""
+        await asyncio.sleep(POLL)
+        after = await self.fingerprint()
+        if changed := [f"{key} from {before[key]} to {after[key]}" for key in before if before[key] != after[key]]:
+            raise Violation(f"`{command}` was refused, but changed {'; '.join(changed)}")
+
+    async def fingerprint(self) -> dict[str, object]:
+        """Return all that a refused command must leave as it is."""
+        seen = await self.observe()
+        return {
+            "the machines": seen.machines,
+            "Kubernetes": seen.api,
+            "the members": sorted((each["peer"], each["role"]) for each in seen.members if each["alive"]),
+            "the rollouts": [(each["id"], each["attempt"], each["status"]) for each in seen.rollouts],
+        }
+
+    async def observe(self) -> Observation:
+        status = await self.laptop.get("status")
+        rollouts = await self.laptop.get("rollouts") or {"rollouts": [], "machines": []}
+        members = members_of(status)
+        # Fetching a kubeconfig starts a process, which is wasted while there is no master.
+        is_served = any(each["state"] == "ready" for each in members)
+        return Observation(
+            machines={name: self._view(host) for name, host in self.hosts.items()},
+            api=await self._read_api() if is_served else "no machine is ready",
+            members=members,
+            complaints=complaints_of(status),
+            rollouts=rollouts["rollouts"],
+            rollout_machines=[each["name"] for each in rollouts["machines"]],
+        )
+
+    def _view(self, host: Host) -> MachineView:
+        if not host.is_on:
+            return MachineView(disk=host.disk, is_on=False)
+        starts, process = self.engine.starts(host.machine), None
+        with suppress(OSError):  # a process has exited meanwhile
+            process = self.engine.running(host.machine)
+        first = [
+            starts[at]
+            for at in range(host.checked_starts, len(starts))
+            if at == 0 or (starts[at].is_master and not starts[at - 1].is_master)
+        ]
+        return MachineView(disk=host.disk, process=process, first_starts=first)
+
+    async def _read_api(self) -> ApiView | str:
+        try:
+            system = await self.api.ask("GET", "/api/v1/namespaces/kube-system")
+            nodes, objects, accounts = [
+                (await self.api.ask("GET", path))["items"] for path in ("/api/v1/nodes", OBJECTS, _COLLEAGUES)
+            ]
+        except ApiUnavailable as error:
+            return str(error)
+        names = (each["metadata"]["name"] for each in objects)
+        return ApiView(
+            uid=system["metadata"]["uid"],
+            nodes={
+                each["metadata"]["name"]: Node(is_ready=is_ready(each), is_cordoned="unschedulable" in each["spec"])
+                for each in nodes
+            },
+            objects=frozenset(name for name in names if name.startswith(OBJECT_PREFIX)),
+            colleagues=frozenset(each["metadata"]["labels"]["kairos.io/user"] for each in accounts),
+        )
