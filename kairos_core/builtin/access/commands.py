@@ -26,6 +26,7 @@ from kairos_core import (
 )
 from kairos_core.builtin.access import connection
 from kairos_core.builtin.access.accounts import Access, AccessRequest, Accounts
+from kairos_core.builtin.access.records import record_issue, record_revocation
 from kairos_core.builtin.access.retries import DEFAULT_WAIT, RetryingAccounts
 
 DEFAULT_ROLE, DEFAULT_TTL = "view", 30 * 86400
@@ -71,7 +72,9 @@ def revoke_access(name: str, api: str | None, as_json: bool, wait: float = DEFAU
     accounts = RetryingAccounts(client, fetch_kubeconfig(client), wait)
     advice, again = connection.removal_advice(client, name), f"Run again: kairos access revoke {shlex.quote(name)}"
     # Checked first, because the API server may delete the user's last object and then fail to answer.
-    existed = any(each.user == name for each in accounts.run(Accounts.list, f"Nothing was revoked. {again}"))
+    found = accounts.run(Accounts.list, f"Nothing was revoked. {again}")
+    existed = any(each.user == name for each in found)
+    record_revocation(client, name, found)
     deleted = accounts.run(lambda each: each.revoke(name), f"The kubeconfig may still be valid. {again}")
     if not (existed or deleted):
         message = f"no user is named {name!a}: the kubeconfig is already revoked, or never existed."
@@ -109,7 +112,8 @@ def issue_kubeconfig(  # noqa: PLR0913 - one parameter for each option of `kairo
     cluster_name = client.get("status")["network_id"]
     advice = connection.connection_advice(client, user, cluster["server"])
     failure = "No kubeconfig was created. Run the command again."
-    had_access = any(each.user == user for each in accounts.run(Accounts.list, failure))
+    found = accounts.run(Accounts.list, failure)
+    had_access = any(each.user == user for each in found)
     granted, token = accounts.run(lambda each: each.create(request), failure)
     _make_stdout_private()
     kubeconfig = connection.format_kubeconfig(cluster_name, cluster, granted, token)
@@ -118,6 +122,8 @@ def issue_kubeconfig(  # noqa: PLR0913 - one parameter for each option of `kairo
     else:
         click.echo(kubeconfig, nl=False)
     click.echo(_summary(request, granted), err=True)
+    record_issue(client, granted, cluster["server"])
+    record_revocation(client, user, found, keep=granted.service_account)
     # This also deletes the ServiceAccounts of failed attempts.
     failure = f"The new kubeconfig works, but a previous one of {user} may still be valid. Run the command again."
     accounts.run(lambda each: each.revoke(user, keep=granted.service_account), failure)

@@ -50,7 +50,7 @@ def format_kubeconfig(cluster_name: str, cluster: Mapping[str, str], access: Acc
 
 def connection_advice(client: ApiClient, user: str, server: str) -> str:
     """Return instructions that let a user reach the API server at the URL `server` without the network token."""
-    url, members = urlsplit(server), _ledger_bucket(client, "vpn")
+    url, members = urlsplit(server), ledger_bucket(client, "vpn")
     master = next((peer for peer, entry in members.items() if entry.get("address") == url.hostname), None)
     if master is None:
         firewall = " With p2p.vpn.firewall, only an elastic IP is reachable outside the VPN." if members else ""
@@ -96,13 +96,13 @@ def _has_operator_key(client: ApiClient) -> bool:
 
 def _admitting_node(client: ApiClient, user: str) -> str | None:
     """Return the ID of the node that has added a WireGuard guest with a user's name, or None."""
-    for peer, entry in _ledger_bucket(client, "vpn-peers").items():
+    for peer, entry in ledger_bucket(client, "vpn-peers").items():
         if any(isinstance(guests := entry.get(key), dict) and user in guests for key in ("peers", "restricted")):
             return peer
     return None
 
 
-def _ledger_bucket(client: ApiClient, bucket: str) -> dict[str, dict[str, Any]]:
+def ledger_bucket(client: ApiClient, bucket: str) -> dict[str, dict[str, Any]]:
     """Return the entries of a ledger bucket that are mappings. A cluster without a VPN lacks the VPN's buckets."""
     try:
         return {key: value for key, value in client.get("ledger", bucket).items() if isinstance(value, dict)}

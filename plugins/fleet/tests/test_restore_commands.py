@@ -1,5 +1,6 @@
 """The messages of `kairos restore`, and its cleanup if the agent refuses the restore."""
 
+import threading
 from dataclasses import asdict, replace
 
 import pytest
@@ -7,7 +8,7 @@ from click.testing import CliRunner
 from kairos_fleet.backup.client import BackupClient, BackupFile
 from kairos_fleet.backup.record import Listed, Record
 from kairos_fleet.blobs.store import Blob
-from kairos_fleet.restore import commands
+from kairos_fleet.restore import commands, reminders
 from kairos_fleet.restore.requests import Progress
 
 from kairos_core import ControlError, Identity, Signer, Snapshot
@@ -49,6 +50,7 @@ def api(monkeypatch) -> FakeApi:
     api = FakeApi()
     monkeypatch.setattr(commands, "ApiClient", lambda _: api)
     monkeypatch.setattr(Signer, "find", lambda *_: None)
+    monkeypatch.setattr(commands.Colleagues, "settle", lambda *_, **__: [])
     monkeypatch.setattr(BackupClient, "key", lambda *_: "key")
     monkeypatch.setattr(BackupClient, "listing", lambda _: [listed(2), listed(1, WORKER)])
     return api
@@ -92,3 +94,37 @@ def test_a_dry_run_prints_the_plan_and_changes_nothing(api, monkeypatch) -> None
     result = CliRunner().invoke(commands.restore, ["--dry-run", "--yes"])
     assert result.exit_code == 0
     assert "This restores the backup 11111111" in result.output
+
+
+def test_a_command_says_for_what_it_waits_while_a_request_blocks(api, monkeypatch) -> None:
+    said, reminded, get = [], threading.Event(), api.get
+
+    def slow_get(*path):
+        assert not api.request or reminded.wait(60)
+        return get(*path)
+
+    def say(line: str) -> None:
+        said.append(line)
+        if "Still waiting" in line:
+            reminded.set()
+
+    monkeypatch.setattr(reminders, "INTERVAL", 0.01)
+    monkeypatch.setattr(commands, "_say", say)
+    monkeypatch.setattr(api, "get", slow_get)
+    CliRunner().invoke(commands.restore, ["--yes"])
+    assert any(line.startswith("  Still waiting for one to fetch and check the backup (") for line in said)
+
+
+@pytest.mark.parametrize(
+    ("details", "line"),
+    [
+        ({"engine": "kubeadm", "kubernetes": "v1.33.0"}, "- All pods on one restart, because kubeadm resets"),
+        ({"engine": "k3s", "kubernetes": "v1.33.0+k3s1"}, "- Kubernetes restarts on one, so the pods there may"),
+        ({"engine": "kubeadm"}, None),
+    ],
+)
+def test_the_plan_says_if_the_new_masters_pods_restart(api, monkeypatch, details, line) -> None:
+    get, status = api.get, {"machines": [{"peer": str(WORKER), "details": details}]}
+    monkeypatch.setattr(api, "get", lambda *path: status if path == ("status",) else get(*path))
+    output = CliRunner().invoke(commands.restore, ["--dry-run"]).output
+    assert line in output if line else "restart" not in output

@@ -112,6 +112,12 @@ def test_a_restore_prefers_a_spare_node_and_then_a_worker_at_the_same_site() -> 
         choose_target(cluster(OFF), spares=[])
 
 
+def test_a_restore_prefers_a_machine_without_pods_unless_another_is_a_spare() -> None:
+    busy = replace(NEAR, has_pods=True)
+    assert choose_target(cluster(FAR, busy), spares=[]) == FAR
+    assert choose_target(cluster(FAR, busy), spares=["near"]) == busy
+
+
 @pytest.mark.parametrize(
     ("count", "named", "reason"),
     [(5, [], "needs 4 online workers"), (3, ["master"], "is a master already"), (3, ["x"], "no machine is named 'x'")],
