@@ -105,6 +105,7 @@ _EXPORTS = {
     "service.engine_service": "SupervisedService",
     "service.installed_files": "Disk DiskState",
     "service.log_parser": "LogParser is_same_message",
+    "service.nested_settings": "NestedSettings leaves_of shown_value",
     "service.proxy": "node_networks",
     "service.settings": "ServiceSettings",
     "service.supervisor": "Supervisor complete_program run_program",

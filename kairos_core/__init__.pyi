@@ -193,6 +193,9 @@ from kairos_core.service.installed_files import Disk as Disk
 from kairos_core.service.installed_files import DiskState as DiskState
 from kairos_core.service.log_parser import LogParser as LogParser
 from kairos_core.service.log_parser import is_same_message as is_same_message
+from kairos_core.service.nested_settings import NestedSettings as NestedSettings
+from kairos_core.service.nested_settings import leaves_of as leaves_of
+from kairos_core.service.nested_settings import shown_value as shown_value
 from kairos_core.service.proxy import node_networks as node_networks
 from kairos_core.service.saved_arguments import encode_arguments as encode_arguments
 from kairos_core.service.saved_arguments import with_arguments as with_arguments

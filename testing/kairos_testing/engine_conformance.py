@@ -13,7 +13,7 @@ import shutil
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -23,10 +23,12 @@ from kairos_core.config import parse_config
 from kairos_core.errors import EngineError
 from kairos_core.host.lan_addresses import lan_attachment
 from kairos_core.interfaces import Engine
+from kairos_core.interfaces.cluster_settings import SettingScope
 from kairos_core.kubernetes.credentials import parse_kubeconfig, with_server
 from kairos_core.kubernetes.health import request_server, server_health
 from kairos_core.model import API_PORT, EngineState, EngineStatus, NodePlan, Role
 from kairos_core.registry.registry import load_plugins
+from kairos_core.settings import SecretStr
 from kairos_testing.agents import CONFIG, Agent, Network
 from kairos_testing.datastores import check_datastore
 from kairos_testing.engines import PLAN, check_engine
@@ -61,7 +63,8 @@ async def check_engine_on_machine(  # noqa: PLR0913 - the options are keyword-on
 class Conformance:
     """The conformance checks for an engine that runs on the first master.
 
-    `make` creates a new engine object, which simulates a restart of the agent.
+    `make` creates a new engine object, which simulates a restart of the agent. `make_plain` creates one without the
+    user's settings, as on a machine that takes over the cluster.
     """
 
     make: Callable[[], Engine]
@@ -69,6 +72,7 @@ class Conformance:
     data_directory: Path
     patience: float
     has_datastore: bool = field(default=True, kw_only=True)
+    make_plain: Callable[[], Engine] | None = field(default=None, kw_only=True)
 
     async def run(self) -> None:
         """Run all checks. Raises AssertionError."""
@@ -80,6 +84,7 @@ class Conformance:
         self._check_ports(engine, status)
         await self._check_loopback_certificate(kubeconfig)
         await self._check_pod_networks(engine)
+        await self._check_cluster_settings(engine)
         plan = self.plan
         if self.has_datastore and engine.datastore() is not None:
             with tempfile.TemporaryDirectory() as directory:
@@ -105,6 +110,35 @@ class Conformance:
         await restarted.apply(self.plan)
         again = (await restarted.status()).pods
         assert again in (None, pods), f"a restarted agent must not withdraw the pod networks: {again}"
+
+    async def _check_cluster_settings(self, engine: Engine) -> None:
+        settings = engine.cluster_settings()
+        if settings is None:
+            return
+        own, before = settings.own(), engine.preview(self.plan)
+        values = {each.name: each.value for each in own}
+        assert len(values) == len(own), f"the names of the cluster's settings must be unique: {own}"
+        assert all(each.scope is not SettingScope.REGISTRATION for each in own), f"own() has a node's setting: {own}"
+        assert all(name.startswith("/") for each in own for name in each.files), f"files must be absolute: {own}"
+        assert not settings.among({"hostname": "edge"}), "among() must skip what is not the engine's"
+        settings.inherit(values | {"from-a-newer-release": SecretStr("unknown")})
+        assert engine.preview(self.plan) == before, "inheriting the own values must not change how Kubernetes starts"
+        await engine.apply(self.plan)
+        status = await engine.status()
+        assert status.state is EngineState.READY, f"inheriting the own values must restart nothing: {status.message}"
+        if self.make_plain is not None:
+            self._check_heir(self.make_plain(), values, before.inbound.networks)
+
+    def _check_heir(self, heir: Engine, values: Mapping[str, SecretStr], networks: Sequence[str]) -> None:
+        settings, arguments = heir.cluster_settings(), heir.arguments()
+        assert settings is not None, "cluster_settings() must work without settings"
+        own = settings.own()
+        settings.inherit(values)
+        if arguments is not None:
+            heir.use_arguments(arguments)
+        assert settings.own() == own, "own() must not return inherited settings"
+        found = heir.preview(self.plan).inbound.networks
+        assert found == networks, f"a new master must inherit the networks {networks}, but has {found}"
 
     async def _check_deleted_node(self, kubeconfig: str) -> None:
         async def request(method: str) -> int:
@@ -159,6 +193,7 @@ def main(data_directory: str, patience: str, datastore: str = "datastore") -> No
         Path(data_directory),
         float(patience),
         has_datastore=bool(datastore),
+        make_plain=offer.create,
     )
     asyncio.run(check_engine(checks.make, plan, checks.patience, then=checks.run))
 

@@ -13,13 +13,17 @@ pytestmark = pytest.mark.system
 
 async def test_the_k3s_engine_passes_the_conformance_checks(lab: Lab):
     install_engine(lab, flannel=True)
-    await check_engine_on_machine(await lab.add("node"), "k3s", data_directory="/var/lib/rancher/k3s", patience=20)
+    sections = {"k3s": {"args": ["--service-cidr=10.99.0.0/16", "--secrets-encryption"]}}
+    await check_engine_on_machine(
+        await lab.add("node"), "k3s", data_directory="/var/lib/rancher/k3s", sections=sections, patience=20
+    )
 
 
 async def test_the_k0s_engine_passes_the_conformance_checks(lab: Lab):
     k0s.install_fake_k0s(lab.programs)
+    sections = {"k0s": {"config": {"spec": {"network": {"serviceCIDR": "10.99.0.0/16"}}}}}
     await check_engine_on_machine(
-        await lab.add("node"), "k0s", data_directory="/var/lib/k0s", patience=20, datastore=False
+        await lab.add("node"), "k0s", data_directory="/var/lib/k0s", sections=sections, patience=20, datastore=False
     )  # the fake has no etcd
 
 

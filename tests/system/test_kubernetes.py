@@ -355,7 +355,10 @@ async def test_a_cluster_survives_moving_its_master_adding_masters_and_losing_on
         assert await processes(worker) == running
         assert "kube-apiserver" not in (await old.machine.run("ps", "-e", "-o", "comm")).stdout
 
-        await kairos(cluster.laptop, "cluster", "grow", "--masters", "3", "--yes")
+        grow = await cluster.laptop.run(
+            "kairos", "cluster", "grow", "--masters", "3", "--yes", env=KEY, timeout=TIMEOUT
+        )
+        assert "failed" not in grow.stderr
         await cluster.connect()
         assert await cluster.etcd_members(target) == sorted(agent.name for agent in cluster.agents)
         await target.machine.power_off()

@@ -114,6 +114,14 @@ class K0sDatastore(Datastore):
             worker_token=format_tokens({"worker": tokens["worker"]}, routed_ranges=launch.spec.routed_ranges),
         )
 
+    async def check_growth(self) -> None:
+        with datastore_errors(f"read {CONTROLLER}"):
+            is_alone = json.loads(self._disk.read(CONTROLLER) or "{}").get("is_alone")
+        if is_alone:
+            raise EngineError(
+                "k0s cannot add masters to a cluster that uses --single or SQLite. Create a new cluster without them."
+            )
+
     async def _create_data(self, files: SnapshotFiles, launch: Launch, work: Path) -> None:
         """Stop the k0s service, and restore etcd's data into the directory `work/data`.
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 from collections.abc import Sequence
 from contextlib import suppress
@@ -12,6 +11,7 @@ from pathlib import Path
 
 from kairos_core import (
     Certificates,
+    ClusterSettings,
     Datastore,
     Disk,
     DiskState,
@@ -47,10 +47,12 @@ from kairos_engine_k0s.binary import (
     reset,
 )
 from kairos_engine_k0s.certificates import K0sCertificates
+from kairos_engine_k0s.cluster_settings import K0sClusterSettings
+from kairos_engine_k0s.continuity import as_running, controller_facts, has_new_worker_config, worker_config
 from kairos_engine_k0s.following import RESTORED, moved_kubeconfig, restart_kube_proxy
 from kairos_engine_k0s.health import HealthChecker
 from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS, Issuer, invalidate_tokens_of, saved_tokens
-from kairos_engine_k0s.launch import ADMIN, CONTROLLER, HOME, Launch, launch_of, launch_on
+from kairos_engine_k0s.launch import ADMIN, HOME, Launch, launch_of, launch_on
 from kairos_engine_k0s.log_patterns import JOURNAL
 from kairos_engine_k0s.members import CONTROL_NODE, member_of, members, remove_member
 from kairos_engine_k0s.membership import check_cluster, check_data, has_new_token, rejoin_advice, rejoin_token
@@ -86,6 +88,7 @@ class K0sEngine(Engine):
         self._changing = asyncio.Lock()
         self._health, self._issuer = HealthChecker(self._supervisor, self._disk), Issuer(self._disk)
         self._applied: tuple[NodePlan, Launch] | None = None
+        self._cluster = K0sClusterSettings(self._disk, lambda: self._controller)
         self._program = ""
         self._tokens: dict[str, str] = {}  # those that this master had issued when the service was written
         self._kubeconfig: tuple[int, str] = (0, "")  # mtime of k0s' file, and the kubeconfig
@@ -110,15 +113,18 @@ class K0sEngine(Engine):
         if moved := await asyncio.to_thread(moved_kubeconfig, self._disk, launch, plan):
             await self._supervisor.stop(launch.service)  # pods keep running
             await asyncio.to_thread(self._disk.write, moved)
-        facts = json.dumps({"node_name": launch.node_name, "has_etcd": launch.spec.has_etcd})
-        later = (*launch.manifests, File(CONTROLLER, facts)) if launch.is_controller else launch.manifests
+        facts = controller_facts(lasting, plan) if launch.is_controller else worker_config(self._controller)
+        later = (*launch.manifests, facts)
+        has_news = await asyncio.to_thread(
+            lambda: has_new_token(self._disk, launch) or has_new_worker_config(self._disk, facts)
+        )
         await asyncio.to_thread(self.upgrader().provide_images, f"{launch.data_directory}/images")
         wanted = WantedService(
             name=launch.service,
             read_at_start=self._read_at_start(launch),
             read_later=(launch.token, *later) if launch.token else later,
             compared=self._read_at_start(lasting),
-            has_news=await asyncio.to_thread(has_new_token, self._disk, launch),
+            has_news=has_news,
             data_directory=launch.data_directory,
             health_port=launch.health_port if launch.runs_pods else 0,
         )
@@ -232,6 +238,9 @@ class K0sEngine(Engine):
     def certificates(self) -> Certificates:
         return K0sCertificates(self._disk, self._supervisor, self._changing)
 
+    def cluster_settings(self) -> ClusterSettings:
+        return self._cluster
+
     def datastore(self) -> Datastore:
         from kairos_engine_k0s.datastore import K0sDatastore  # noqa: PLC0415 - keeps the agent's start fast
 
@@ -255,7 +264,11 @@ class K0sEngine(Engine):
         return installed
 
     def _launch_of(self, plan: NodePlan) -> Launch:
-        launch = launch_of(plan, self._controller, self._worker, self._disk.read)
+        inherits = plan.role.is_master and bool(self._cluster.inherited)
+        controller = self._cluster.of_controller() if inherits else self._controller
+        launch = launch_of(plan, controller, self._worker, self._disk.read)
+        if inherits:
+            launch = as_running(self._disk, launch)
         if launch.no_proxy is None:
             return launch
         return replace(launch, no_proxy=(*node_networks(plan.attachment), *launch.no_proxy))

@@ -46,7 +46,9 @@ from kairos_engine_k0s.tokens import routed_ranges_in, token_for, with_host
 
 HOME = Home(state="/var/lib/kairos/engine_k0s", settings="/etc/k0s")
 CONTROLLER = f"{HOME.state}/controller.json"
-"""A controller's node name and kind of storage, for snapshots in a process that has applied no plan."""
+"""A controller's node name, arguments and kind of storage, for a process that has applied no plan."""
+WORKER_CONFIG = f"{HOME.state}/worker-config.json"
+"""The keys of `k0s.config` that a worker fetches from the cluster when it starts. A change restarts the worker."""
 DATA_DIRECTORY = "/var/lib/k0s"
 CONFIG = "/etc/k0s/k0s.yaml"
 TOKEN = "/etc/k0s/token"  # noqa: S105 - a path, not a secret
@@ -151,7 +153,7 @@ def launch_of(
     configuration = File(CONFIG, cluster_config(plan, _given_config(block))) if is_ours else None
     if plan.role.is_master:
         text = configuration.content if configuration else read(argument_value(arguments, "config") or CONFIG)
-        spec = spec_of(_parsed(text or ""), arguments)
+        spec = spec_of(parsed_yaml(text or ""), arguments)
     else:
         spec = _spec_for_worker(plan, controller.in_force)
     launch = Launch(
@@ -246,7 +248,8 @@ def _check_join(plan: NodePlan, *, joins: bool) -> None:
         )
 
 
-def _parsed(text: str) -> object:
+def parsed_yaml(text: str) -> object:
+    """Return the content of a k0s.yaml, or None if it is not valid YAML."""
     try:
         return load_yaml(text)
     except yaml.YAMLError:

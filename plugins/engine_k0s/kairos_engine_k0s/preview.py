@@ -45,9 +45,9 @@ def preview_of(
 
 def _why(text: str, theirs: frozenset[str], section: str) -> str:
     name = text.lstrip("-").partition("=")[0]
-    if text in theirs or name not in _ARGUMENTS:
+    if text in theirs or not name:
         return f"{section}.args"
-    return _ARGUMENTS[name]
+    return _ARGUMENTS.get(name, "a setting of the cluster, which every master inherits")
 
 
 def _files(launch: Launch, files: Iterable[File]) -> Iterator[Step]:

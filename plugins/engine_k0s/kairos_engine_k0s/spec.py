@@ -16,7 +16,8 @@ from kairos_engine_k0s.arguments import is_on
 class Spec:
     """A controller's configuration, with k0s' defaults filled in.
 
-    `has_etcd` is true for k0s' own etcd only. `provider` is "custom" wherever k0s deploys no pod network.
+    `has_etcd` is true for k0s' own etcd only, and `has_sqlite` for a local file. `provider` is "custom" wherever k0s
+    deploys no pod network.
     `routed_ranges` are the pod ranges if kube-router routes them without a tunnel, else empty.
     """
 
@@ -24,6 +25,7 @@ class Spec:
     join_port: int = 9443
     konnectivity_port: int = 8132
     has_etcd: bool = True
+    has_sqlite: bool = False
     peer_address: str = ""
     provider: str = "kuberouter"
     vxlan_port: int = 4789
@@ -42,11 +44,13 @@ def spec_of(config: Any, arguments: Sequence[str]) -> Spec:
     pods = parse_ranges((_at(network, "podCIDR") or "10.244.0.0/16", _at(ipv6, "IPv6podCIDR")))
     is_routed = provider == "kuberouter" and _at(network, "kuberouter", "extraArgs", "overlay-type") != "full"
     kind = _at(storage, "type") or ("kine" if is_on(arguments, "single") else "etcd")
+    source = str(_at(storage, "kine", "dataSource") or "sqlite:")
     return Spec(
         api_port=port_of(_at(spec, "api", "port"), usual.api_port),
         join_port=port_of(_at(spec, "api", "k0sApiPort"), usual.join_port),
         konnectivity_port=port_of(_at(spec, "konnectivity", "agentPort"), usual.konnectivity_port),
         has_etcd=kind == "etcd" and not _at(storage, "etcd", "externalCluster"),
+        has_sqlite=kind == "kine" and source.startswith(("sqlite:", "file:")),
         peer_address=str(_at(storage, "etcd", "peerAddress") or ""),
         provider=str(provider),
         vxlan_port=port_of(_at(network, "calico", "vxlanPort"), usual.vxlan_port),

@@ -13,7 +13,17 @@ import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
-from kairos_core import Argument, ClusterSetting, ClusterSettings, Disk, EngineError, Role, SecretStr, SettingScope
+from kairos_core import (
+    Argument,
+    ClusterSetting,
+    ClusterSettings,
+    Disk,
+    EngineError,
+    Role,
+    SecretStr,
+    SettingScope,
+    shown_value,
+)
 from kairos_engine_k3s.arguments import parse_arguments
 from kairos_engine_k3s.configuration import read_configuration
 from kairos_engine_k3s.flags import CRITICAL, SECRET, SWITCHES
@@ -69,8 +79,6 @@ _VARIABLES = {variable: flag for flag, variable in SECRET.items()} | {
 }
 _READS_FILE = re.compile(r".*(?<!log-)(file|config|-ca)")
 _MADE_BY_K3S = re.compile(r".*/server/(tls|cred)/.*")
-_SECRET_OPTION = re.compile(r".*(password|secret|token)")
-_CREDENTIAL_PARAMETER = re.compile(r"(?<=[?&])\w*(pass|secret|token|ssl|tls)\w*=[^&]*&?", re.IGNORECASE)
 
 
 class K3sClusterSettings(ClusterSettings):
@@ -127,7 +135,7 @@ class K3sClusterSettings(ClusterSettings):
                 name=name,
                 scope=scope,
                 value=SecretStr(shlex.join(map(str, arguments))),
-                shown=_shown(name, arguments),
+                shown=_shown(arguments),
                 files=files_of(arguments),
                 role=role,
             )
@@ -212,26 +220,11 @@ def _scope(name: str) -> SettingScope | None:
     return SettingScope.SHARED if is_option or flag in CRITICAL or _SHARED.fullmatch(flag) else None
 
 
-def _shown(name: str, arguments: Sequence[Argument]) -> str:
-    flag, (key, first) = arguments[0].name, _option(arguments[0])
-    if flag in _ITEMS:
+def _shown(arguments: Sequence[Argument]) -> str:
+    if arguments[0].name in _ITEMS:
         return "true"
-    is_secret = flag in SECRET or (_SECRET_OPTION.fullmatch(key) and flag.endswith("-arg"))
-    if is_secret and first and name != "--datastore-endpoint":
-        return "***"
-    return ",".join(_without_password(_option(argument)[1]) for argument in arguments)
-
-
-def _without_password(value: str) -> str:
-    """Remove the password, and the parameters for credentials and TLS, if the value is a URL."""
-    scheme, separator, rest = value.partition("://")
-    if not separator:
-        return value
-    login, _, place = _CREDENTIAL_PARAMETER.sub("", rest).rstrip("?&").rpartition("@")
-    user, colon, _ = login.partition(":")
-    is_name = user and (colon or scheme != "nats")  # NATS takes a token in place of the name
-    return f"{scheme}://{user}@{place}" if is_name else f"{scheme}://{place}"
+    return ",".join(shown_value(*_option(argument)) for argument in arguments)
 
 
 def _is_default(name: str, arguments: Sequence[Argument]) -> bool:
-    return _shown(name, arguments) == _DEFAULTS.get(name, "false" if arguments[0].name in SWITCHES else "")
+    return _shown(arguments) == _DEFAULTS.get(name, "false" if arguments[0].name in SWITCHES else "")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import shlex
 import shutil
 import socket
 from collections.abc import Callable
@@ -28,7 +29,9 @@ from kairos_core import (
     finish_in_thread,
     version_numbers,
 )
+from kairos_engine_k3s.arguments import parse_arguments
 from kairos_engine_k3s.binary import MISSING, find_program, program_version
+from kairos_engine_k3s.cluster_settings import files_of
 from kairos_engine_k3s.configuration import read_configuration
 from kairos_engine_k3s.installer import Installer
 from kairos_engine_k3s.isolated import IsolatedServer
@@ -103,8 +106,10 @@ class K3sDatastore(Datastore):
         launch = self._parts.launch_of(plan)
         _check_is_ours(launch)
         program, install = find_program(self._disk.root), self._parts.settings.install
-        wanted = self._parts.installer.upgrader.ordered or install.version
-        check_restorable(snapshot, "k3s", wanted or (await program_version(program) if program else None))
+        ordered = self._parts.installer.upgrader.ordered
+        installed = await program_version(program) if program else None
+        # After an upgrade, the installed binary stays. Before one, the configured version replaces it.
+        check_restorable(snapshot, "k3s", (installed or ordered) if ordered else (install.version or installed))
         if program is None and install.source is None and not install.is_download:
             raise EngineError(MISSING)
         check_restore_space(self._disk.path(launch.data_directory), _COPIES * size)
@@ -168,7 +173,7 @@ class K3sDatastore(Datastore):
         await self._recover()
         self._disk.remember(data_directory=launch.data_directory)
         server = ServerDirectory(self._disk, launch.data_directory)
-        async with server.replacement():
+        async with server.replacement(files_of(parse_arguments(map(shlex.quote, launch.effective)))):
             await fill_server(files, server.path, self._isolated(launch))
             if files.kind == "sqlite" and launch.has_etcd:
                 await self._convert(snapshot, launch, server)

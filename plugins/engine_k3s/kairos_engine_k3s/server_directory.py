@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import shutil
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
 from kairos_core import Disk, Supervisor, datastore_errors, finish_in_thread, sync_to_disk
@@ -37,15 +37,17 @@ class ServerDirectory:
         return self._previous.exists()
 
     @asynccontextmanager
-    async def replacement(self) -> AsyncIterator[None]:
-        """Replace the server directory with a new directory that contains only the manifests.
+    async def replacement(self, needed: Sequence[str] = ()) -> AsyncIterator[None]:
+        """Replace the server directory with a new directory that contains only the manifests and the `needed` files.
+
+        Those are the user's, such as an audit policy, which k3s' hardening guide puts into this directory.
 
         If the `with` block fails, the old directory is put back.
 
         Otherwise the old directory is kept under another name. Raises OSError, EngineError.
         """
         try:
-            await finish_in_thread(self._begin)
+            await finish_in_thread(self._begin, needed)
             yield
         except BaseException:
             await finish_in_thread(self._go_back)
@@ -60,13 +62,17 @@ class ServerDirectory:
             with datastore_errors(f"put {self._previous} back"):
                 self._go_back()
 
-    def _begin(self) -> None:
+    def _begin(self, needed: Sequence[str]) -> None:
         self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         self.path.rename(self._previous)
         sync_to_disk(self.path.parent)
         self.path.mkdir(mode=0o700)
         if (self._previous / "manifests").is_dir():
             shutil.copytree(self._previous / "manifests", self.path / "manifests", symlinks=True)
+        for path in map(self._disk.path, needed):
+            if path.is_relative_to(self.path) and (old := self._previous / path.relative_to(self.path)).is_file():
+                path.parent.mkdir(parents=True, exist_ok=True)
+                shutil.copy2(old, path)
 
     def _go_back(self) -> None:
         if self.is_interrupted:

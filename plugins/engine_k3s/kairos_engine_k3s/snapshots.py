@@ -55,7 +55,8 @@ async def reset_etcd(files: SnapshotFiles, server: Path, k3s: IsolatedServer) ->
     """
     copy = server / "restored-snapshot"
     await files.export_data(copy)
-    flags = ("--cluster-init", "--cluster-reset", f"--cluster-reset-restore-path={copy}")
+    # With --etcd-s3 among its settings, k3s would look for the file in the bucket.
+    flags = ("--cluster-init", "--cluster-reset", f"--cluster-reset-restore-path={copy}", "--etcd-s3=false")
     log = await k3s.run_to_end(*flags, timeout=TIMEOUT)
     if _RESET_DONE not in log or not (server / ETCD).exists():  # the exit code differs between releases
         raise k3s.failure("k3s could not restore the etcd snapshot")

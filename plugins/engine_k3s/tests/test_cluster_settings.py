@@ -14,6 +14,7 @@ from kairos_engine_k3s.launch import DATA_DIRECTORY, HOME
 from kairos_core import (
     Attachment,
     Disk,
+    EngineError,
     ExternalDatastoreError,
     File,
     Join,
@@ -177,3 +178,11 @@ async def test_a_master_with_an_external_database_needs_no_local_data(tmp_path: 
     disk.write(File(f"{DATA_DIRECTORY}/server/token", "the-token"))
     await engine(tmp_path, DATABASE, supervisor=supervisor).apply(PLAN)
     assert supervisor.orders() == ["restart k3s"]
+
+
+async def test_a_backup_is_checked_against_the_binary_that_is_installed(tmp_path: Path) -> None:
+    k3s = engine(tmp_path)
+    Disk(HOME, tmp_path).write(File(f"{HOME.state}/upgrade.json", '{"version": "v1.36.1+k3s1"}'))
+    snapshot = Snapshot(engine="k3s", version="v1.35.1+k3s1", kind="sqlite", cluster_uid="u", node_name="a")
+    with pytest.raises(EngineError, match=r"this machine has v1\.34\.1"):
+        await k3s.datastore().check(snapshot, PLAN)

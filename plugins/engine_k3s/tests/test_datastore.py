@@ -124,3 +124,20 @@ async def test_an_external_database_is_not_backed_up(machine: Make, tmp_path: Pa
         await datastore_of(engine).final_snapshot(tmp_path / "backup")
     await datastore_of(engine).check_growth()
     assert (await engine.status()).state is EngineState.READY
+
+
+async def test_a_restore_keeps_the_files_that_flags_name_and_brings_the_encryption_keys(
+    machine: Make, tmp_path: Path
+) -> None:
+    master = machine("master")
+    engine = master.engine(f"--kube-apiserver-arg=audit-policy-file=/{SERVER}/audit.yaml", "--secrets-encryption")
+    policy, keys = master.root / SERVER / "audit.yaml", master.root / SERVER / "cred/encryption-config.json"
+    await engine.apply(master.plan(Role.MASTER))
+    await reached(engine, EngineState.READY)
+    keys.parent.mkdir(exist_ok=True)
+    policy.write_text("the policy")
+    keys.write_text("the keys")
+    snapshot = await datastore_of(engine).snapshot(tmp_path / "backup")
+    keys.unlink()
+    await datastore_of(engine).restore(tmp_path / "backup", snapshot, master.plan(Role.MASTER))
+    assert (policy.read_text(), keys.read_text()) == ("the policy", "the keys")

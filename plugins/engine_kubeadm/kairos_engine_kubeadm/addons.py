@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 
 from kairos_core import API_PORT, Disk, EngineError, File, NodePlan, run_program
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.configuration import cluster_objects, token_secret_name
 from kairos_engine_kubeadm.kubelet import JOURNAL
+from kairos_engine_kubeadm.kubelet_config import KubeletConfig
 from kairos_engine_kubeadm.programs import kubectl_command
 from kairos_engine_kubeadm.tokens import JoinSecrets
 
@@ -42,14 +44,25 @@ async def apply_addons(disk: Disk, plan: NodePlan, secrets: JoinSecrets, revocat
     await _kubectl(disk, "apply", *flags, *(f"--filename={path}" for path in wanted))
 
 
+async def reset_kubelet_keys(disk: Disk, config: KubeletConfig) -> None:
+    """Reset the keys that were removed from `kubeadm.kubelet` for the nodes that join later. Raises EngineError."""
+    target = ("--namespace=kube-system", "configmap/kubelet-config")
+    if config.removed():
+        text = await _kubectl(disk, "get", *target, "--output=jsonpath={.data.kubelet}")
+        if changed := config.without_removed(text):
+            patch = File(f"{DIRECTORY}/.kubelet-config.json", json.dumps({"data": {"kubelet": changed}}))
+            disk.write(patch)
+            await _kubectl(disk, "patch", *target, f"--patch-file={disk.path(patch.path)}")
+
+
 def forget_addons(disk: Disk) -> None:
     """Delete the local copies of the applied manifests. The objects stay in the cluster."""
     shutil.rmtree(disk.path(DIRECTORY), ignore_errors=True)
 
 
-async def _kubectl(disk: Disk, *arguments: str) -> None:
+async def _kubectl(disk: Disk, *arguments: str) -> str:
     try:
-        await run_program(*kubectl_command(disk), *arguments)
+        return (await run_program(*kubectl_command(disk), *arguments))[1]
     except EngineError as error:
         reason = JOURNAL.blotted(str(error).rpartition("' ")[2], ())
         raise EngineError(f"kubectl {arguments[0]} {' '.join(reason.split())[:400]}") from None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import shutil
 from collections.abc import Awaitable, Callable, Mapping
@@ -12,7 +13,7 @@ from kairos_core import ClusterObjects, Disk, EngineError, File, NodePlan, run_p
 from kairos_engine_kubeadm import etcd, paths
 from kairos_engine_kubeadm.configuration import init_config, join_config
 from kairos_engine_kubeadm.membership import Action, FoundFiles, Membership, check_is_ours, next_action
-from kairos_engine_kubeadm.programs import require, run_kubeadm
+from kairos_engine_kubeadm.programs import kubectl_command, require, run_kubeadm
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets, ca_hash_of
 
@@ -68,6 +69,7 @@ class Bootstrap:
                 for kept in filter(None, map(self._disk.retire, (self._etcd_data, paths.PKI))):
                     _log.warning("the files of this machine's previous control plane are kept in %s", kept)
             await self._reset()
+        self._disk.remove(paths.KUBELET_KEYS)
         address = plan.attachment.node_ip or ""
         self.save(
             Membership(
@@ -107,6 +109,7 @@ class Bootstrap:
         self._disk.write(File(paths.KUBEADM_CONFIG, join_config(plan, self._settings, secrets)))
         if plan.role.is_master:
             await self._remove_own_etcd_member(plan)
+            await self._report_stopped_kubelet(plan.node_name)
         await run_kubeadm(self._disk, "join", _CONFIG)
         self._finish()
 
@@ -116,20 +119,25 @@ class Bootstrap:
         flags = ("--upload-certs", "--skip-certificate-key-print", _CONFIG)
         await run_kubeadm(self._disk, "init", "phase", "upload-certs", *flags)
 
-    async def erase(self) -> None:
-        """Delete the Kubernetes containers and data if Kairos set them up. The caller must stop the kubelet first."""
+    async def erase(self, etcd_directory: str = "") -> None:
+        """Delete the Kubernetes containers and data if Kairos set them up. The caller must stop the kubelet first.
+
+        `etcd_directory` is the one that was in use, which an inherited setting may have chosen.
+        """
+        etcd_directory = etcd_directory or self._settings.etcd_directory
+        self._etcd_data = f"{etcd_directory}/member"
         if self._disk.path(_RECORD).exists():
             await self._reset()
         # The data of earlier control planes, and of an interrupted restore, contains the cluster's keys and Secrets.
         for name in (
             f"{self._etcd_data}.until-*",
             f"{paths.PKI}.until-*",
-            f"{self._settings.etcd_directory}/kairos-restore",
+            f"{etcd_directory}/kairos-restore",
         ):
             pattern = self._disk.path(name)
             for directory in list(pattern.parent.glob(pattern.name)):
                 shutil.rmtree(directory, ignore_errors=True)
-        for name in (paths.KUBEADM_CONFIG, paths.KUBEADM_LOG, paths.JOINED_SERVER, _RECORD):
+        for name in (paths.KUBEADM_CONFIG, paths.KUBEADM_LOG, paths.JOINED_SERVER, paths.KUBELET_KEYS, _RECORD):
             self._disk.remove(name)
 
     async def _remove_own_etcd_member(self, plan: NodePlan) -> None:
@@ -140,6 +148,17 @@ class Bootstrap:
         pods = [pod for pod in await cluster.list("Pod", "component=etcd,tier=control-plane") if _is_system(pod)]
         hosts = [pod.get("status", {}).get("hostIP") for pod in pods if pod["spec"]["nodeName"] != plan.node_name]
         await etcd.remove_member(self._disk, [*filter(None, hosts)], plan.node_name, [plan.attachment.node_ip or ""])
+
+    async def _report_stopped_kubelet(self, node_name: str) -> None:
+        """Mark this machine's Node as not ready, which Kubernetes would notice only after about a minute.
+
+        kubeadm refuses the name of a ready Node. Deleting the Node would lose its labels and its pod subnet.
+        """
+        kubectl, node = kubectl_command(self._disk), f"node/{node_name}"
+        if (await run_program(*kubectl, "get", node, "--ignore-not-found", "--output=name"))[1].strip():
+            ready = {"type": "Ready", "status": "False", "reason": "Rejoining", "message": "joining as a master"}
+            patch = json.dumps({"status": {"conditions": [ready]}})
+            await run_program(*kubectl, "patch", node, "--subresource=status", f"--patch={patch}")
 
     async def _write_init_config(self, plan: NodePlan, secrets: JoinSecrets) -> None:
         version = await kubeadm_version(require("kubeadm", self._disk.root))

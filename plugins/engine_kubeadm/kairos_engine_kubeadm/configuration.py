@@ -34,10 +34,14 @@ def init_config(plan: NodePlan, settings: KubeadmSettings, secrets: JoinSecrets,
     }
     if plan.role is not Role.MASTER and "leader-elect" not in str(settings.cluster.get("controllerManager")):
         ours["controllerManager"] = {"extraArgs": [{"name": k, "value": v} for k, v in CONTROLLER_LEASE.items()]}
-    kubelet = {"apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration"}
     proxy = {"apiVersion": "kubeproxy.config.k8s.io/v1alpha1", "kind": "KubeProxyConfiguration", "mode": "nftables"}
-    layers = ((ours, settings.cluster), (kubelet, settings.kubelet), (proxy, settings.proxy))
-    return format_manifest([init, *(_merge(base, given) for base, given in layers)])
+    cluster = _merge(ours, settings.cluster)
+    return format_manifest([init, cluster, kubelet_config(settings), _merge(proxy, settings.proxy)])
+
+
+def kubelet_config(settings: KubeadmSettings) -> Any:
+    """Return the KubeletConfiguration with the user's keys."""
+    return _merge({"apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration"}, settings.kubelet)
 
 
 def join_config(plan: NodePlan, settings: KubeadmSettings, secrets: JoinSecrets) -> str:

@@ -30,6 +30,7 @@ from kairos_engine_kubeadm.programs import PROGRAMS, require
 from kairos_engine_kubeadm.reconciler import Reconciler
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets
+from kairos_engine_kubeadm.upgrade import api_server_version
 
 KEYS = (
     "sa.key",
@@ -77,7 +78,7 @@ class KubeadmDatastore(Datastore):
         check_restorable(snapshot, "kubeadm", None)
         check_restore_space(self._disk.path(self._settings.etcd_directory), COPIES * size)
         programs = {name: require(name, self._disk.root) for name in PROGRAMS}
-        check_restorable(snapshot, "kubeadm", await kubeadm_version(programs["kubeadm"]))
+        check_restorable(snapshot, "kubeadm", await kubeadm_version(programs["kubeadm"]))  # it chooses the images
         self._bootstrap.check_is_ours()
 
     async def restore(self, directory: Path, snapshot: Snapshot, plan: NodePlan) -> NodePlan:
@@ -102,6 +103,11 @@ class KubeadmDatastore(Datastore):
             plan, cluster_token=secrets.master_token(), worker_token=secrets.worker_token(current.revocations)
         )
 
+    async def prepare_growth(self, plan: NodePlan) -> None:
+        """Upload the cluster's keys, which a single master does not keep in the cluster, before another one joins."""
+        record = self._master()
+        await self._bootstrap.upload_certificates(plan, JoinSecrets.of_master(record.secret, record.ca_hash))
+
     def _master(self) -> Membership:
         record = self._bootstrap.record()
         if record is None or not (record.is_master and record.is_complete):
@@ -112,7 +118,8 @@ class KubeadmDatastore(Datastore):
         files.add_keys(self._disk.path(paths.PKI), KEYS)
         token = JoinSecrets.of_master(record.secret, record.ca_hash).master_token().get_secret_value()
         files.write(_TOKEN, json.dumps({"token": token, "revocations": record.revocations}).encode())
-        version = await kubeadm_version(require("kubeadm", self._disk.root))
+        # The API server wrote the data, and a package manager may have replaced kubeadm since its upgrade.
+        version = api_server_version(self._disk) or await kubeadm_version(require("kubeadm", self._disk.root))
         return await files.finish("kubeadm", version, self._node_name())
 
     def _node_name(self) -> str:

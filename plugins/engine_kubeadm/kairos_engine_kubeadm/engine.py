@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -11,6 +12,7 @@ from secrets import token_hex
 from kairos_core import (
     Address,
     Certificates,
+    ClusterSettings,
     Datastore,
     Disk,
     Engine,
@@ -35,11 +37,13 @@ from kairos_engine_kubeadm import etcd, preview
 from kairos_engine_kubeadm.addons import forget_addons
 from kairos_engine_kubeadm.bootstrap import Bootstrap, kubeadm_version
 from kairos_engine_kubeadm.certificates import KubeadmCertificates
+from kairos_engine_kubeadm.cluster_settings import KubeadmClusterSettings
 from kairos_engine_kubeadm.endpoint import ApiEndpoint
 from kairos_engine_kubeadm.health import Health
 from kairos_engine_kubeadm.kubelet import JOURNAL, SERVICE, wanted_service
+from kairos_engine_kubeadm.kubelet_config import KubeletConfig
 from kairos_engine_kubeadm.membership import Action
-from kairos_engine_kubeadm.paths import HOME
+from kairos_engine_kubeadm.paths import HOME, KUBELET_DROP_INS
 from kairos_engine_kubeadm.pod_network import PodNetwork
 from kairos_engine_kubeadm.preflight import examine, inbound
 from kairos_engine_kubeadm.programs import PROGRAMS, find, kubectl_command, require
@@ -60,12 +64,18 @@ class KubeadmEngine(Engine):
     def __init__(
         self, settings: KubeadmSettings | None = None, *, root: Path = Path("/"), supervisor: Supervisor | None = None
     ) -> None:
-        self._settings, self._disk = settings or KubeadmSettings(), Disk(HOME, root)
+        self._own, self._disk = settings or KubeadmSettings(), Disk(HOME, root)
+        self._settings = self._own  # on a master, `apply` adds the inherited ones
+        self._cluster = KubeadmClusterSettings(lambda: self._own)
         self._supervisor = supervisor or detect_supervisor(HOME, root)
-        self._bootstrap, self._health = Bootstrap(self._disk, self._settings), Health(self._disk, self._supervisor)
+        self._health = Health(self._disk, self._supervisor)
         self._servers: Sequence[Address] = ()
         self._work: Reconciler | None = None
         self._task: asyncio.Task[None] | None = None
+
+    @property
+    def _bootstrap(self) -> Bootstrap:
+        return Bootstrap(self._disk, self._settings)
 
     async def installed(self) -> str | None:
         program = find("kubeadm", self._disk.root)
@@ -75,11 +85,13 @@ class KubeadmEngine(Engine):
         secrets = self._secrets(plan)
         for name in PROGRAMS:
             require(name, self._disk.root)
-        work = self._work
-        if work is None or _identity(work.plan, work.secrets) != _identity(plan, secrets):
+        work, self._settings = self._work, self._settings_for(plan)
+        if work is None or _identity(work.plan, work.secrets, work.settings) != _identity(
+            plan, secrets, self._settings
+        ):
             await self._stop_work()
             work = Reconciler(plan, secrets, self._settings, self._disk, self._supervisor)
-        work.plan, work.secrets, work.servers = plan, secrets, self._servers
+        work.plan, work.secrets, work.servers, work.settings = plan, secrets, self._servers, self._settings
         if not work.activity:  # else kubeadm is running, and manages the kubelet
             self._bootstrap.next_action(plan, secrets)  # a refused plan changes nothing
             await work.converge_kubelet()
@@ -112,7 +124,7 @@ class KubeadmEngine(Engine):
         if not state.service:
             return
         await self._supervisor.stop(SERVICE)
-        await self._bootstrap.erase()
+        await self._bootstrap.erase(state.data_directory)
         await ApiEndpoint(self._disk).remove()
         if self._settings.pod_network == "bridge":
             await PodNetwork(self._disk, self._settings.pod_range).remove()
@@ -120,6 +132,7 @@ class KubeadmEngine(Engine):
         forget_addons(self._disk)
         for name in state.files:
             self._disk.remove(name)
+        shutil.rmtree(self._disk.path(KUBELET_DROP_INS), ignore_errors=True)
         self.upgrader().remove()
         self._disk.forget()
 
@@ -146,20 +159,22 @@ class KubeadmEngine(Engine):
     def preview(self, plan: NodePlan) -> Preview:
         _check(plan)
         kubelet = find("kubelet", self._disk.root) or "kubelet"
-        steps = preview.steps(plan, self._settings, wanted_service(plan, self._settings, self._supervisor, kubelet))
-        return Preview(SERVICE, kubelet, tuple(steps), inbound(plan, self._settings))
+        settings = self._settings_for(plan)
+        drop_in = KubeletConfig(self._disk, settings).drop_in()
+        service = wanted_service(plan, settings, self._supervisor, kubelet, drop_in)
+        return Preview(
+            SERVICE, kubelet, tuple(preview.steps(plan, settings, service, drop_in)), inbound(plan, settings)
+        )
 
     async def service(self) -> SupervisedService | None:
         service = SupervisedService(self._supervisor, self._disk, JOURNAL.blotted)
         return service if service.name else None
 
     def arguments(self) -> SecretStr:
-        return encode_arguments(self._settings, also=("kubelet_args",))
+        return encode_arguments(self._own, also=("kubelet_args", "kubelet"))
 
     def use_arguments(self, arguments: SecretStr) -> None:
-        self._settings = with_arguments(self._settings, arguments)
-        if self._work is not None:
-            self._work.kubelet_settings = self._settings
+        self._own = with_arguments(self._own, arguments)
 
     async def describe_node(self) -> dict[str, object]:
         return await self._health.node.describe()
@@ -167,13 +182,19 @@ class KubeadmEngine(Engine):
     def certificates(self) -> Certificates:
         return KubeadmCertificates(self._disk, self._supervisor)
 
+    def cluster_settings(self) -> ClusterSettings:
+        return self._cluster
+
     def datastore(self) -> Datastore:
         from kairos_engine_kubeadm.datastore import KubeadmDatastore  # noqa: PLC0415 - keeps the agent's start fast
 
-        return KubeadmDatastore(self._disk, self._settings, self._supervisor, self._stop_work)
+        return KubeadmDatastore(self._disk, self._cluster.of_master(), self._supervisor, self._stop_work)
 
     def upgrader(self) -> KubeadmUpgrader:
         return KubeadmUpgrader(self._disk, self._settings, lambda: self._work.plan.node_name if self._work else "")
+
+    def _settings_for(self, plan: NodePlan) -> KubeadmSettings:
+        return self._cluster.of_master() if plan.role.is_master else self._own
 
     def _secrets(self, plan: NodePlan) -> JoinSecrets:
         """Return the secrets to create or join the cluster. Raises EngineError for an invalid configuration."""
@@ -214,6 +235,7 @@ def _check(plan: NodePlan) -> None:
         )
 
 
-def _identity(plan: NodePlan, secrets: JoinSecrets) -> tuple[object, ...]:
+def _identity(plan: NodePlan, secrets: JoinSecrets, settings: KubeadmSettings) -> tuple[object, ...]:
     """Return the node settings whose change cancels a running kubeadm command, such as the name and the address."""
-    return plan.role.is_master, plan.node_name, plan.attachment.node_ip, secrets.secret or secrets.ca_hash
+    node = plan.role.is_master, plan.node_name, plan.attachment.node_ip
+    return *node, secrets.secret or secrets.ca_hash, settings.pod_network, settings.pod_range

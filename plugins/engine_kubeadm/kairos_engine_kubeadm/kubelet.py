@@ -18,6 +18,8 @@ JOURNAL = LogParser(
     lines={"fatal": re.compile(r'^E\d{4} .*\] ("command failed".*)$')},
     hopeless={
         "unknown flag": "remove the unknown flag from kubeadm.kubelet_args",
+        "failed to merge kubelet configs": "correct the value in kubeadm.kubelet",
+        "failed to validate kubelet configuration": "correct the value in kubeadm.kubelet",
         "running with swap on is not supported": "turn swap off: swapoff -a",
     },
     join_token=SECRETS,
@@ -31,7 +33,7 @@ _PACKAGED_DROP_IN = File(
 )
 
 
-def arguments(plan: NodePlan, settings: KubeadmSettings) -> tuple[str, ...]:
+def arguments(plan: NodePlan, settings: KubeadmSettings, drop_in: File | None = None) -> tuple[str, ...]:
     """Return the kubelet's arguments. The user's arguments come last, so they override those of Kairos."""
     return (
         f"--config={paths.KUBELET_CONFIG}",
@@ -39,18 +41,23 @@ def arguments(plan: NodePlan, settings: KubeadmSettings) -> tuple[str, ...]:
         f"--bootstrap-kubeconfig={paths.BOOTSTRAP_KUBECONFIG}",
         f"--hostname-override={plan.node_name}",
         f"--node-ip={plan.attachment.node_ip}",
+        *([f"--config-dir={drop_in.path.rpartition('/')[0]}"] if drop_in else []),
         *settings.kubelet_args,
     )
 
 
-def wanted_service(plan: NodePlan, settings: KubeadmSettings, supervisor: Supervisor, kubelet: str) -> WantedService:
+def wanted_service(
+    plan: NodePlan, settings: KubeadmSettings, supervisor: Supervisor, kubelet: str, drop_in: File | None = None
+) -> WantedService:
     """Return the kubelet's service with all its files; `kubelet` is the path of the binary."""
-    command = ("-c", _start_script(settings), kubelet, *arguments(plan, settings))
+    command = ("-c", _start_script(settings), kubelet, *arguments(plan, settings, drop_in))
     # The kubelet needs no HTTP proxy: the container runtime pulls the images.
     service = Service(SERVICE, command, {}, title="kubelet", block="kubeadm", no_proxy=None)
     files = supervisor.files(service, "/bin/sh")
     if any(file.path == _UNIT for file in files):
         files += (_PACKAGED_DROP_IN,)
+    if drop_in:
+        files += (drop_in,)
     static_pods = tuple(
         File(f"{paths.STATIC_PODS}/{each.name}", each.content_for(API_PORT, kubeconfig=paths.ADMIN_KUBECONFIG))
         for each in plan.attachment.manifests

@@ -13,7 +13,12 @@ CA_CERTIFICATE = f"{PKI}/ca.crt"
 
 KUBELET_CONFIG = "/var/lib/kubelet/config.yaml"
 KUBELET_FLAGS = "/var/lib/kubelet/kubeadm-flags.env"
+KUBELET_INSTANCE_CONFIG = "/var/lib/kubelet/instance-config.yaml"
 KUBELET_CERTIFICATE = "/var/lib/kubelet/pki/kubelet-client-current.pem"
+
+KUBELET_DROP_INS = f"{HOME.settings}/kubelet.d"
+KUBELET_KEYS = f"{HOME.state}/kubelet-keys.json"
+"""The keys of `kubeadm.kubelet` that kubeadm may have put into the kubelet's config.yaml. See `kubelet_config.py`."""
 
 KUBEADM_CONFIG = f"{HOME.state}/kubeadm.yaml"
 UPGRADE_CONFIG = f"{HOME.state}/upgrade.yaml"

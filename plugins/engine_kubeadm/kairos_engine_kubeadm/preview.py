@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from kairos_core import NodePlan, Step, StepKind, WantedService
+from kairos_core import File, NodePlan, Step, StepKind, WantedService
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.addons import network_manifests
 from kairos_engine_kubeadm.configuration import API_ADDRESS, certificate_names
@@ -14,6 +14,7 @@ from kairos_engine_kubeadm.settings import KubeadmSettings
 
 _REASONS = {
     "--config": "kubeadm writes it, from the first master's kubeadm.kubelet",
+    "--config-dir": "this machine's kubeadm.kubelet, which overrides that file",
     "--kubeconfig": f"kubeadm writes it; its server {API_ADDRESS} leads to a master that is alive",
     "--bootstrap-kubeconfig": "used once, to get the kubelet's certificate",
     "--hostname-override": "the machine's name in the network",
@@ -21,9 +22,11 @@ _REASONS = {
 }
 
 
-def steps(plan: NodePlan, settings: KubeadmSettings, service: WantedService) -> Iterator[Step]:
+def steps(
+    plan: NodePlan, settings: KubeadmSettings, service: WantedService, drop_in: File | None = None
+) -> Iterator[Step]:
     """Yield each setting that the kubeadm engine would apply on this node, for `kairos plan`."""
-    for text in arguments(plan, settings):
+    for text in arguments(plan, settings, drop_in):
         reason = "kubeadm.kubelet_args" if text in settings.kubelet_args else _REASONS[text.partition("=")[0]]
         yield Step(StepKind.ARGUMENT, text, reason)
     yield Step(StepKind.FILE, f"{paths.KUBEADM_CONFIG} 0600", _kubeadm(plan))

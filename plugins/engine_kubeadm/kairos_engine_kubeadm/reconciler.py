@@ -26,10 +26,11 @@ from kairos_core import (
     run_program,
 )
 from kairos_engine_kubeadm import paths
-from kairos_engine_kubeadm.addons import apply_addons, forget_addons
+from kairos_engine_kubeadm.addons import apply_addons, forget_addons, reset_kubelet_keys
 from kairos_engine_kubeadm.bootstrap import Bootstrap
 from kairos_engine_kubeadm.endpoint import ApiEndpoint
 from kairos_engine_kubeadm.kubelet import SERVICE, wanted_service
+from kairos_engine_kubeadm.kubelet_config import KubeletConfig
 from kairos_engine_kubeadm.membership import Action
 from kairos_engine_kubeadm.nodes import NodeWatch
 from kairos_engine_kubeadm.pod_network import PodNetwork
@@ -46,6 +47,10 @@ RETRY_DELAYS = (2.0, 30.0)
 ADDONS_INTERVAL = 1800.0
 """Seconds between two uploads of the certificates for masters that join. Kubernetes deletes them after two hours."""
 
+NODE_GRACE = 120.0
+"""Seconds in which a Node without a kubelet stops being Ready: 50, and more if the controllers have just started."""
+
+_NAME_IN_USE = 'status "Ready" already exists'
 _SYSCTLS = ("net/ipv4/ip_forward", "net/bridge/bridge-nf-call-iptables")
 _log = logging.getLogger(__name__)
 
@@ -61,18 +66,23 @@ class Reconciler:
     ) -> None:
         self.plan, self.secrets = plan, secrets
         self.servers: Sequence[Address] = ()
-        self.kubelet_settings = settings
+        self.settings = settings
+        """May be replaced by settings that differ only for the kubelet."""
         self.activity = ""
         self.errors: dict[str, str] = {}
         self._kernel = KernelReconciler(is_paused=self._is_paused)
         self.pod_network = PodNetwork(disk, settings.pod_range, self._kernel)
-        self._settings, self._disk, self._supervisor = settings, disk, supervisor
-        self._bootstrap, self._endpoint = Bootstrap(disk, settings), ApiEndpoint(disk, self._kernel)
+        self._disk, self._supervisor = disk, supervisor
+        self._endpoint = ApiEndpoint(disk, self._kernel)
         self._nodes = NodeWatch(disk, self.wake)
         self._is_member = asyncio.Event()
         self._wakers: list[asyncio.Event] = []
         self._attempts = 0
         self._addons: tuple[NodePlan | None, float] = (None, 0.0)  # the applied plan, and when it is due again
+
+    @property
+    def _bootstrap(self) -> Bootstrap:
+        return Bootstrap(self._disk, self.settings)
 
     def wake(self) -> None:
         """Trigger a reconciliation now."""
@@ -85,14 +95,16 @@ class Reconciler:
             tasks.create_task(self._repeat("kubeadm", self._keep_membership))
             await self._is_member.wait()
             tasks.create_task(self._repeat("addons", self._keep_addons))
-            if self._settings.pod_network == "bridge":
+            if self.settings.pod_network == "bridge":
                 tasks.create_task(self._nodes.run())
                 tasks.create_task(self._repeat("pods", self._keep_pod_network))
 
     async def converge_kubelet(self) -> None:
         """Write the kubelet's files, and start or restart it if needed. Raises EngineError."""
         kubelet = require("kubelet", self._disk.root)
-        wanted = wanted_service(self.plan, self.kubelet_settings, self._supervisor, kubelet)
+        config = KubeletConfig(self._disk, self.settings)
+        wanted = wanted_service(self.plan, self.settings, self._supervisor, kubelet, config.drop_in())
+        config.converge()
         await converge_service(self._supervisor, self._disk, wanted)
         # kubeadm creates this directory only on masters. Without it, the kubelet logs an error every second.
         with suppress(OSError):
@@ -141,7 +153,7 @@ class Reconciler:
             self._is_member.clear()
             self._disk.remove(paths.JOINED_SERVER)
             try:
-                await self._run_kubeadm(action)
+                await self._run_kubeadm_patiently(action)
             finally:
                 self.activity = ""
         await self._follow_moved_master()
@@ -177,6 +189,18 @@ class Reconciler:
             await self._bootstrap.prepare(self.plan, self.secrets)
         finally:
             await self.converge_kubelet()
+
+    async def _run_kubeadm_patiently(self, action: Action) -> None:
+        """Run kubeadm, and repeat it while this machine's Node still has the Ready condition of its last kubelet."""
+        deadline = time.monotonic() + NODE_GRACE
+        while True:
+            try:
+                return await self._run_kubeadm(action)
+            except EngineError as error:
+                if _NAME_IN_USE not in str(error) or time.monotonic() > deadline:
+                    raise
+            self.activity = "waiting until Kubernetes notices that this node's previous kubelet has stopped"
+            await asyncio.sleep(INTERVAL / 2)
 
     async def _run_kubeadm(self, action: Action) -> None:
         is_init = action is Action.INIT
@@ -228,4 +252,5 @@ class Reconciler:
             self._bootstrap.save(replace(record, revocations=revocations))
         if plan.role is not Role.MASTER:
             await self._bootstrap.upload_certificates(plan, self.secrets)
+        await reset_kubelet_keys(self._disk, KubeletConfig(self._disk, self.settings))
         self._addons = plan, time.monotonic() + ADDONS_INTERVAL

@@ -12,7 +12,7 @@ _RANGES = {"pods": ("podSubnet", "10.244.0.0/16"), "services": ("serviceSubnet",
 
 
 class KubeadmSettings(Settings):
-    """The configuration section `kubeadm`. Its keys `cluster`, `kubelet` and `proxy` apply only at cluster creation."""
+    """The configuration section `kubeadm`. Its keys `cluster` and `proxy` apply only at cluster creation."""
 
     cluster: Mapping[str, Any] = setting(
         default_factory=dict, repr=False, description="keys of kubeadm's ClusterConfiguration, merged into ours"

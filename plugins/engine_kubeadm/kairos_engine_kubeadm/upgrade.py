@@ -11,6 +11,7 @@ import re
 import shutil
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any
 
 from kairos_core import (
@@ -44,6 +45,9 @@ _VERSION_ARGUMENTS = {
     "kubectl": ("version", "--client"),
 }
 _API_SERVER_IMAGE = re.compile(r"^\s*image: \S*kube-apiserver:(v\d+\.\d+\.\d+)", re.MULTILINE)
+_RUNTIME_SOCKET = re.compile(r'^containerRuntimeEndpoint: "?([\w:/.-]+)', re.MULTILINE)
+_CHECKPOINTS = ("cpu_manager_state", "memory_manager_state", "allocated_pods_state", "actuated_pods_state")
+"""The kubelet's records of its pods' resources. It does not start if the checksum of one is from another format."""
 _CLUSTER_VERSION = re.compile(r"^kubernetesVersion: (\S+)", re.MULTILINE)
 
 
@@ -75,7 +79,7 @@ class KubeadmUpgrader(BinaryUpgrader):
     async def installed(self) -> str | None:
         versions = [await self.version_of(name, path) for name in ("kubeadm", "kubelet") if (path := self.find(name))]
         # A package manager may have replaced the binaries without `kubeadm upgrade`.
-        versions += _API_SERVER_IMAGE.findall(self.disk.read(f"{paths.STATIC_PODS}/kube-apiserver.yaml") or "")
+        versions += filter(None, [api_server_version(self.disk)])
         return min(versions, key=lambda version: version_numbers(version) or (), default=None)
 
     async def migrate(self, version: str) -> None:
@@ -87,7 +91,7 @@ class KubeadmUpgrader(BinaryUpgrader):
         )
         current = (await self._wait_for(_CLUSTER_VERSION, "cannot read the cluster's configuration", *query))[1]
         is_master = self._is_master()
-        if not is_master and (version_numbers(version) or ())[:2] < (version_numbers(current) or ())[:2]:
+        if not is_master and _minor(version) < _minor(current):
             return  # a worker is going back, and its old kubeadm does not support this cluster
         verb = "apply" if is_master and current != version else "node"
         self.disk.write(File(paths.UPGRADE_CONFIG, _upgrade_config(self._settings, verb, version)))
@@ -96,6 +100,24 @@ class KubeadmUpgrader(BinaryUpgrader):
             await run_kubeadm(self.disk, *arguments, program=str(self.staged(version, "kubeadm")))
         finally:
             self.disk.remove(paths.UPGRADE_CONFIG)
+
+    async def switch(self, version: str) -> None:
+        kubelet = self.find("kubelet")
+        with suppress(EngineError):  # a kubelet that does not run has left no files
+            if kubelet and _minor(version) < _minor(await self.version_of("kubelet", kubelet)):
+                self._prepare_older_kubelet()
+        await super().switch(version)
+
+    def _prepare_older_kubelet(self) -> None:
+        """Undo what a newer minor version has changed in the kubelet's files. The node is drained, or will be reset."""
+        for name in _CHECKPOINTS:
+            self.disk.remove(f"/var/lib/kubelet/{name}")
+        # kubeadm 1.34 moves the runtime's socket from the flags to a file that older releases do not read.
+        socket = _RUNTIME_SOCKET.search(self.disk.read(paths.KUBELET_INSTANCE_CONFIG) or "")
+        flags = self.disk.read(paths.KUBELET_FLAGS) or ""
+        if socket and flags and "--container-runtime-endpoint" not in flags:
+            flags = flags.replace('="', f'="--container-runtime-endpoint={socket[1]} ', 1)
+            self.disk.write(File(paths.KUBELET_FLAGS, flags))
 
     async def confirm(self, version: str) -> None:
         """Wait until the new kubelet has reported. Until then, the Node keeps the old kubelet's Ready condition."""
@@ -152,6 +174,16 @@ class KubeadmUpgrader(BinaryUpgrader):
             if time.monotonic() > deadline:
                 raise EngineError(f"{problem} after {API_TIMEOUT:.0f} s. {reason}")
             await asyncio.sleep(POLL)
+
+
+def api_server_version(disk: Disk) -> str:
+    """Return the version of this machine's API server, or "" if it has none. Raises EngineError."""
+    found = _API_SERVER_IMAGE.search(disk.read(f"{paths.STATIC_PODS}/kube-apiserver.yaml") or "")
+    return found[1] if found else ""
+
+
+def _minor(version: str) -> tuple[int, ...]:
+    return (version_numbers(version) or ())[:2]
 
 
 def _upgrade_config(settings: KubeadmSettings, verb: str, version: str) -> str:

@@ -4,10 +4,10 @@ import pytest
 from kairos_engine_kubeadm import upgrade
 from kairos_engine_kubeadm.bootstrap import Bootstrap
 from kairos_engine_kubeadm.membership import Membership
-from kairos_engine_kubeadm.paths import HOME
+from kairos_engine_kubeadm.paths import HOME, KUBELET_FLAGS, KUBELET_INSTANCE_CONFIG
 from kairos_engine_kubeadm.settings import KubeadmSettings
 
-from kairos_core import Disk
+from kairos_core import Disk, File
 
 KUBECTL = """#!/bin/sh
 case "$*" in
@@ -34,3 +34,21 @@ async def test_only_a_master_restarts_its_kube_proxy_after_an_upgrade(tmp_path, 
     Bootstrap(disk, KubeadmSettings()).save(record)
     await upgrade.KubeadmUpgrader(disk, KubeadmSettings(), lambda: "node-1").confirm("v1.34.3")
     assert deleted.read_text().split() == expected
+
+
+@pytest.mark.parametrize(("version", "is_older"), [("v1.33.4", True), ("v1.34.1", False)])
+async def test_going_back_a_minor_version_removes_what_the_older_kubelet_cannot_read(tmp_path, version, is_older):
+    disk, checkpoint = Disk(HOME, tmp_path), "/var/lib/kubelet/cpu_manager_state"
+    upgrader = upgrade.KubeadmUpgrader(disk, KubeadmSettings(), lambda: "node-1")
+    for name in upgrader.programs:
+        disk.write(File(f"/usr/bin/{name}", "#!/bin/sh\necho v1.34.3", 0o755))
+        disk.write(File(f"/release/{name}", f"#!/bin/sh\necho {version}", 0o755))
+    disk.write(File(checkpoint, "{}"))
+    disk.write(File(KUBELET_FLAGS, 'KUBELET_KUBEADM_ARGS="--v=2"'))
+    disk.write(File(KUBELET_INSTANCE_CONFIG, "containerRuntimeEndpoint: unix:///run/crio.sock\n"))
+    await upgrader.stage(version, {name: disk.path(f"/release/{name}") for name in upgrader.programs})
+    await upgrader.switch(version)
+    socket = "--container-runtime-endpoint=unix:///run/crio.sock " if is_older else ""
+    assert disk.read(KUBELET_FLAGS) == f'KUBELET_KUBEADM_ARGS="{socket}--v=2"'
+    assert disk.path(checkpoint).exists() != is_older
+    assert await upgrader.installed() == version

@@ -216,10 +216,11 @@ def grow(nodes: tuple[str, ...], masters: int, yes: bool, api: str | None) -> No
         session.check(add=[machine.peer for machine in added])
         lines = [
             f"This promotes {', '.join(machine.name for machine in added)} to masters. Their pods may restart.",
-            "- A backup is made first. A SQLite datastore is converted to etcd, permanently; the API pauses meanwhile.",
+            "- A backup is made first, unless the data is in an external database.",
+            "- A SQLite datastore is converted to etcd, permanently; the API pauses meanwhile.",
         ]
         _Consent(yes=yes).ask(lines, "Add the masters?")
-        _say(f"Backing up and preparing {first.name}.")
+        _say(f"Preparing {first.name} for more masters.")
         session.prepare_growth(first)
         session.order(add=[machine.peer for machine in added])
     _finish(session, "The cluster runs")

@@ -3,8 +3,18 @@
 from __future__ import annotations
 
 from base64 import b64decode
+from contextlib import suppress
 
-from kairos_core import ControlError, EngineError, EngineState, JobHost, PeerId, ProtocolError, unseal
+from kairos_core import (
+    ControlError,
+    EngineError,
+    EngineState,
+    ExternalDatastoreError,
+    JobHost,
+    PeerId,
+    ProtocolError,
+    unseal,
+)
 from kairos_fleet.backup.packing import unpack
 from kairos_fleet.blobs.store import Blob
 from kairos_fleet.job import fleet_of
@@ -62,6 +72,8 @@ async def _prepare_growth(host: JobHost) -> str:
     if datastore is None:
         raise EngineError("the machine's Kubernetes engine cannot add masters to a running cluster")
     await datastore.check_growth()
-    record, _key = await (await fleet_of(host)).backups.create()
+    backup = ""
+    with suppress(ExternalDatastoreError):  # more masters only share that database, and change nothing in it
+        backup = (await (await fleet_of(host)).backups.create())[0].id
     await host.prepare_growth()
-    return record.id
+    return backup

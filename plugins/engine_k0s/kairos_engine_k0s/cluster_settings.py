@@ -1,0 +1,151 @@
+"""Finds the keys of k0s.yaml and the flags that belong to the cluster, and adds inherited ones to a controller's.
+
+Source: docs.k0sproject.io, pages configuration, dynamic-configuration and worker-node-config.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+from kairos_core import (
+    Argument,
+    ClusterSetting,
+    Disk,
+    EngineError,
+    NestedSettings,
+    Role,
+    SettingScope,
+    argument_value,
+    leaves_of,
+)
+from kairos_engine_k0s.arguments import KUBELET, is_on, parse_arguments
+from kairos_engine_k0s.configuration import METRICS_PORT
+from kairos_engine_k0s.flags import ADDING, SWITCHES
+from kairos_engine_k0s.launch import CONFIG, parsed_yaml
+from kairos_engine_k0s.settings import ControllerSettings
+
+_SPEC = "k0s.config.spec."
+_OF_ONE_MACHINE = re.compile(
+    r"api\.(address|onlyBindToAddress)|storage\.etcd\.peerAddress|installConfig\..*|network\.controlPlaneLoadBalancing\..*"
+    r"|.*\.extraArgs\.(name|.*address|(listen|advertise|initial)-.*)"
+)
+_CREATION = re.compile(
+    r"network\.(podCIDR|serviceCIDR|clusterDomain|provider|dualStack\..*)"
+    r"|storage\.(type|kine\.dataSource|etcd\.externalCluster\.(endpoints|etcdPrefix))"
+)
+_ENCRYPTION = "api.extraArgs.encryption-provider-config"
+_DYNAMIC = "--enable-dynamic-config"
+_FLAGS = {
+    "--single": SettingScope.CREATION,
+    "--disable-components": SettingScope.SHARED,
+    _DYNAMIC: SettingScope.SHARED,
+    "--enable-k0s-cloud-provider": SettingScope.SHARED,
+    "--enable-metrics-scraper": SettingScope.SHARED,
+    "--feature-gates": SettingScope.SHARED,
+    "--kube-controller-manager-extra-args": SettingScope.SHARED,
+    "--labels": SettingScope.REGISTRATION,
+    "--no-taints": SettingScope.REGISTRATION,
+    "--node-labels": SettingScope.REGISTRATION,
+    "--register-with-taints": SettingScope.REGISTRATION,
+    "--taints": SettingScope.REGISTRATION,
+}
+_DEFAULTS = {
+    **{f"--{name}": name == "no-taints" for name in SWITCHES},
+    f"{_SPEC}network.clusterDomain": "cluster.local",
+    f"{_SPEC}network.dualStack.enabled": False,
+    f"{_SPEC}network.kuberouter.metricsPort": METRICS_PORT,
+    f"{_SPEC}network.podCIDR": "10.244.0.0/16",
+    f"{_SPEC}network.provider": "kuberouter",
+    f"{_SPEC}network.serviceCIDR": "10.96.0.0/12",
+    f"{_SPEC}storage.type": "etcd",
+}
+_READS_FILE = re.compile(r".*(?<!log-)(file|config)", re.IGNORECASE)
+
+
+class K0sClusterSettings(NestedSettings):
+    """The cluster's settings in the section `k0s`, which the callback `controller` returns."""
+
+    def __init__(self, disk: Disk, controller: Callable[[], ControllerSettings]) -> None:
+        super().__init__(_DEFAULTS)
+        self._disk, self._controller = disk, controller
+
+    def scope_of(self, name: str) -> SettingScope | None:
+        key = name.removeprefix(_SPEC)
+        if key == name or _OF_ONE_MACHINE.fullmatch(key):
+            return _FLAGS.get(name)
+        if _CREATION.fullmatch(key):
+            return SettingScope.CREATION
+        return SettingScope.PERMANENT if key == _ENCRYPTION else SettingScope.SHARED
+
+    def files_of(self, name: str, value: Any) -> Sequence[str]:
+        return [value] if _READS_FILE.fullmatch(name) and isinstance(value, str) and value.startswith("/") else []
+
+    def own(self) -> Sequence[ClusterSetting]:
+        return [each for each in self.settings_in(self._tree()) if each.scope is not SettingScope.REGISTRATION]
+
+    def among(self, values: Mapping[str, Any]) -> Sequence[ClusterSetting]:
+        masters = self.settings_in({**values, **_flags(values.get("k0s.args") or ())})
+        workers = self.settings_in(_flags(values.get("k0s-worker.args") or ()))
+        if self.has_inherited(_DYNAMIC):  # k0s then reads only a controller's own keys from the file
+            masters = [replace(each, scope=SettingScope.CREATION) if _is_dynamic(each) else each for each in masters]
+        return [
+            *masters,
+            *(replace(one, role=Role.WORKER) for one in workers if one.scope is SettingScope.REGISTRATION),
+        ]
+
+    def of_controller(self) -> ControllerSettings:
+        """Return this machine's settings together with the inherited ones. Raises EngineError."""
+        block, own = self._block(), self._tree()
+        whole = self.completed(own)
+        if path := _own_file(block):
+            for name in map(".".join, leaves_of(whole).keys() - leaves_of(own).keys()):
+                if name.startswith(_SPEC) and self.scope_of(name) is not SettingScope.SHARED:
+                    key = name.removeprefix("k0s.config.")
+                    raise EngineError(f"{path} lacks {key}, which the cluster has. Copy it from another master's file.")
+        flags = [Argument(name[2:], None if whole[name] is True else whole[name]) for name in whole if name not in own]
+        arguments = (*block.args, *(shlex.quote(str(each)) for each in flags))
+        return replace(block, args=arguments, config=whole["k0s"]["config"])
+
+    def _block(self) -> ControllerSettings:
+        controller = self._controller()
+        return ControllerSettings() if controller.enabled is False else controller
+
+    def _tree(self) -> dict[str, Any]:
+        block = self._block()
+        path = _own_file(block)
+        config = parsed_yaml(self._disk.read(path) or "") if path else block.config
+        return {"k0s": {"config": config if isinstance(config, Mapping) else {}}, **_flags(block.args)}
+
+
+def _own_file(block: ControllerSettings) -> str | None:
+    """Return the path of the user's k0s.yaml, if k0s reads that and not the file from Kairos."""
+    return argument_value(map(str, parse_arguments(block.args)), "config") or (CONFIG if block.replace_args else None)
+
+
+def _is_dynamic(setting: ClusterSetting) -> bool:
+    return setting.name.startswith(_SPEC) and not setting.name.startswith((f"{_SPEC}api.", f"{_SPEC}storage."))
+
+
+def _flags(items: Iterable[Any]) -> dict[str, Any]:
+    """Return the values of the known flags by name, including those for the kubelet."""
+    try:
+        arguments = parse_arguments(map(str, items))
+    except ValueError:
+        raise EngineError(
+            "an argument of k0s has a quote that is not closed. Fix k0s.args or k0s-worker.args."
+        ) from None
+    found: dict[str, Any] = {}
+    for each in arguments:
+        name = f"--{each.name}"
+        if each.name == KUBELET:
+            words = (word.partition("=") for word in (each.value or "").split())
+            found |= {key: value for key, _, value in words if _FLAGS.get(key) is SettingScope.REGISTRATION}
+        elif each.name in SWITCHES:
+            found[name] = is_on([str(each)], each.name)
+        else:
+            found[name] = f"{found[name]},{each.value}" if each.name in ADDING and name in found else each.value
+    return {name: value for name, value in found.items() if name in _FLAGS}

@@ -1,0 +1,74 @@
+"""Finds the keys of the section `kubeadm` that belong to the cluster. No I/O.
+
+kubeadm stores `cluster` and `proxy` in ConfigMaps when it creates the cluster. A restore writes them again, so the new
+master needs the same values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+from kairos_core import ClusterSetting, NestedSettings, SettingScope
+from kairos_engine_kubeadm.settings import KubeadmSettings
+
+_DEFAULTS = {
+    "kubeadm.cluster.clusterName": "kubernetes",
+    "kubeadm.cluster.etcd.local.dataDir": "/var/lib/etcd",
+    "kubeadm.cluster.imageRepository": "registry.k8s.io",
+    "kubeadm.cluster.networking.dnsDomain": "cluster.local",
+    "kubeadm.cluster.networking.podSubnet": "10.244.0.0/16",
+    "kubeadm.cluster.networking.serviceSubnet": "10.96.0.0/12",
+    "kubeadm.patches": "",
+    "kubeadm.pod_network": "bridge",
+    "kubeadm.proxy.mode": "nftables",
+}
+_REGISTRATION_FLAGS = ("--node-labels", "--provider-id", "--register-with-taints")
+_REGISTRATION = (
+    *_REGISTRATION_FLAGS,
+    *("kubeadm.kubelet.providerID", "kubeadm.kubelet.registerWithTaints", "kubeadm.patches"),
+)
+_VERSION = "kubeadm.cluster.kubernetesVersion"
+
+
+class KubeadmClusterSettings(NestedSettings):
+    """The cluster's settings in the section `kubeadm`, which the callback `settings` returns."""
+
+    def __init__(self, settings: Callable[[], KubeadmSettings]) -> None:
+        super().__init__(_DEFAULTS)
+        self._settings = settings
+
+    def scope_of(self, name: str) -> SettingScope | None:
+        if name.startswith(("kubeadm.cluster.", "kubeadm.proxy.")) or name == "kubeadm.pod_network":
+            return SettingScope.CREATION
+        return SettingScope.REGISTRATION if name in _REGISTRATION else None
+
+    def files_of(self, name: str, value: Any) -> Sequence[str]:
+        """Return the paths of the volumes that must exist. A writable one without a type, as for logs, is created."""
+        volumes = value if name.endswith(".extraVolumes") and isinstance(value, list) else ()
+        return [
+            str(each["hostPath"])
+            for each in volumes
+            if isinstance(each, dict) and "hostPath" in each
+            if each.get("readOnly") or each.get("pathType") in ("File", "Directory")
+        ]
+
+    def own(self) -> Sequence[ClusterSetting]:
+        found = self.settings_in(self._tree())
+        return [each for each in found if each.name != _VERSION]  # an upgrade changes the version
+
+    def among(self, values: Mapping[str, Any]) -> Sequence[ClusterSetting]:
+        flags = (str(text).partition("=") for text in values.get("kubeadm.kubelet_args") or ())
+        found = self.settings_in({**values, **{name: value for name, _, value in flags}})
+        of_masters = "kubeadm.cluster.", "kubeadm.proxy."
+        return [each if each.name.startswith(of_masters) else replace(each, role=None) for each in found]
+
+    def of_master(self) -> KubeadmSettings:
+        """Return this machine's settings together with the inherited ones."""
+        return replace(self._settings(), **self.completed(self._tree())["kubeadm"])
+
+    def _tree(self) -> dict[str, Any]:
+        settings = self._settings()
+        network = {} if settings.pod_network == "bridge" else {"pod_network": settings.pod_network}
+        return {"kubeadm": {"cluster": settings.cluster, "proxy": settings.proxy, **network}}
