@@ -1,0 +1,94 @@
+"""The lifecycle test's invariants notice each kind of damage, and accept a sound cluster."""
+
+from dataclasses import replace
+
+import pytest
+
+from kairos_testing.lifecycle import KubernetesProcess
+from kairos_testing.lifecycle.checking import advised_commands
+from kairos_testing.lifecycle.invariants import problems_of
+from kairos_testing.lifecycle.model import Contents, Definition, Halt, Model
+from kairos_testing.lifecycle.observation import ApiView, MachineView, Node, Observation
+
+MASTER = KubernetesProcess(version="v1.34.1", is_master=True, max_pods=120, has_shared_settings=True)
+API = ApiView(uid="ours", nodes={"one": Node(is_cordoned=True)}, objects=frozenset({"item-1"}))
+ROW = {"name": "one", "state": "ready", "alive": True, "role": "master", "message": ""}
+ROW["details"] = {"kubernetes": "v1.34.1"}
+SOUND = Observation(
+    machines={"one": MachineView(disk="a", process=MASTER)}, api=API, members=[ROW], rollout_machines=["one"]
+)
+HALTED = {"id": "r", "title": "Apply", "status": "halted", "machines": [{"name": "one", "step": "failed"}]}
+
+
+@pytest.fixture
+def model():
+    definition = Definition(version="v1.34.1", master_pods=120)
+    contents = Contents(definition=definition, objects=frozenset({"item-1"}), cordons={"one": "a"})
+    return Model(contents=contents, has_shared_settings=True, uid="ours")
+
+
+def running(**changes):
+    return {"machines": {"one": MachineView(disk="a", process=replace(MASTER, **changes))}}
+
+
+def test_a_sound_cluster_has_no_problems(model):
+    assert problems_of(model, SOUND) == []
+
+
+@pytest.mark.parametrize(
+    ("damage", "problem"),
+    [
+        ({"api": "refused"}, "the API does not answer"),
+        ({"api": replace(API, uid="theirs")}, "UID has changed"),
+        ({"api": replace(API, objects=frozenset())}, "objects are missing: item-1"),
+        ({"api": replace(API, colleagues=frozenset({"eve"}))}, "colleagues should be gone: eve"),
+        ({"api": replace(API, nodes={**API.nodes, "one-x": Node()})}, "Nodes should be gone: one-x"),
+        ({"api": replace(API, nodes={"one": Node()})}, "the user's cordon of one is gone"),
+        ({"api": replace(API, nodes={"one": Node(is_ready=False, is_cordoned=True)})}, "one is not Ready"),
+        (running(version="v1.33.0"), "one runs with v1.33.0 instead of v1.34.1"),
+        (running(max_pods=None), "one runs with max-pods None instead of 120"),
+        (running(has_shared_settings=False), "without the settings that all masters must share"),
+        ({"members": [ROW, {**ROW, "alive": False, "state": "removed"}]}, "the status lists one, one"),
+        ({"rollout_machines": ["one", "gone"]}, "a rollout lists gone, one"),
+    ],
+)
+def test_damage_is_found_and_a_healthy_status_is_then_wrong(model, damage, problem):
+    found = "\n".join(problems_of(model, replace(SOUND, **damage)))
+    assert problem in found
+    assert "the status is healthy nevertheless" in found
+
+
+def test_a_cordon_that_the_user_did_not_set_is_found(model):
+    model.contents = replace(model.contents, cordons={})
+    assert "cordoned, but not by the user" in problems_of(model, SOUND)[0]
+
+
+def test_a_first_start_needs_a_definition_that_was_in_force_since_the_last_check(model):
+    machine = MachineView(disk="a", process=MASTER, first_starts=[replace(MASTER, max_pods=None)])
+    seen = replace(SOUND, machines={"one": machine})
+    assert "one first started as a master with max-pods None" in problems_of(model, seen)[0]
+    model.recent.add(Definition(version="v1.34.1"))
+    assert problems_of(model, seen) == []
+
+
+def test_the_status_of_a_sound_cluster_must_not_complain(model):
+    assert problems_of(model, replace(SOUND, complaints=["oh"])) == ["status_is_truthful: the status says: oh"]
+
+
+def test_a_halted_rollout_must_be_shown_and_must_not_go_on(model):
+    model.halt, model.tolerates_halt = Halt(id="r", failed=frozenset({"one"})), True
+    seen = replace(SOUND, rollouts=[HALTED], complaints=["the rollout has halted"])
+    assert problems_of(model, seen) == []
+    assert "does not mention 'halted'" in problems_of(model, replace(seen, complaints=[]))[0]
+    further = {**HALTED, "machines": [{"name": "two", "step": "failed"}]}
+    assert "the halted rollout went on" in problems_of(model, replace(seen, rollouts=[further]))[0]
+
+
+def test_only_advice_that_can_repair_something_is_followed():
+    complaints = [
+        "halted -> fix the cause, then run: kairos rollout resume settings. To undo it: kairos rollout undo settings",
+        "one is not ready yet -> kairos status --watch",
+        "two differs. Send the files: kairos upgrade kubernetes v1.34.1+k3s1, and wait",
+    ]
+    expected = [["rollout", "undo", "settings"], ["upgrade", "kubernetes", "v1.34.1+k3s1"]]
+    assert list(advised_commands(complaints)) == expected

@@ -1,0 +1,55 @@
+"""The lifecycle test's sequences, and how a failing one is shrunk."""
+
+from itertools import product
+
+import pytest
+
+from kairos_testing.lifecycle import Move, Result, generate
+from kairos_testing.lifecycle.faults import BETWEEN, DURING
+from kairos_testing.lifecycle.runner import shrink
+from kairos_testing.lifecycle.sequence import pairs_of
+from kairos_testing.lifecycle.steps import STEPS
+
+FORTY = [generate(seed, 12) for seed in range(1, 41)]
+
+
+def test_forty_seeds_of_twelve_steps_make_every_step_follow_every_step():
+    assert {sum(move.name in STEPS for move in moves) for moves in FORTY} == {12}
+    assert set().union(*map(pairs_of, FORTY)) == set(product(STEPS, STEPS))
+
+
+def test_forty_seeds_have_every_fault_and_disturb_every_step():
+    moves = [move for moves in FORTY for move in moves]
+    assert {move.name for move in moves} == {*STEPS, *BETWEEN}
+    assert {move.fault for move in moves} == {"", *DURING}
+    assert {move.name for move in moves if move.fault} == set(STEPS)
+
+
+def test_a_seed_always_has_the_same_moves_and_they_can_be_read_back():
+    assert generate(7, 12) == FORTY[6]
+    assert [Move.parse(str(move)) for move in FORTY[6]] == FORTY[6]
+
+
+@pytest.mark.parametrize("text", ["dance", "add+long-absence"])
+def test_an_unknown_move_is_refused_with_the_known_ones(text):
+    with pytest.raises(ValueError, match="Use one of: .*power-cut"):
+        Move.parse(text)
+
+
+async def test_shrinking_keeps_only_the_moves_and_faults_that_a_failure_needs():
+    needed = [Move("apply", 1, "partition"), Move("move-master", 2)]
+    moves = [
+        Move("add"),
+        Move("rotate"),
+        needed[0],
+        Move("power-cut"),
+        Move("write"),
+        Move("move-master", 2, "lost-disk"),
+    ]
+
+    async def play(moves):
+        if moves[0].name == "write":  # another failure, which must not replace the first
+            return Result(seed=1, played=moves[:1], failure="another")
+        return Result(seed=1, played=moves, failure="lost" if needed[0] in moves else "")
+
+    assert (await shrink(await play(moves), play)).played == needed
