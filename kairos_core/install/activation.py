@@ -12,6 +12,9 @@ from kairos_core.install.init_system import installed_init, running_init
 from kairos_core.install.installer import Installation
 from kairos_core.install.versions import Versions
 
+SELF_TEST_TIMEOUT = 600.0
+"""Seconds that a self-test may take. It imports every module, which is slow on a small, busy machine."""
+
 
 def services() -> list[Installation]:
     """Return the services that Kairos has installed on this machine. Without root, none can be changed."""
@@ -54,12 +57,17 @@ def activate(versions: Versions, source: Path, *, test: bool, restart: bool) -> 
 
 def run_self_test(tree: Path) -> None:
     """Run an unpacked Kairos version's self-test. Raises ServiceError on failure, OSError if it cannot run here."""
-    done = subprocess.run([tree / "bin/kairos", "self", "test"], capture_output=True, text=True, check=False)
-    if done.returncode:
+    command = (tree / "bin/kairos", "self", "test")
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=SELF_TEST_TIMEOUT)
+        if not done.returncode:
+            return
         reason = done.stderr.strip().removeprefix("Error: ") or f"exit code {done.returncode}"
-        raise ServiceError(
-            f"the new version of Kairos ({tree.name}) failed its self-test, so nothing was changed: {reason}"
-        )
+    except subprocess.TimeoutExpired:
+        reason = f"it did not end within {SELF_TEST_TIMEOUT:.0f} s"
+    raise ServiceError(
+        f"the new version of Kairos ({tree.name}) failed its self-test, so nothing was changed: {reason}"
+    )
 
 
 def _restart(versions: Versions, installed: list[Installation]) -> Iterator[str]:

@@ -7,6 +7,8 @@ after the step. Each step is one rename, so the agent and the watchdog never bot
        └──the agent, or the watchdog's timeout──> failed ──the watchdog──> undone
 
 The watchdog is a service of its own (`trial_watchdog`). An agent that is not a service is its own watchdog.
+
+Going back needs no disk space: beside each replaced file or link lies a copy, `.NAME.old`, which is renamed.
 """
 
 from __future__ import annotations
@@ -71,7 +73,7 @@ class Trial:
     def reason(self) -> str:
         """The last problem that the agent has reported."""
         with suppress(OSError):
-            return (self._directory / "reason").read_text()
+            return (self._directory / "reason").read_text(errors="replace")
         return _SILENT
 
     def begin(self, paths: Sequence[Path], notes: Mapping[str, Any]) -> None:
@@ -80,16 +82,23 @@ class Trial:
         self._directory.mkdir(0o700)
         saved = {str(path): _save(path) for path in paths}
         write_whole(self._directory / "record", json.dumps({"saved": saved, "notes": notes}).encode())
+        write_whole(self._directory / "reason", _SILENT.encode())
+        for path in paths:
+            _prepare_copy(path, saved[str(path)])
         sync_to_disk(self.state)
         if is_service():
             self._start_watchdog()
         write_whole(self._directory / TrialStep.PENDING, b"")
 
     def report(self, problem: str) -> None:
-        """Save the reason why the tested change is not confirmed yet. Write errors (a full disk) are ignored."""
+        """Save the reason why the tested change is not confirmed yet. Write errors are ignored."""
         if self.step is TrialStep.PENDING and problem != self.reason:
-            with suppress(OSError):
+            try:
                 write_whole(self._directory / "reason", problem.encode())
+            except OSError:  # on a full disk, the file can still be overwritten
+                with suppress(OSError), (self._directory / "reason").open("r+b") as file:
+                    file.write(problem.encode())
+                    file.truncate()
 
     def confirm(self) -> bool:
         """Confirm the tested change, so that it is not rolled back. Return False if the change has already failed."""
@@ -128,6 +137,9 @@ class Trial:
             trial_service.uninstall()
             for step in TrialStep:  # first, so that no step remains without its record
                 (self._directory / step).unlink(missing_ok=True)
+            with suppress(FileNotFoundError, ValueError):  # `begin` was interrupted
+                for name in self._record()["saved"]:
+                    _copy_of(Path(name)).unlink(missing_ok=True)
             shutil.rmtree(self._directory)
 
     def _start_watchdog(self) -> None:
@@ -177,14 +189,24 @@ def _save(path: Path) -> dict[str, str]:
     return {"text": path.read_bytes().decode()} if path.exists() else {}
 
 
+def _copy_of(path: Path) -> Path:
+    return path.with_name(f".{path.name}.old")
+
+
+def _prepare_copy(path: Path, saved: Mapping[str, str]) -> None:
+    copy = _copy_of(path)
+    if _save(copy) != saved:
+        copy.unlink(missing_ok=True)
+        if "text" in saved:
+            write_whole(copy, saved["text"].encode())
+        elif "link" in saved:
+            copy.symlink_to(saved["link"])
+
+
 def _restore(path: Path, saved: Mapping[str, str]) -> None:
-    if "text" in saved:
-        write_whole(path, saved["text"].encode())
-    elif "link" in saved:
-        draft = path.with_name(f".{path.name}.old")
-        draft.unlink(missing_ok=True)
-        draft.symlink_to(saved["link"])
-        draft.replace(path)
-    else:
+    if not saved:
         path.unlink(missing_ok=True)
+    elif _save(path) != saved:
+        _prepare_copy(path, saved)  # a trial that version 0.2.0 began has no copy
+        _copy_of(path).replace(path)
     sync_to_disk(path.parent)

@@ -69,6 +69,14 @@ def test_a_version_that_fails_its_self_test_changes_nothing(versions: Versions) 
     assert listing(versions) == ["1", "current=1"]
 
 
+def test_a_self_test_that_hangs_fails(versions: Versions, monkeypatch: pytest.MonkeyPatch) -> None:
+    activate(versions, "1")
+    monkeypatch.setattr("kairos_core.install.activation.SELF_TEST_TIMEOUT", 0.05)
+    with pytest.raises(ServiceError, match="nothing was changed: it did not end within"):
+        activate(versions, unpacked(versions, "2", "exec sleep 600"))
+    assert listing(versions) == ["1", "current=1"]
+
+
 def test_installing_an_archive_keeps_an_existing_venv_in_the_same_directory(
     versions: Versions, service: Installation, init: Any, tmp_path: Path
 ) -> None:

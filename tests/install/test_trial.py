@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import subprocess
 from pathlib import Path
 
@@ -70,8 +71,31 @@ def test_an_agent_without_a_service_rolls_back_a_failed_change_at_startup(trial:
     assert (trial.step, trial.reason) == (TrialStep.UNDONE, "it lost its peers")
 
 
+def test_going_back_creates_no_file_so_it_works_on_a_full_disk(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object, **__: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr("tempfile.mkstemp", refuse)
+    monkeypatch.setattr("os.symlink", refuse)
+    trial.reject("it lost its peers")
+    trial.restore()  # the watchdog is killed here, and starts again
+    watch(trial, init := FakeInit(trial))
+    assert (init.restarts, trial.reason) == ([(TrialStep.FAILED, "old")], "it lost its peers")
+    assert (trial.state / "current").readlink() == Path("v1")
+
+
+def test_a_trial_that_the_last_release_began_is_rolled_back(trial: Trial) -> None:
+    for name in (".settings.old", ".current.old", "trial/reason"):
+        (trial.state / name).unlink()
+    trial.reject("it lost its peers")
+    watch(trial, init := FakeInit(trial))
+    assert (init.restarts, trial.reason) == ([(TrialStep.FAILED, "old")], "it lost its peers")
+    assert (trial.state / "current").readlink() == Path("v1")
+
+
 def test_only_the_owner_can_read_the_saved_settings(trial: Trial) -> None:
     assert {path.stat().st_mode & 0o077 for path in (trial.state / "trial").iterdir()} == {0}
+    assert (trial.state / ".settings.old").stat().st_mode & 0o077 == 0
 
 
 def test_the_openrc_watchdog_starts_at_boot_and_does_not_depend_on_the_agent() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+from contextlib import suppress
 from pathlib import Path
 
 
@@ -43,6 +44,24 @@ def write_file(path: Path, data: bytes) -> None:
     with open(draft, "wb", opener=private) as file:
         file.write(data)
     commit(draft, path)
+
+
+def write_padded(path: Path, text: bytes, size: int) -> None:
+    """Replace a text file atomically, filled up to `size` with spaces. From the third call on, the disk may be full.
+
+    The replaced file is kept, and overwritten by the next call. A copy-on-write file system still needs space for that.
+    """
+    make_directory(path.parent)
+    spare, replaced = (path.with_name(f".{path.name}.{suffix}") for suffix in ("spare", "replaced"))
+    with open(spare, "r+b" if spare.exists() else "wb", opener=private) as file:
+        file.write(text.ljust(size))
+        file.truncate()
+    replaced.unlink(missing_ok=True)
+    with suppress(OSError):  # the first call, or a file system without hard links
+        os.link(path, replaced)
+    commit(spare, path)
+    with suppress(FileNotFoundError):
+        replaced.rename(spare)
 
 
 def file_digest(path: Path) -> str:

@@ -11,10 +11,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from kairos_core import EngineState, KairosError, PeerId, Role, Trial, TrialStep, restart_agent
+from kairos_core import EngineState, KairosError, PeerId, Role, Trial, TrialStep, finish_in_thread, restart_agent
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.reachability import PROBLEMS, passed_checks
 from kairos_fleet.rollout.action import Action
+from kairos_fleet.rollout.health import require_accepted_arguments
 from kairos_fleet.rollout.order import Order
 
 if TYPE_CHECKING:
@@ -38,9 +39,9 @@ _T = TypeVar("_T")
 
 
 async def on_disk(work: Callable[..., _T], *arguments: Any) -> _T:
-    """Run a blocking function that changes files, in a separate thread. Raises KairosError."""
+    """Run a blocking function that changes files, in a separate thread, to its end. Raises KairosError."""
     with disk_errors("write the change to the disk"):
-        return await asyncio.to_thread(work, *arguments)
+        return await finish_in_thread(work, *arguments)
 
 
 class TrialAction(Action):
@@ -85,6 +86,7 @@ class TrialAction(Action):
 
     async def revert(self, order: Order) -> None:
         if await self._step(order) is TrialStep.CONFIRMED:
+            await self._close()
             raise FleetError("the change is not undone, because the machine has confirmed that it works")
         if await self._step(order) is None:
             await self._close()
@@ -124,6 +126,7 @@ class TrialAction(Action):
             "peers": sorted(map(str, peers)),
             "witnesses": {str(peer): each for peer, each in zip(witnesses, checks, strict=True) if len(each) == most},
             "was_ready": is_ready,
+            "arguments_error": self._host.arguments_error,
         }
 
     async def _wait_until_healthy(self, before: Mapping[str, Any], *, is_back: bool = False) -> None:
@@ -134,6 +137,8 @@ class TrialAction(Action):
             now = time.monotonic()
             if problem != logged:
                 logger.info("health check after the restart: %s", (logged := problem) or "passed")
+            if not is_back:
+                require_accepted_arguments(self._host, before.get("arguments_error"))
             if is_back or not before["was_ready"] or self._host.engine_state is not EngineState.FAILED:
                 last_not_failed = now
             if problem:

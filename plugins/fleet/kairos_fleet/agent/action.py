@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from kairos_core import AgentVersions, describe_installation
 from kairos_fleet.agent.archive import Archive, archive_for, release_of
+from kairos_fleet.agent.unpacking import unpack
 from kairos_fleet.blobs.store import spare_space
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.order import Order
@@ -86,7 +87,7 @@ class UpgradeAgent(TrialAction):
             await self._require_room(versions.home, archive.unpacked)
             file = await self._fleet.rollouts.fetch(order, archive.blob)
             await self._require_room(versions.home, archive.unpacked)
-        await on_disk(versions.unpack, file, archive.build)
+        await unpack(file, archive.build)
 
     async def _require_room(self, directory: Path, size: int) -> None:
         if (missing := size - await on_disk(spare_space, directory)) > 0:

@@ -15,7 +15,7 @@ from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.restart import machine
 from kairos_fleet.rollout.action import Action
-from kairos_fleet.rollout.health import READY_TIMEOUT, wait_until_ready
+from kairos_fleet.rollout.health import READY_TIMEOUT, require_accepted_arguments, wait_until_ready
 from kairos_fleet.rollout.order import Order, key_of
 from kairos_fleet.rollout.rules import Need
 
@@ -68,6 +68,7 @@ class Restart(Action):
             await _end_this_agent(what)
         if await self._service():
             await wait_until_ready(self._host, BOOT_TIMEOUT if what == "machine" else READY_TIMEOUT)
+            require_accepted_arguments(self._host, saved.get("arguments_error"))
 
     async def revert(self, order: Order) -> None:
         if _what(order) != "engine":
@@ -91,7 +92,8 @@ class Restart(Action):
             return {}
 
     async def _save(self, order: Order, mark: str) -> None:
-        text = json.dumps({"id": order.id, "attempt": order.attempt, "mark": mark})
+        error = self._saved(order).get("arguments_error", self._host.arguments_error)  # that of the first attempt
+        text = json.dumps({"id": order.id, "attempt": order.attempt, "mark": mark, "arguments_error": error})
         with disk_errors(f"write {self._file}"):
             await asyncio.to_thread(write_file, self._file, text.encode())
 

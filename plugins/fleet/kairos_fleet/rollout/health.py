@@ -39,3 +39,12 @@ async def wait_until_ready(host: JobHost, timeout: float = READY_TIMEOUT, *, lon
         if now >= deadline + (STABLE + 10 if since else 0):
             raise FleetError(f"Kubernetes is not ready after {timeout:.0f} s: {status.message or status.state}")
         await asyncio.sleep(POLL)
+
+
+def require_accepted_arguments(host: JobHost, earlier_error: str | None) -> None:
+    """Raise FleetError if Kubernetes is ready only because the machine has returned to its previous arguments.
+
+    `earlier_error` is the `arguments_error` from before the change, which is not the change's fault. None: unknown.
+    """
+    if earlier_error is not None and host.arguments_error not in ("", earlier_error):
+        raise FleetError(f"Kubernetes did not start with its new arguments: {host.arguments_error}")

@@ -1,0 +1,50 @@
+"""Unpacks and tests an archive of Kairos in a child process. Unlike a thread, that can be stopped if it hangs."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+from kairos_core import AgentVersions, KairosError
+from kairos_fleet.errors import FleetError, disk_errors
+
+CLEAN_UP = 3.0
+"""Seconds in which a stopped child may delete its temporary files."""
+
+
+async def unpack(archive: Path, build: str) -> None:
+    """Run `AgentVersions.unpack`. No process outlives this call, also if it is cancelled. Raises FleetError."""
+    command = (sys.executable, "-P", "-m", __name__, str(archive), build)
+    with disk_errors("start Python"):
+        child = await asyncio.create_subprocess_exec(
+            *command, stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, start_new_session=True
+        )
+    try:
+        output, _ = await child.communicate()
+    finally:
+        for number in (signal.SIGTERM, signal.SIGKILL):
+            with suppress(ProcessLookupError):
+                os.killpg(child.pid, number)
+            with suppress(TimeoutError):
+                await asyncio.wait_for(child.wait(), CLEAN_UP)
+    if child.returncode:
+        reason = output.decode(errors="replace").strip()
+        raise FleetError(reason or f"the process that unpacks the archive exited with {child.returncode}")
+
+
+def _main(archive: str, build: str) -> None:
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    try:
+        with disk_errors("write the change to the disk"):
+            AgentVersions().unpack(Path(archive), build)
+    except KairosError as error:
+        sys.stdout.write(str(error))
+        sys.exit(1)
+
+
+if __name__ == "__main__":
+    _main(*sys.argv[1:])
