@@ -26,6 +26,7 @@ from kairos_fleet.turns.local_turns import LocalTurns
 if TYPE_CHECKING:
     from kairos_fleet.inventory.usage import Usage
     from kairos_fleet.remote.relay import Relay
+    from kairos_fleet.rollout.drain_losses import DrainLosses
 
 POLL_TIME = 5.0
 """Seconds that an API request waits for a long operation. It must be below the timeout of the API client."""
@@ -54,6 +55,7 @@ class Fleet:
             "settings-key": lambda *call: cast("Any", self.rollouts.actions.of("settings")).serve_key(*call),
             "remote": lambda stream, _: self.remote.answers.serve(stream),
             "usage": lambda *_: self.usage.of(host.me.peer),
+            "drain-losses": lambda _, request: self.drain_losses.answer(request),
             **self.backups.handlers,
         }
         self._operations: dict[str, asyncio.Task[Any]] = {}
@@ -73,6 +75,13 @@ class Fleet:
         from kairos_fleet.inventory.usage import Usage  # noqa: PLC0415
 
         return Usage(self.host)
+
+    @cached_property
+    def drain_losses(self) -> DrainLosses:
+        """Finds out what a drain would delete. Loaded on first use."""
+        from kairos_fleet.rollout.drain_losses import DrainLosses  # noqa: PLC0415
+
+        return DrainLosses(self.host, self.rollouts)
 
     async def run(self) -> None:
         """Run the fleet plugin's background tasks until cancelled."""

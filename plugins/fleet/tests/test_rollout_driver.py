@@ -16,14 +16,24 @@ from click.testing import CliRunner
 from kairos_fleet.apply.command import _behind
 from kairos_fleet.dashboard_actions import ACTIONS
 from kairos_fleet.errors import FleetError
-from kairos_fleet.rollout import commands, driver, routes
+from kairos_fleet.rollout import commands, drain_losses, driver, routes
 from kairos_fleet.rollout.action import Action
 from kairos_fleet.rollout.client import Options, Proposal, RolloutClient
 from kairos_fleet.rollout.kinds import Actions
-from kairos_fleet.rollout.rules import Need
+from kairos_fleet.rollout.rules import Need, Work
 from kairos_fleet.rollout.state import TOPIC, decode
 
-from kairos_core import EngineError, EngineState, Identity, KairosError, ProtocolError, Role
+from kairos_core import (
+    EngineError,
+    EngineState,
+    Identity,
+    KairosError,
+    Kubectl,
+    PeerId,
+    ProtocolError,
+    Role,
+    finish_in_thread,
+)
 from kairos_core.trust.signed_orders import OrderBook, sign_order
 
 
@@ -54,7 +64,7 @@ class Cluster:
     def __init__(self, network):
         self.network, self.until, self.loop = network, network.until, asyncio.get_running_loop()
         self.book, self.nodes = OrderBook(network.operator.peer_id, bytes(32)), []
-        self.log, self.cordoned, self.blocked = [], set(), ""
+        self.log, self.cordoned, self.blocked, self.webhook_is_down = [], set(), "", False
 
     async def add(self, name):
         node = await self.network.add(name)
@@ -75,6 +85,8 @@ class Cluster:
         return list(self.cordoned)
 
     async def uncordon(self, name, label):
+        if self.webhook_is_down:
+            raise EngineError("failed calling webhook")
         self.cordoned.remove(name)
 
     def get(self, route):
@@ -83,6 +95,10 @@ class Cluster:
             return {"operator": str(self.book.operator), "network": self.book.network.hex(), "orders": orders}
         answer = routes.ROUTES[0].handler(SimpleNamespace(control=self.nodes[0]))
         return json.loads(asyncio.run_coroutine_threadsafe(answer, self.loop).result().body)
+
+    def post(self, body, *_):
+        plan = self.nodes[-1].fleet.drain_losses.describe([PeerId.parse(each) for each in body["peers"]])
+        return {"done": True, "result": asyncio.run_coroutine_threadsafe(plan, self.loop).result()}
 
     def put(self, body, route):
         async def take():
@@ -139,6 +155,7 @@ async def cluster(network, monkeypatch):
     monkeypatch.setattr("kairos_core.cli.signing.read_keys", lambda: {"file": network.operator})
     monkeypatch.setattr(driver, "CORDON_CHECK_DELAY", 0.05)
     monkeypatch.setattr(driver, "SAVE_RETRY", 0.05)
+    monkeypatch.setattr(driver.cordons, "PAUSE", 0)
     masters = [await made.add(name) for name in ("m1", "m2", "w1", "w2")][:2]
     for node in masters:
         node.me = replace(node.me, role=Role.HA)
@@ -231,7 +248,8 @@ async def test_a_rollout_aborted_during_its_last_step_still_counts_as_applied(cl
     await cluster.until(lambda: "w2" in cluster.log)
     await cluster.rollout("abort")
     gate.set()
-    await cluster.until(lambda: cluster.status() == "aborted")
+    await cluster.until(lambda: cluster.nodes[0].fleet.rollouts.summaries()[0].message.endswith("will change"))
+    assert cluster.status() == "aborted"
     assert await cluster.current_target() == {"version": 2}
 
 
@@ -350,7 +368,7 @@ async def test_every_kind_of_error_halts_the_rollout_and_publishes_no_secret(clu
 
 
 def block_saving(node):
-    (obstacle := node.fleet.directory / ".rollout.json.draft").mkdir(parents=True)
+    (obstacle := node.fleet.directory / ".rollout.json.replaced").mkdir(parents=True)
     return obstacle
 
 
@@ -551,3 +569,185 @@ async def test_the_code_of_a_rollout_is_not_imported_on_the_event_loop(cluster, 
     assert await cluster.start() == ""
     assert threads
     assert threading.current_thread() not in threads
+
+
+async def test_a_failed_uncordon_halts_the_rollout_is_reported_everywhere_and_is_retried(cluster):
+    (gate := cluster.nodes[3].action.gate).clear()
+    command = asyncio.create_task(cluster.start())
+    await cluster.until(lambda: "w2" in cluster.log)
+    cluster.webhook_is_down = True
+    gate.set()
+    assert "halted: w2 is still cordoned: failed calling webhook" in await command
+    assert "halted: w2 is still cordoned" in await cluster.rollout("resume")
+    await cluster.rollout("abort")
+    [finding] = cluster.nodes[2].fleet.rollouts.examine()
+    assert finding.message.startswith("after a rollout, w2 is still cordoned")
+    cluster.webhook_is_down = False
+    await cluster.until(lambda: not cluster.cordoned and not cluster.findings())
+
+
+@pytest.mark.parametrize("command", ["abort", "resume --skip w1"])
+async def test_abort_and_skip_end_the_wait_for_a_worker_that_is_lost_in_its_turn(cluster, command):
+    cluster.nodes[2].action.gate.clear()
+    await cluster.start(wait=False)
+    await cluster.until(lambda: "w1" in cluster.log)
+    await cluster.nodes[2].stop()
+    assert "To go on without it: kairos rollout resume --skip w1" in await cluster.rollout("status")
+    await cluster.rollout(*command.split())
+    await cluster.until(lambda: not cluster.cordoned)
+    assert await cluster.start(3) == ""
+    assert cluster.versions() == [3, 3, 1, 3]
+
+
+async def test_a_worker_that_finishes_its_change_after_an_abort_stays_cordoned_until_then(cluster):
+    (gate := cluster.nodes[2].action.gate).clear()
+    await cluster.start(wait=False)
+    await cluster.until(lambda: "w1" in cluster.log)
+    await cluster.rollout("abort")
+    assert "still finishing: w1" in await cluster.rollout("status")
+    await cluster.until(lambda: not any(state_of(node).turn for node in cluster.nodes))
+    assert cluster.cordoned == {"w1"}
+    gate.set()
+    await cluster.until(lambda: not cluster.cordoned)
+    assert cluster.versions() == [2, 2, 2, 1]
+
+
+@pytest.mark.parametrize("at", [1, 2], ids=["master", "worker"])
+async def test_a_machine_whose_change_hangs_goes_back_when_it_is_skipped(cluster, at):
+    name = cluster.nodes[at].me.name
+    cluster.nodes[at].action.gate.clear()
+    await cluster.start(wait=False)
+    await cluster.until(lambda: name in cluster.log)
+    assert "The rollout is complete" in await cluster.rollout("resume", "--skip", name)
+    assert f"{name} back" in cluster.log
+    assert (cluster.versions().count(2), cluster.cordoned) == (3, set())
+
+
+@pytest.fixture
+async def stuck(monkeypatch):
+    """A function that blocks in a thread, and so does not end when it is cancelled. It counts its calls."""
+    monkeypatch.setattr(driver, "STOP_TIMEOUT", 0.01)
+    release = threading.Event()
+
+    async def block(*_):
+        block.calls += 1
+        await finish_in_thread(release.wait)
+
+    block.calls = 0
+    yield block
+    release.set()
+
+
+@pytest.mark.parametrize("step", ["prepare", "backup", "drain"])
+async def test_an_abort_ends_a_step_that_cannot_be_cancelled(cluster, stuck, step):
+    with pytest.MonkeyPatch.context() as patch:
+        for node in cluster.nodes[:2]:
+            patch.setattr(
+                *{"prepare": (node.action, "prepare"), "backup": (node.backups, "create")}.get(
+                    step, (cluster, "drain_labelled")
+                ),
+                stuck,
+            )
+        await cluster.start(wait=False, needs_backup=step == "backup")
+        await cluster.until(lambda: stuck.calls)
+        await cluster.rollout("abort")
+    assert await cluster.start(3) == ""
+
+
+async def test_a_master_whose_change_never_ends_goes_back_and_halts_the_rollout(cluster, stuck, monkeypatch):
+    monkeypatch.setitem(driver.STEP_TIMEOUTS, Work.APPLY, 0.05)
+    cluster.nodes[0].action.apply = stuck
+    assert "halted: m1: the step apply has not ended" in await cluster.start()
+    assert cluster.log == ["m1 back"]
+
+
+async def test_an_offline_master_halts_the_rollout_and_only_workers_can_go_on_without_it(cluster, monkeypatch):
+    monkeypatch.setattr(driver, "MASTER_TIMEOUT", 0.05)
+    await cluster.nodes[1].stop()
+    assert "halted: m2: this master has been offline or not ready" in await cluster.start()
+    [advice] = re.findall("workers: kairos rollout (.*)", await cluster.rollout("resume", "--skip", "m2"))
+    assert "The rollout is complete" in await cluster.rollout(*advice.split())
+    assert cluster.log == ["w1", "w2"]
+
+
+async def test_an_abort_ends_and_uncordons_the_turn_of_a_master_that_is_lost(cluster):
+    cluster.nodes[1].action.gate.clear()
+    await cluster.start(wait=False)
+    await cluster.until(lambda: "m2" in cluster.log)
+    await cluster.nodes[1].stop()
+    await cluster.rollout("abort")
+    assert cluster.status() == "aborted"
+    await cluster.until(lambda: not cluster.cordoned)
+
+
+async def test_a_command_says_what_it_waits_for_and_gives_up_if_no_master_runs(cluster, monkeypatch, capsys):
+    monkeypatch.setattr("kairos_fleet.rollout.client.REMINDER", 0)
+    monkeypatch.setattr("kairos_fleet.rollout.client.LONGEST_STANDSTILL", 0.2)
+    for node in cluster.nodes[:2]:
+        await node.stop()
+    assert "no progress for 0 min: waiting for a master that is offline" in await cluster.start()
+    assert "Still waiting for a master that is offline" in capsys.readouterr().err
+
+
+async def test_the_only_node_is_not_drained(cluster):
+    cluster.network.elect(cluster.nodes[0])
+    for node in cluster.nodes[1:]:
+        await node.stop()
+    cluster.blocked = "m1"
+    assert await cluster.start() == ""
+    assert cluster.log == ["m1"]
+
+
+def pod(name, controller="", *, scratch=False, phase="Running", **metadata):
+    owners = [{"kind": controller, "controller": True}] if controller else [{"kind": "ConfigMap"}]
+    return {
+        "metadata": {"namespace": "default", "name": name, "ownerReferences": owners, **metadata},
+        "spec": {"volumes": [{"emptyDir": {}}]} if scratch else {},
+        "status": {"phase": phase},
+    }
+
+
+async def drain_plan(cluster, directory, capsys, pods, nodes=("m1", "w1")):
+    """Return the output of a dry run that drains w1, on masters whose kubectl lists these pods and nodes."""
+    ready = {"conditions": [{"type": "Ready", "status": "True"}]}
+    (directory / "nodes").write_text(json.dumps({"items": [{"metadata": {"name": n}, "status": ready} for n in nodes]}))
+    (directory / "pods").write_text(json.dumps({"items": pods}))
+    for node in cluster.nodes[:2]:
+        node.engine.drainer = lambda: asyncio.sleep(0, Kubectl(("sh", "-c", 'cat "$0/$2"', str(directory))))
+
+    def command():
+        client = RolloutClient(cluster)
+        machines = [client.find("w1")]
+        client.start(
+            Proposal(kind="restart", title="Reboot", machines=machines, drained=machines), Options(dry_run=True)
+        )
+
+    await asyncio.to_thread(command)
+    return capsys.readouterr().out
+
+
+async def test_the_plan_names_only_the_pods_that_lose_something_in_a_drain(cluster, tmp_path, capsys):
+    pods = [
+        pod("shell"),
+        pod("cache", "ReplicaSet", scratch=True),
+        pod("web", "ReplicaSet"),
+        pod("logs", "DaemonSet", scratch=True),
+        pod("finished", phase="Succeeded"),
+        pod("static", annotations={"kubernetes.io/config.mirror": "1"}),
+    ]
+    assert (await drain_plan(cluster, tmp_path, capsys, pods)).splitlines()[1:-2] == [
+        "The drains permanently delete:",
+        "  w1: the emptyDir data of the pod default/cache",
+        "  w1: the pod default/shell, which has no controller",
+    ]
+    assert "These nodes have none now" in await drain_plan(cluster, tmp_path, capsys, pods[2:])
+    assert "The only node is not drained" in await drain_plan(cluster, tmp_path, capsys, pods, nodes=["w1"])
+
+
+async def test_the_plan_is_short_and_has_a_general_warning_if_no_master_can_list_pods(cluster, tmp_path, capsys):
+    many = await drain_plan(cluster, tmp_path, capsys, [pod(f"shell-{at}\x1b") for at in range(500)])
+    assert ("and 480 more pods" in many, "\x1b" in many, len(many.splitlines())) == (True, False, 25)
+    assert drain_losses.general_warning() in await drain_plan(cluster, tmp_path, capsys, [{"metadata": 1}])
+    for node in cluster.nodes[:2]:
+        del node.fleet.handlers[drain_losses.REQUEST]  # as in version 0.2.0
+    assert drain_losses.general_warning() in await drain_plan(cluster, tmp_path, capsys, [pod("shell")])

@@ -5,6 +5,7 @@ import random
 from dataclasses import replace
 
 import pytest
+from kairos_fleet.rollout import rules
 from kairos_fleet.rollout.order import Order, key_of, read_orders
 from kairos_fleet.rollout.state import (
     MAX_BATCH,
@@ -85,13 +86,20 @@ def test_a_damaged_rollout_request_never_hides_another_request():
 @pytest.mark.parametrize("letter", ["x", "\N{PENGUIN}", "\udc80"], ids=["ascii", "four bytes", "surrogate"])
 def test_the_largest_rollout_state_fits_into_a_ledger_entry(letter):
     table = {f"kubernetes{at}": replace(FAILURE, reason=letter * MAX_REASON) for at in range(MAX_KINDS)}
-    state = replace(STATE, progress=table, halts=table, turn=replace(TURN, machines=PEERS, drained=PEERS))
+    state = replace(
+        STATE,
+        progress=table,
+        halts=table,
+        cordon=table["kubernetes0"],
+        turn=replace(TURN, machines=PEERS, drained=PEERS),
+    )
     assert len(pack(encode(state))) <= MAX_VALUE
 
 
 def test_the_summary_names_a_master_that_went_offline_while_leading_a_rollout_step():
     assert summarize(view_of(), ORDER).message == "draining worker"
-    summary = summarize(replace(view_of(), alive=frozenset({WORKER})), ORDER)
+    assert summarize(replace(view_of(), alive=frozenset({WORKER})), ORDER).status is Status.HALTED
+    summary = summarize(replace(view_of(state=State(turn=TURN)), alive=frozenset({WORKER})), ORDER)
     assert (summary.status, summary.message) == (Status.RUNNING, "waiting for a master that is offline: boss")
 
 
@@ -100,3 +108,11 @@ def test_a_drained_machine_does_not_return_to_the_step_prepared_before_its_chang
     prepared = Progress(ORDER.id, ORDER.attempt, Step.PREPARED)
     state = State(progress={"restart": prepared}, turn=replace(TURN, phase=phase))
     assert summarize(view_of(state=state), ORDER).machines[0]["step"] == "draining"
+
+
+@pytest.mark.parametrize(("machine", "has_turn"), [(WORKER, True), (MASTER, False)], ids=["worker", "master"])
+def test_only_a_worker_gets_a_turn_while_a_skipped_master_is_offline(machine, has_turn):
+    absent, order = PEERS[2], replace(ORDER, batches=(key_of(machine),), skipped=key_of(PEERS[2]))
+    state = State(progress={"restart": Progress(ORDER.id, 1, Step.PREPARED)}, ticket=1, highest=1, is_ready=True)
+    view = replace(view_of(order, state), me=MASTER, masters=frozenset({MASTER, absent}), is_ready=True)
+    assert (rules.decide(view, state).turn is not None) == has_turn

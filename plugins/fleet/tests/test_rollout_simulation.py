@@ -1,6 +1,7 @@
 """Simulates rollouts with the production rules, under crashes, partitions, two operators and a hostile worker.
 
-Each machine sees the others' states with a random delay. `KAIROS_ROLLOUT_SEEDS` sets the number of seeds.
+In the end, one machine may be lost for good. Each machine sees the others' states with a random delay.
+`KAIROS_ROLLOUT_SEEDS` sets the number of seeds.
 """
 
 import os
@@ -8,7 +9,7 @@ import random
 from dataclasses import replace
 
 import pytest
-from kairos_fleet.rollout import lock, rules, view
+from kairos_fleet.rollout import lock, rules, summary, view
 from kairos_fleet.rollout.order import Mode, Order, key_of
 from kairos_fleet.rollout.planning import Machine, plan_batches
 from kairos_fleet.rollout.rules import Need, Work
@@ -62,7 +63,8 @@ class World:
         node.history.append(decode(encode(state)))
         if (turn := state.turn) and turn.phase is Phase.APPLY and turn != before.turn:
             attempt, latest = (turn.id, turn.attempt), self.signed[turn.kind][1]
-            is_halted = attempt in self.failed and attempt == (latest.id, latest.attempt)
+            has_lock = not any(latest.is_skipped(each.peer) for each in self.masters)  # else two masters may lead
+            is_halted = has_lock and attempt in self.failed and attempt == (latest.id, latest.attempt)
             assert not is_halted, "a halted rollout touched a further machine"
             self.granted.setdefault(attempt, set()).update(turn.machines)
         if state.active and not before.active:
@@ -90,22 +92,27 @@ class World:
         assert all(each.minor <= oldest for each in self.honest if not each.is_master), "a kubelet is too new"
 
     def run(self, node, task, fails):
-        if task.work in (Work.WAIT, Work.WAIT_FOR_PREPARATION) and not fails:
+        if task.work in (Work.WAIT, Work.WAIT_FOR_PREPARATION, Work.WAIT_FOR_MASTERS) and not fails:
             return
         if task.work is Work.APPLY and task not in node.started:
             node.is_down = True
             node.started.add(task)
             return
-        if task.work is Work.CORDON and (task.machines or self.draw.random() < 0.7):  # uncordoning may fail
-            self.cordoned = set(task.machines)
+        if task.work is Work.CORDON and (task.machines or (not fails and self.draw.random() < 0.7)):
+            self.cordoned = set(task.machines)  # a restore may bring back a cordon, so even a success may leave one
         if task.work is Work.APPLY and not fails and task.kind == "kubernetes":
             node.minor = node.state.active.target["minor"]
         if task.work is Work.REVERT or (task.work is Work.APPLY and not fails):
             node.is_down = False
-        if task.work is Work.REVERT or (fails and task.machines):
+        is_skipped = task.kind in self.signed and self.signed[task.kind][1].is_skipped(node.peer)
+        is_turn = task.work is not Work.WAIT_FOR_MASTERS  # a master that holds no lock cannot stop the next turn
+        if (task.work is Work.REVERT and not is_skipped) or (fails and task.machines and is_turn):
             self.failed.add((task.id, task.attempt))
         need = self.draw.choice((Need.TURN, Need.DRAIN))
         self.save(node, rules.finish(node.state, task, "it broke" if fails else "", need))
+        if task.work is Work.CORDON and fails and not task.machines:
+            seen = replace(self.view_of(node), states={node.peer: node.history[-1]})
+            assert list(summary.cordon_findings(seen)), "a failed uncordon is silent"
 
     def gossip(self, node, other, has_faults):
         if other.is_on and other.side == node.side and other is not node:
@@ -120,12 +127,16 @@ class World:
         node.orders[order.kind] = self.signed[order.kind] = (self.serial, order)
 
     def operate(self, node):
-        """Pause, resume, abort or start a rollout, knowing only what this node knows."""
+        """Pause, resume, abort, skip a machine or start a rollout, knowing only what this node knows."""
         kind = self.draw.choice(("kubernetes", "restart"))
         if kind in node.orders and self.draw.random() < 0.85:
             order = node.orders[kind][1]
             mode = self.draw.choice((Mode.RUNNING,) * 6 + (Mode.PAUSED, Mode.ABORTED))
-            is_retry = mode is Mode.RUNNING and view.halt_reason(self.view_of(node), order)
+            is_retry = mode is Mode.RUNNING and (
+                order.mode is Mode.ABORTED or view.halt_reason(self.view_of(node), order)
+            )
+            if self.draw.random() < 0.15:
+                order = skipping(order, self.draw.choice(self.nodes))
             self.sign(node, replace(order, mode=mode, attempt=self.serial + 2 if is_retry else order.attempt))
             return
         machines = [
@@ -173,12 +184,16 @@ class World:
             self.decide(node)
 
     def settle(self):
-        """Repair all faults, resume the rollouts unless they were aborted, and check that they end cleanly."""
+        """Repair the faults, resume the rollouts unless they were aborted, and check that they end cleanly.
+
+        One machine may stay off. The operator then aborts the rollouts, or skips it if that is enough.
+        """
+        lost = self.draw.choice([None, self.draw.choice(self.honest)])
+        lost = None if self.masters == [lost] else lost
         for node in self.nodes:
-            node.is_on, node.side = True, 0
+            node.is_on, node.side = node is not lost, 0
         for _, order in list(self.signed.values()):
-            if order.mode is not Mode.ABORTED:
-                self.sign(self.nodes[0], replace(order, mode=Mode.RUNNING, attempt=self.serial + 2))
+            self.sign(next(each for each in self.nodes if each.is_on), self.last_word(order, lost))
         quiet = 0
         for _ in range(ROUNDS_WITHOUT_FAULTS):
             before = [len(node.history) for node in self.nodes]
@@ -188,10 +203,25 @@ class World:
             if quiet > 20:
                 break
         assert not self.cordoned, "a node stays cordoned"
-        assert not any(node.is_down or node.state.turn for node in self.honest), "a turn never ends"
+        running = [node for node in self.honest if node is not lost]
+        assert not any(node.is_down or node.state.turn for node in running), "a turn never ends"
         for _, order in self.signed.values():
-            steps = {node.state.progress[order.kind].step for node in self.honest if order.applies_to(node.peer)}
-            assert order.mode is Mode.ABORTED or steps == {Step.DONE}, "a rollout never ends"
+            steps = {node.state.progress[order.kind].step for node in running if order.applies_to(node.peer)}
+            assert order.mode is Mode.ABORTED or steps <= {Step.DONE}, "a rollout never ends"
+
+    def last_word(self, order, lost):
+        if order.mode is Mode.ABORTED or (lost and self.draw.random() < 0.5):
+            return replace(order, mode=Mode.ABORTED)
+        if lost and lost.is_master and order.masters_first:
+            return replace(order, mode=Mode.ABORTED)
+        for node in self.masters if lost in self.masters else [lost] if lost else ():
+            order = skipping(order, node)
+        return replace(order, mode=Mode.RUNNING, attempt=self.serial + 2)
+
+
+def skipping(order, node):
+    is_refused = node.is_master and order.masters_first
+    return order if is_refused else replace(order, skipped=f"{order.skipped} {key_of(node.peer)}")
 
 
 def simulate(seed):
@@ -239,8 +269,20 @@ def never_retries_uncordon(seen, wanted=rules._wanted_turn):
         (rules, "_wanted_turn", never_retries_uncordon, "a node stays cordoned"),
         (rules, "_halted", lambda state, order, reason: state, "a halted rollout touched a further machine"),
         (rules, "_has_turn", trusts_every_member, "without a turn from a master"),
+        (rules, "_is_given_up", lambda seen, peer, turn: False, "a node stays cordoned|a turn never ends"),
+        (rules, "_cordon_remains", lambda state, turn, error: state, "a failed uncordon is silent"),
+        (rules, "_with_needed_masters", lambda seen, turn: seen, "a node stays cordoned|a rollout never ends"),
     ],
-    ids=["no lock", "workers first", "no cleanup", "halts are forgotten", "any member gives turns"],
+    ids=[
+        "no lock",
+        "workers first",
+        "no cleanup",
+        "halts are forgotten",
+        "any member gives turns",
+        "waits for a lost worker",
+        "hides a cordon",
+        "waits for a lost master",
+    ],
 )
 def test_the_rollout_simulation_catches_a_known_bug(monkeypatch, module, name, mutant, violation):
     monkeypatch.setattr(module, name, mutant)

@@ -1,6 +1,7 @@
 """A fake kubectl for tests, with get, create, label, drain and delete. It rejects flags that it does not simulate.
 
-There are no pods, so drain simulates some: each node has one of a DaemonSet, one with an emptyDir and an unmanaged one.
+No pods run, so drain simulates some: each node has one of a DaemonSet, one with an emptyDir and an unmanaged one.
+`get pods --all-namespaces --field-selector spec.nodeName=NODE` lists them too.
 A node with the label `stand-in/budget=NAME` has a further pod NAME, whose disruption budget forbids its eviction. On a
 node that is not ready no pod ever terminates. Steps that kubectl would retry until its timeout fail immediately.
 
@@ -32,7 +33,10 @@ _OBJECTS = {word: kind for kind, (_, plural) in KINDS.items() if kind != "Node" 
 _SHORT = {"o": "output", "n": "namespace", "f": "filename"}
 _EVERYWHERE = {"namespace": "value", "kubeconfig": "value", "request-timeout": "time"}
 _FLAGS = {
-    "get": {"output": "value", "raw": "value", "selector": "value", "ignore-not-found": "switch"},
+    "get": {
+        **dict.fromkeys(("output", "raw", "selector", "field-selector"), "value"),
+        **dict.fromkeys(("ignore-not-found", "all-namespaces"), "switch"),
+    },
     "patch": {"type": "value", "patch": "value"},
     "create": {"filename": "value"},
     "delete": {"ignore-not-found": "switch", "wait": "switch", "timeout": "time", "now": "switch"},
@@ -172,7 +176,10 @@ def _act_on_object(line: _Line, cluster: Cluster) -> None:
     """Get, label or delete an object, and print it as JSON."""
     verb, kind = line.words[0], _OBJECTS[line.words[1]]
     path = path_of(kind, line.namespace_of(kind), *line.words[2:3])
-    if verb == "label":
+    if line.words == ["get", "pods"] and line.is_on("all-namespaces") and "field-selector" in line.flags:
+        stored = json.loads(cluster.ask("GET", f"{path_of('Pod')}?fieldSelector={line.flags['field-selector']}"))
+        print(json.dumps({"items": [*stored["items"], *_simulated_pods()]}))
+    elif verb == "label":
         terms = (word.partition("=") for word in line.words[3:])
         labels = {key.removesuffix("-"): value if equals else None for key, equals, value in terms}
         print(cluster.ask("PATCH", path, {"metadata": {"labels": labels}}))
@@ -207,6 +214,19 @@ def _drain(line: _Line, cluster: Cluster, name: str) -> None:
             f"There are pending nodes to be drained:\n {name}\nerror: {held}"
         )
     print(f"node/{name} drained")
+
+
+def _simulated_pods() -> list[dict[str, Any]]:
+    def pod(namespace: str, name: str, controller: str = "") -> dict[str, Any]:
+        owners = [{"kind": controller, "controller": True}] if controller else []
+        metadata = {"namespace": namespace, "name": name, "ownerReferences": owners}
+        return {"metadata": metadata, "spec": {"volumes": [{"name": "tmp", "emptyDir": {}}] if controller else []}}
+
+    return [
+        pod("kube-system", "svclb", "DaemonSet"),
+        pod("kube-system", "metrics", "ReplicaSet"),
+        pod("default", "shell"),
+    ]
 
 
 def _what_holds(line: _Line, node: Mapping[str, Any]) -> str:

@@ -60,6 +60,7 @@ def kubernetes(version: str, place: str | None, images: bool, backup: bool, api:
             target=target.to_json(),
             previous=previous,
             details=tuple(_details(machines, version, files)),
+            drained=[each for each in machines if minor_of(each.kubernetes) not in (None, minor_of(version))],
             upload=lambda: _upload(client.api, files),
             is_lasting=True,
             masters_first=True,

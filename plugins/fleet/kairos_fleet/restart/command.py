@@ -13,7 +13,7 @@ from kairos_fleet.rollout.order import key_of
 _PLANS = {
     "agent": ("Restart the agent", "Kubernetes keeps running."),
     "engine": ("Restart Kubernetes", "The nodes are not drained."),
-    "machine": ("Reboot", "Each node is drained first, and uncordoned when it is ready again."),
+    "machine": ("Reboot", "A node that is drained first is uncordoned when it is ready again."),
 }
 
 
@@ -34,5 +34,8 @@ def restart(nodes: tuple[str, ...], engine: bool, reboot: bool, api: str | None,
     machines = list(dict.fromkeys(map(client.find, nodes)))
     target = {"what": what, "offline": " ".join(key_of(each.peer) for each in machines if not each.is_alive)}
     title, detail = _PLANS[what]
-    proposal = Proposal(kind="restart", title=title, machines=machines, target=target, details=[detail])
+    drained = machines if reboot else ()
+    proposal = Proposal(
+        kind="restart", title=title, machines=machines, target=target, details=[detail], drained=drained
+    )
     client.start(proposal, Options(**options))

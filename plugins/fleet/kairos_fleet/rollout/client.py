@@ -5,14 +5,16 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from functools import cached_property
 from typing import Any, TypeVar
 
 import click
 
-from kairos_core import ApiClient, ControlError, PeerId, Signer, print_json, unknown_name_message
+from kairos_core import ApiClient, ControlError, KairosError, PeerId, Signer, print_json, unknown_name_message
 from kairos_fleet.errors import FleetError
+from kairos_fleet.rollout.drain_losses import MAX_MACHINES, general_warning
 from kairos_fleet.rollout.order import Mode, Order, key_of, prefix, read_orders
 from kairos_fleet.rollout.planning import Machine, plan_batches
 from kairos_fleet.rollout.summary import Status, Summary, exit_advice
@@ -22,6 +24,12 @@ POLL = 0.5
 
 PATIENCE = 240.0
 """Seconds that the local agent may be unreachable while a command shows the progress. A rollout may restart it."""
+
+REMINDER = 20.0
+"""Seconds without output after which a command says what it is waiting for."""
+
+LONGEST_STANDSTILL = 2400.0
+"""Seconds without any change after which a command stops waiting. A master that runs halts the rollout before that."""
 
 PRIORITY = {Mode.RUNNING: 3, Mode.PAUSED: 4, Mode.ABORTED: 5}
 UNDO_PRIORITY = 100
@@ -59,7 +67,8 @@ class Proposal:
     """A rollout that a command wants to start; see `Order` for most fields.
 
     `details` are lines of the plan, such as a difference. `upload` is called after the confirmation: it stores the
-    files in the local agent, and returns that agent's peer ID.
+    files in the local agent, and returns that agent's peer ID. `drained` are the machines that will be drained: the
+    plan names what that deletes.
     """
 
     kind: str
@@ -68,6 +77,7 @@ class Proposal:
     target: Mapping[str, Any] = field(default_factory=dict, repr=False)
     previous: Mapping[str, Any] | None = field(default=None, repr=False)
     details: Sequence[str] = ()
+    drained: Sequence[Machine] = ()
     upload: Callable[[], PeerId] | None = None
     canary: bool = False
     skipped: str = ""
@@ -84,6 +94,7 @@ class RolloutClient:
         self.api = client
         self._document = client.get("rollouts")
         self._prefix = prefix(self._document["cluster"])
+        self._last_output = time.monotonic()
 
     @cached_property
     def _values(self) -> Mapping[str, Any]:
@@ -143,7 +154,8 @@ class RolloutClient:
         replaced = self._values.get(proposal.kind)
         self._require_idle(only_warn=options.dry_run)
         batches = plan_batches(self._followers(proposal), canary=proposal.canary, size=options.batch_size)
-        _print_plan(proposal, batches)
+        drained = [each for batch in batches for each in batch if each in proposal.drained]
+        _print_plan(proposal, batches, self._drain_losses(drained) if drained else ())
         if signer is None:
             return
         if not options.yes and not click.confirm("Start this rollout?", default=False, err=True):
@@ -165,7 +177,7 @@ class RolloutClient:
         """Start a rollout that returns the machines to their state before the given rollout."""
         if order.previous is None:
             raise FleetError(f"the rollout '{order.title}' cannot be undone. To stop it: kairos rollout abort")
-        skipped = [each.name for each in self.machines() if key_of(each.peer) in order.skipped.split()]
+        skipped = [each.name for each in self.machines() if order.is_skipped(each.peer)]
         proposal = Proposal(
             kind=order.kind,
             title=f"Undo: {order.title}"[:200],
@@ -203,6 +215,7 @@ class RolloutClient:
             for key, line in lines.items():
                 if shown.get(key) != line and not line.endswith(": waiting"):
                     click.echo(f"{time.monotonic() - began:5.0f} s  {line}")
+                    self._last_output = time.monotonic()
             shown = lines
         click.echo(f"The rollout is complete{f'; {summary.message}' if summary.message else '.'}")
 
@@ -213,13 +226,35 @@ class RolloutClient:
 
     def _changes(self, order: Order) -> Iterator[Summary]:
         """Yield each new summary of a rollout, including the last one. Then raise FleetError unless it is complete."""
-        last = None
+        last, changed = None, time.monotonic()
+        self._last_output = changed
         while True:
             if (summary := self._poll(order)) != last:
+                changed = time.monotonic()
                 yield (last := summary)
             if summary.status is not Status.RUNNING:
                 return _require_complete(summary)
+            if time.monotonic() - changed > LONGEST_STANDSTILL:
+                raise FleetError(
+                    f"the rollout has made no progress for {LONGEST_STANDSTILL / 60:.0f} min: {summary.message}. "
+                    f"It continues when it can. To give up: kairos rollout abort {order.kind}"
+                )
+            self._remind(summary.message)
             time.sleep(POLL)
+
+    def _remind(self, activity: str) -> None:
+        if time.monotonic() - self._last_output >= REMINDER:
+            click.echo(f"Still {activity}", err=True)
+            self._last_output = time.monotonic()
+
+    def _drain_losses(self, machines: Sequence[Machine]) -> Sequence[str]:
+        """Return the lines of a plan that say what draining these machines deletes for ever."""
+        body = {"operation": secrets.token_hex(8), "peers": [str(each.peer) for each in machines[: MAX_MACHINES + 1]]}
+        with suppress(KairosError):  # an older agent does not have the route
+            while not (answer := self.api.post(body, "rollouts", "drain-plan"))["done"]:
+                self._remind("waiting for a master to list the pods")
+            return list(answer["result"])
+        return [general_warning()]
 
     def _poll(self, order: Order) -> Summary:
         deadline = time.monotonic() + PATIENCE
@@ -230,6 +265,7 @@ class RolloutClient:
             except ControlError:
                 if time.monotonic() > deadline:
                     raise
+                self._remind("waiting for this machine's agent to answer")
                 time.sleep(POLL)
         if summary is None or summary.id != order.id:
             raise FleetError("another operator has replaced this rollout. See: kairos rollout status")
@@ -283,8 +319,8 @@ def _excuse(machine: Machine, kind: str) -> str:
     return "follows no rollouts: its agent is too old, is still starting, or lacks the plugin fleet"
 
 
-def _print_plan(proposal: Proposal, batches: Sequence[Sequence[Machine]]) -> None:
-    click.echo("\n".join((proposal.title, *proposal.details)))
+def _print_plan(proposal: Proposal, batches: Sequence[Sequence[Machine]], losses: Sequence[str]) -> None:
+    click.echo("\n".join((proposal.title, *proposal.details, *losses)))
     steps = ["every machine prepares; nothing changes if one fails", *(["take a backup"] * proposal.needs_backup)]
     for batch in batches:
         notes = ((each.name, " (master)" * each.is_master, " (offline)" * (not each.is_alive)) for each in batch)

@@ -73,13 +73,15 @@ def pause(kind: str | None, api: str | None) -> None:
 @_kind_argument
 @api_option
 def abort(kind: str | None, api: str | None) -> None:
-    """End a rollout after the current turn. Machines that have changed stay as they are."""
+    """End a rollout. A machine that has begun its change finishes it, and changed machines stay as they are."""
     _set_mode(RolloutClient(ApiClient(api)), kind, Mode.ABORTED)
 
 
 @group.command(epilog=_KIND_HELP)
 @_kind_argument
-@click.option("--skip", multiple=True, metavar="NODE", help="Leave this machine out; may be repeated.")
+@click.option(
+    "--skip", multiple=True, metavar="NODE", help="Leave this machine out, also during its turn; may be repeated."
+)
 @click.option("--wait/--no-wait", default=True, show_default=True, help="Show the progress until the end.")
 @api_option
 def resume(kind: str | None, skip: tuple[str, ...], wait: bool, api: str | None) -> None:
@@ -93,8 +95,12 @@ def resume(kind: str | None, skip: tuple[str, ...], wait: bool, api: str | None)
         raise FleetError(f"the master {master.name} cannot be skipped: no worker may be newer than a master")
     has_failed = summary.status is Status.HALTED or any(row["step"] == "failed" for row in summary.machines)
     skipped = " ".join(dict.fromkeys((*order.skipped.split(), *(key_of(each.peer) for each in machines))))
-    attempt = order.attempt + (has_failed or order.mode is Mode.ABORTED)
-    client.amend(replace(order, mode=Mode.RUNNING, attempt=attempt, skipped=skipped), PRIORITY[Mode.RUNNING])
+    absent = [each for each in machines if each.is_master and not each.is_alive]  # its turn must become void
+    attempt = order.attempt + (has_failed or order.mode is Mode.ABORTED or bool(absent))
+    resumed = replace(order, mode=Mode.RUNNING, attempt=attempt, skipped=skipped)
+    if absent:
+        _require_only_workers(client, resumed, summary, absent[0].name)
+    client.amend(resumed, PRIORITY[Mode.RUNNING])
     if wait:
         client.follow(order)
 
@@ -107,6 +113,18 @@ def undo(kind: str | None, api: str | None, **options: Any) -> None:
     """Take the machines back to what they had before a rollout, in turns."""
     client = RolloutClient(ApiClient(api))
     client.undo(_select(client, kind)[0], Options(**options))
+
+
+def _require_only_workers(client: RolloutClient, order: Order, summary: Summary, absent: str) -> None:
+    """Raise FleetError if a master still has to change, which it cannot while the master `absent` is offline."""
+    done = {row["name"] for row in summary.machines if row["step"] == "done"}
+    masters = [each.name for each in client.machines() if each.is_master and order.is_planned(each.peer)]
+    if waiting := [name for name in masters if name not in done]:
+        options = " ".join(f"--skip {name}" for name in (absent, *waiting))
+        raise FleetError(
+            f"nothing was changed, because no other master may change while {absent} is offline. To change only the "
+            f"workers: kairos rollout resume {order.kind} {options}"
+        )
 
 
 def _set_mode(client: RolloutClient, kind: str | None, mode: Mode) -> None:

@@ -7,47 +7,56 @@ administrator has cordoned stays cordoned.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+import json
+from collections.abc import Collection, Sequence
+from contextlib import suppress
 
-from kairos_core import Drainer, JobHost, PeerId
+from kairos_core import Drainer, JobHost, KairosError, Kubectl, PeerId, run_program
 from kairos_fleet.errors import FleetError
-from kairos_fleet.rollout.view import View
+from kairos_fleet.rollout.order import Mode
+from kairos_fleet.rollout.view import View, changing
 from kairos_fleet.text import safe_name
 
 LABEL = "kairos.io/cordoned-by-rollout"
 
+TRIES, PAUSE = 4, 5.0
+"""How often a turn tries to uncordon, and the seconds in between. A webhook's pod may just have been evicted."""
+
 
 async def has_cordons(host: JobHost) -> bool:
     """Return True if a node is cordoned by a rollout. Raises KairosError."""
-    return bool(await (await _drainer(host)).labelled_nodes(LABEL))
+    return bool(await (await drainer_of(host)).labelled_nodes(LABEL))
 
 
 async def cordon_only(host: JobHost, view: View, machines: Sequence[PeerId]) -> None:
-    """Drain these machines, and uncordon all others that a rollout has cordoned. Raises KairosError."""
-    drainer, names = await _drainer(host), _node_names(host, view, machines)
-    for name in set(await drainer.labelled_nodes(LABEL)) - set(names):
-        await drainer.uncordon(name, LABEL)
+    """Drain these machines, and uncordon all others that a rollout has cordoned. Raises KairosError.
+
+    A machine that still finishes its change after an abort stays cordoned until a later call.
+    """
+    drainer, reported = await drainer_of(host), _reported_names(host, view)
+    names = await nodes_to_drain(host, view, drainer, machines)
+    busy = (peer for order in view.orders.values() if order.mode is Mode.ABORTED for peer in changing(view, order))
+    await _uncordon_except(drainer, {*names, *(reported[peer] for peer in busy if peer in reported)})
     results = await asyncio.gather(*(drainer.drain_labelled(name, LABEL) for name in names), return_exceptions=True)
     if error := next((each for each in results if each is not None), None):
         raise error
 
 
-async def _drainer(host: JobHost) -> Drainer:
+async def drainer_of(host: JobHost) -> Drainer:
+    """Return the engine's drainer. Raises KairosError unless this machine is a master."""
     if host.engine is None:
         raise FleetError("this machine has no Kubernetes engine, so it cannot drain a node")
     return await host.engine.drainer()
 
 
-def _node_names(host: JobHost, view: View, machines: Sequence[PeerId]) -> list[str]:
-    """Return the Kubernetes Node names of the machines to drain.
+async def nodes_to_drain(host: JobHost, view: View, drainer: Drainer, machines: Sequence[PeerId]) -> list[str]:
+    """Return the Kubernetes Node names of the machines, except the cluster's only node. Raises KairosError.
 
     Each machine reports its own name, so a worker that reports a master's name is refused.
 
     Other duplicates are drained. Otherwise any member could block the drain of another machine by reporting its name.
     """
-    entries = host.published("peers")
-    reported = {peer: entries[peer].get("node") for peer in view.names if peer in entries}
-    names = {peer: safe_name(name, peer).lower() for peer, name in reported.items() if safe_name(name, peer) == name}
+    names = _reported_names(host, view)
     of_masters = {names[peer] for peer in view.masters & names.keys()}
     for peer in machines:
         if peer not in names or (names[peer] in of_masters and peer not in view.masters):
@@ -56,4 +65,53 @@ def _node_names(host: JobHost, view: View, machines: Sequence[PeerId]) -> list[s
                 f"cannot drain {view.name(peer)}, because that machine reports {problem}. To continue without the "
                 f"machine: kairos rollout resume --skip {peer.short}"
             )
-    return list(dict.fromkeys(names[peer] for peer in machines))
+    if not machines:
+        return []
+    if isinstance(drainer, Kubectl):  # a member need not be a Node: it may have no role, or be a k0s controller
+        running = await _running_nodes(drainer)
+    else:
+        running = {names[peer] for peer in view.alive & names.keys()}
+    return [name for name in dict.fromkeys(names[peer] for peer in machines) if running - {name}]
+
+
+async def _running_nodes(kubectl: Kubectl) -> set[str]:
+    """Return the names of the Nodes whose kubelet reports to the cluster."""
+    _, output = await run_program(*kubectl.command, "get", "nodes", "--output=json")
+    try:
+        return {
+            node["metadata"]["name"]
+            for node in json.loads(output)["items"]
+            for each in node["status"].get("conditions", ())
+            if each["type"] == "Ready" and each["status"] != "Unknown"
+        }
+    except (ValueError, KeyError, TypeError, AttributeError):
+        raise FleetError("cannot list the nodes: the answer is not a list of Nodes") from None
+
+
+async def _uncordon_except(drainer: Drainer, kept: Collection[str]) -> None:
+    for _ in range(TRIES - 1):
+        with suppress(KairosError):
+            return await _try_to_uncordon(drainer, kept)
+        await asyncio.sleep(PAUSE)
+    return await _try_to_uncordon(drainer, kept)
+
+
+async def _try_to_uncordon(drainer: Drainer, kept: Collection[str]) -> None:
+    try:
+        names = [name for name in await drainer.labelled_nodes(LABEL) if name not in kept]
+    except KairosError as error:
+        raise FleetError(f"a node may still be cordoned: {error}") from None
+    problems = []
+    for name in names:
+        try:
+            await drainer.uncordon(name, LABEL)
+        except KairosError as error:
+            problems.append(f"{name} is still cordoned: {error}")
+    if problems:
+        raise FleetError(problems[0] + (f" (and {len(problems) - 1} more nodes)" if problems[1:] else ""))
+
+
+def _reported_names(host: JobHost, view: View) -> dict[PeerId, str]:
+    entries = host.published("peers")
+    reported = {peer: entries[peer].get("node") for peer in view.names if peer in entries}
+    return {peer: safe_name(name, peer).lower() for peer, name in reported.items() if safe_name(name, peer) == name}

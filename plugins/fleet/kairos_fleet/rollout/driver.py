@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any
 
 from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, Severity
 from kairos_fleet.errors import FleetError, disk_errors
-from kairos_fleet.files import write_file
+from kairos_fleet.files import write_padded
 from kairos_fleet.rollout import cordons, lock, rules
 from kairos_fleet.rollout.kinds import Actions
 from kairos_fleet.rollout.order import Order, prefix, read_orders
 from kairos_fleet.rollout.rules import Need, Task, Work
 from kairos_fleet.rollout.state import TOPIC, Phase, State, Step, decode, encode
-from kairos_fleet.rollout.summary import Status, Summary, findings, list_names, summarize
+from kairos_fleet.rollout.summary import Status, Summary, cordon_findings, findings, list_names, summarize
 from kairos_fleet.rollout.view import View, still_preparing
 from kairos_fleet.text import safe_name
 
@@ -33,7 +33,19 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 TURN_TIMEOUT = 2100.0
-"""Seconds that workers may take for a turn, including a reboot and going back. Then the rollout halts."""
+"""Seconds that a rollout waits for the workers of a turn, including a reboot. Then it halts."""
+
+MASTER_TIMEOUT = 2100.0
+"""Seconds that a rollout waits for a master that is offline or not ready. Then it halts."""
+
+STEP_TIMEOUTS = {Work.APPLY: 2100.0, Work.REVERT: 2100.0, Work.BACKUP: 2100.0, Work.CORDON: 600.0}
+"""Seconds after which a task fails, if its own, shorter timeouts have not ended it."""
+
+STOP_TIMEOUT = 10.0
+"""Seconds that a cancelled task may take to end. One that hangs, in a thread or on a process, is left behind."""
+
+FILE_SIZE = 1 << 16
+"""Bytes that the saved state always takes, so that it can still be saved when the disk fills up during a change."""
 
 PREPARE_TIMEOUT = 1800.0
 """Seconds that a rollout waits until all machines are prepared. Then it halts; downloads continue meanwhile."""
@@ -58,6 +70,7 @@ class Rollouts:
         self._save_error = ""
         self._save_retry: asyncio.TimerHandle | None = None
         self._tasks: dict[Task, asyncio.Task[Need | str]] = {}
+        self._abandoned: set[asyncio.Task[Need | None]] = set()
         self._decoded: dict[PeerId, tuple[Mapping[str, Any], State | None]] = {}
         self._wake, self._local_lock = asyncio.Event(), asyncio.Lock()
         self._request = asyncio.Event()  # the latest request for a local turn; it is set when the turn is granted
@@ -127,7 +140,8 @@ class Rollouts:
         """Return a finding for each rollout that needs the operator."""
         remedy = "free space on that disk, or repair the disk. Until then, this machine takes no part in rollouts"
         unsaved = [Finding("rollout", Severity.WRONG, self._save_error, remedy)] if self._save_error else []
-        return (*findings(self.summaries()), *unsaved)
+        has_cordon_errors = any(state.cordon for state in self._states().values())
+        return (*findings(self.summaries()), *(cordon_findings(self.view()) if has_cordon_errors else ()), *unsaved)
 
     def facts(self) -> Mapping[str, str]:
         """Return the `kairos status` line that shows a rollout in progress."""
@@ -234,12 +248,30 @@ class Rollouts:
         title = order.title if order else "rollout"
         logger.info("%s: %s %s", title, task.work, ", ".join(map(view.name, task.machines)))
         try:
-            return await self._perform(task, order, view) or Need.NOTHING
+            return await self._perform_in_time(task, order, view) or Need.NOTHING
         except Exception as error:  # a bug must halt the rollout, and not leave it waiting
             is_known = isinstance(error, KairosError)
             logger.warning("rollout '%s': the step '%s' failed: %s", title, task.work, error, exc_info=not is_known)
             reason = " ".join(self._host.redact(str(error)).split()) if is_known else ""  # every member can read it
             return reason or f"the step {task.work} failed with {type(error).__name__}; see its log"
+
+    async def _perform_in_time(self, task: Task, order: Order | None, view: View) -> Need | None:
+        """Run a task so that its timeout or a cancellation ends this call, even if the work itself does not end."""
+        work, timeout = asyncio.create_task(self._perform(task, order, view)), STEP_TIMEOUTS.get(task.work)
+        try:
+            if (await asyncio.wait([work], timeout=timeout))[0]:
+                return work.result()
+            raise FleetError(f"the step {task.work} has not ended after {(timeout or 0) / 60:.0f} min")
+        finally:
+            if work.cancel():
+                self._abandoned.add(work)
+                work.add_done_callback(self._forget)
+                await asyncio.wait([work], timeout=STOP_TIMEOUT)
+
+    def _forget(self, work: asyncio.Task[Need | None]) -> None:
+        self._abandoned.discard(work)
+        if not work.cancelled() and (error := work.exception()):
+            logger.debug("a cancelled step of a rollout failed: %s", error)
 
     async def _perform(self, task: Task, order: Order | None, view: View) -> Need | None:
         if task.work is Work.CORDON:
@@ -250,6 +282,10 @@ class Rollouts:
         elif task.work is Work.WAIT:
             await asyncio.sleep(TURN_TIMEOUT)
             raise FleetError(f"{', '.join(map(view.name, task.machines))}: no result after {TURN_TIMEOUT / 60:.0f} min")
+        elif task.work is Work.WAIT_FOR_MASTERS:
+            await asyncio.sleep(MASTER_TIMEOUT)
+            names = list_names(view, task.machines)
+            raise FleetError(f"{names}: this master has been offline or not ready for {MASTER_TIMEOUT / 60:.0f} min")
         elif task.work is Work.WAIT_FOR_PREPARATION:
             assert order is not None
             await asyncio.sleep(PREPARE_TIMEOUT)
@@ -285,12 +321,16 @@ class Rollouts:
                 self._wake.set()  # `View.is_down` depends on the time
             if not (cluster and role and role.is_master and (self._state is not None or cluster.origin)):
                 continue
-            now = (cluster, self._state and self._state.highest)
-            if checked != now and (view := self.view()).is_ready and (view.orders or cluster.origin):
+            turns = {peer: each.turn for peer, each in self._states().items() if peer in cluster.masters and each.turn}
+            now = (cluster, self._state and self._state.highest, turns)
+            if not self._is_ready or any(peer == self._host.me.peer or self._host.is_alive(peer) for peer in turns):
+                checked = None
+            elif self._state and self._state.cordon:
+                self._has_cordons = True
+            elif checked != now:
                 with suppress(KairosError):
-                    if not any(view.states[peer].turn for peer in view.masters & view.states.keys()):
-                        self._has_cordons, checked = await cordons.has_cordons(self._host), now
-                        self._wake.set()
+                    self._has_cordons, checked = await cordons.has_cordons(self._host), now
+                    self._wake.set()
 
     def _states(self) -> dict[PeerId, State]:
         known, entries = self._decoded, self._host.published(TOPIC)
@@ -317,10 +357,9 @@ class Rollouts:
             return State()
 
     def _save(self, state: State) -> None:
+        text = json.dumps({**encode(state), "active": state.active and state.active.to_json()})
         with disk_errors(f"write {self._file}"):
-            write_file(
-                self._file, json.dumps({**encode(state), "active": state.active and state.active.to_json()}).encode()
-            )
+            write_padded(self._file, text.encode(), FILE_SIZE)
 
 
 def _is_local(state: State) -> bool:

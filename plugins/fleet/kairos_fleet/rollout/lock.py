@@ -4,7 +4,7 @@ The lock is safe even if a master's copy of the ledger is outdated.
 
 A master that wants the lock takes a ticket above the highest that it has seen. Every master publishes that highest
 ticket, and so promises that its own next ticket will be higher. The lowest ticket wins once all masters have
-made that promise, so one silent master stops all turns.
+made that promise, so one silent master stops all turns of masters.
 
 Source: Ricart and Agrawala, "An Optimal Algorithm for Mutual Exclusion in Computer Networks" (1981).
 """
@@ -39,6 +39,6 @@ def is_held(view: View, state: State) -> bool:
         other = view.states.get(peer)
         if other is None or other.highest < state.ticket:
             return False
-        if other.ticket and (other.ticket, peer) < (state.ticket, view.me):
+        if other.turn or (other.ticket and (other.ticket, peer) < (state.ticket, view.me)):
             return False
     return state.ticket > 0

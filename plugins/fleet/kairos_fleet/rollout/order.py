@@ -76,7 +76,11 @@ class Order:
 
     def applies_to(self, peer: PeerId) -> bool:
         """Return True if this rollout must change the machine."""
-        return self.is_planned(peer) or (self.is_lasting and key_of(peer) not in self.skipped.split())
+        return self.is_planned(peer) or (self.is_lasting and not self.is_skipped(peer))
+
+    def is_skipped(self, peer: PeerId) -> bool:
+        """Return True if the operator has left the machine out."""
+        return key_of(peer) in self.skipped.split()
 
     def to_json(self) -> dict[str, Any]:
         """Return the order in JSON types."""

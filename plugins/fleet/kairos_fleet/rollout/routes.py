@@ -7,7 +7,7 @@ from typing import Any
 
 from starlette.responses import Response
 
-from kairos_core import Call, Route, json_response
+from kairos_core import Call, PeerId, Refusal, Route, json_response, read_body
 from kairos_fleet.job import fleet_of
 
 _VERSIONS = ("arch", "engine", "kubernetes", "minor_upgrade_problem")
@@ -35,4 +35,20 @@ async def _describe(call: Call) -> Response:
     return json_response({"cluster": fleet.host.me.cluster, "machines": machines, "rollouts": rollouts})
 
 
-ROUTES = (Route("GET", "/api/v1/rollouts", _describe, "The last rollout of each kind", dict[str, Any]),)
+async def _plan_drain(call: Call) -> Response:
+    fleet, body = await fleet_of(call.control), read_body(call)
+    try:
+        name, peers = f"drain plan {body['operation']}", [PeerId.parse(each) for each in body["peers"]]
+    except (KeyError, TypeError, ValueError, AttributeError):
+        raise Refusal(400, "bad_body", "expected a JSON object with: operation (str), peers (list of IDs)") from None
+    return json_response(await fleet.poll(name, lambda: fleet.drain_losses.describe(peers)))
+
+
+_Document = dict[str, Any]
+
+ROUTES = (
+    Route("GET", "/api/v1/rollouts", _describe, "The last rollout of each kind", _Document),
+    Route(
+        "POST", "/api/v1/rollouts/drain-plan", _plan_drain, "What draining machines would delete", _Document, _Document
+    ),
+)

@@ -6,6 +6,7 @@ The driver saves each state before it publishes it or starts a task, so a crash 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
@@ -13,7 +14,18 @@ from kairos_core import PeerId
 from kairos_fleet.rollout import lock
 from kairos_fleet.rollout.order import Mode, Order
 from kairos_fleet.rollout.state import MAX_REASON, Phase, Progress, State, Step, Turn
-from kairos_fleet.rollout.view import View, failure_among, halt_reason, next_machines, remaining, still_preparing
+from kairos_fleet.rollout.view import (
+    View,
+    current_turn,
+    failure_among,
+    halt_reason,
+    is_in_progress,
+    is_running,
+    next_machines,
+    remaining,
+    still_preparing,
+    without_skipped_masters,
+)
 
 
 class Work(StrEnum):
@@ -26,6 +38,7 @@ class Work(StrEnum):
     CORDON = "cordon"  # drain these machines, and uncordon all others that a rollout has cordoned
     WAIT = "wait"  # for these machines; fails after a timeout
     WAIT_FOR_PREPARATION = "wait for preparation"  # of all machines; fails after a timeout
+    WAIT_FOR_MASTERS = "wait for masters"  # which are offline or not ready; fails after a timeout
 
 
 class Need(StrEnum):
@@ -53,7 +66,7 @@ def decide(view: View, state: State) -> State:
     for order in view.orders.values():
         state = _follow(view, state, order)
     if view.me not in view.masters:
-        return replace(lock.released(state), is_ready=False)
+        return replace(lock.released(state), is_ready=False, cordon=None)
     state = replace(lock.acknowledged(view, state), is_ready=view.is_ready)
     for order in view.orders.values():
         state = _halted(state, order, halt_reason(view, order))
@@ -68,10 +81,8 @@ def tasks_of(view: View, state: State) -> frozenset[Task]:
         is_wanted = kind in view.orders and view.orders[kind].mode is not Mode.ABORTED
         if work is not None and (work is not Work.PREPARE or is_wanted):
             tasks.add(Task(work, kind, progress.id, progress.attempt))
-    if view.me == min(view.masters, default=None):
-        view = replace(view, states={**view.states, view.me: state})
-        late = (order for order in view.orders.values() if still_preparing(view, order) and _is_running(view, order))
-        tasks |= {Task(Work.WAIT_FOR_PREPARATION, order.kind, order.id, order.attempt) for order in late}
+    if view.me in view.masters:
+        tasks.update(_waits(replace(view, states={**view.states, view.me: state})))
     if turn := state.turn:
         others = tuple(peer for peer in turn.machines if peer != view.me)
         choices = {
@@ -86,6 +97,20 @@ def tasks_of(view: View, state: State) -> frozenset[Task]:
     return frozenset(tasks)
 
 
+def _waits(view: View) -> Iterator[Task]:
+    """Yield this master's timeouts for what keeps the rollouts from their next turn."""
+    for order in view.orders.values():
+        if not is_in_progress(view, order):
+            continue
+        if still_preparing(view, order) and not any(peer < view.me for peer in view.masters & view.alive):
+            yield Task(Work.WAIT_FOR_PREPARATION, order.kind, order.id, order.attempt)
+        missing = without_skipped_masters(view, order, remaining(view, order)[:1]).unready_masters()
+        if not view.is_ready and not order.is_skipped(view.me):
+            missing.append(view.me)
+        if missing and view.states[view.me].turn is None:
+            yield Task(Work.WAIT_FOR_MASTERS, order.kind, order.id, order.attempt, tuple(missing))
+
+
 _WORK_OF_STEP = {Step.PREPARING: Work.PREPARE, Step.APPLYING: Work.APPLY, Step.REVERTING: Work.REVERT}
 
 
@@ -97,17 +122,24 @@ def finish(state: State, task: Task, error: str = "", need: Need = Need.NOTHING)
         return replace(
             state, progress={**state.progress, task.kind: progress}, active=None if is_over else state.active
         )
-    if task.work is Work.WAIT_FOR_PREPARATION:
+    if task.work in (Work.WAIT_FOR_PREPARATION, Work.WAIT_FOR_MASTERS):
         return _halted(state, Turn(Phase.CHECK, task.kind, task.id, task.attempt), error)
     turn = state.turn
     assert turn is not None
-    if turn.phase is Phase.UNCORDON:  # after an error, `View.has_cordons` causes another try
-        return lock.released(state)
+    if turn.phase is Phase.UNCORDON:
+        return lock.released(_cordon_remains(state, turn, error) if error else replace(state, cordon=None))
     if error:
         return _ended(_halted(state, turn, error), turn)
     if turn.phase is Phase.BACKUP:
         return replace(state, backup_for=turn.id, turn=replace(turn, phase=_phase_after_backup(turn)))
-    return replace(state, turn=replace(turn, phase=Phase.CHECK))
+    return replace(state, turn=replace(turn, phase=Phase.CHECK), cordon=None)
+
+
+def _cordon_remains(state: State, turn: Turn, error: str) -> State:
+    """Record that uncordoning has failed, and halt the turn's rollout. `View.has_cordons` causes another try."""
+    rollout = turn.id or (state.cordon.id if state.cordon else "")
+    state = replace(state, cordon=Progress(rollout, 0, Step.FAILED, error[:MAX_REASON]))
+    return _halted(state, turn, error) if turn.id else state
 
 
 def unsaved(view: View, before: State, wanted: State, error: str) -> State:
@@ -124,7 +156,7 @@ def unsaved(view: View, before: State, wanted: State, error: str) -> State:
     }
     state = replace(before, progress={**before.progress, **failed}, is_ready=wanted.is_ready)
     for order in view.orders.values() if view.me in view.masters else ():
-        if _is_running(view, order) and remaining(view, order):
+        if is_in_progress(view, order):
             state = _halted(state, order, f"{view.name(view.me)}: {error}")
     return state
 
@@ -142,10 +174,13 @@ def _after(progress: Progress, work: Work, error: str, need: Need) -> Progress:
 
 def _follow(view: View, state: State, order: Order) -> State:
     """Advance this machine in a rollout: start preparing, or start the change once a master allows it."""
-    if state.active is not None and state.active.kind == order.kind:
-        return state
     others = {kind: each for kind, each in state.progress.items() if kind != order.kind}
     progress = state.progress.get(order.kind)
+    if state.active is not None and state.active.kind == order.kind:
+        if progress and (progress.id, progress.step) == (order.id, Step.APPLYING) and order.is_skipped(view.me):
+            progress = replace(progress, step=Step.REVERTING, reason="the operator has skipped the machine")
+            return replace(state, progress={**others, order.kind: progress})
+        return state
     if not order.applies_to(view.me):
         return replace(state, progress=others)
     if progress is None or not progress.is_for(order):
@@ -167,7 +202,15 @@ def _begin_turn(view: View, state: State) -> State:
     turn = _wanted_turn(view)
     if turn is None:
         return lock.released(state)
-    return replace(state, turn=turn) if lock.is_held(view, state) else lock.requested(state)
+    return replace(state, turn=turn) if lock.is_held(_with_needed_masters(view, turn), state) else lock.requested(state)
+
+
+def _with_needed_masters(view: View, turn: Turn) -> View:
+    """Return the view with only the masters that must agree to a turn. A master's own turn always needs all."""
+    if turn.phase is Phase.UNCORDON:
+        return replace(view, masters=view.masters & (view.alive | {view.me}))
+    order = view.orders.get(turn.kind)
+    return without_skipped_masters(view, order, turn.machines) if order else view
 
 
 def _wanted_turn(view: View) -> Turn | None:
@@ -178,25 +221,30 @@ def _wanted_turn(view: View) -> Turn | None:
     if view.wants_local_turn and _is_safe(view, (view.me,)):
         return Turn(Phase.LOCAL, machines=(view.me,))
     for order in view.orders.values():
-        machines = next_machines(view, order) if _is_running(view, order) else ()
-        if (
-            machines
-            and view.me == min(view.masters.intersection(machines) or view.masters)
-            and _is_safe(view, machines)
-        ):
+        machines = next_machines(view, order) if is_running(view, order) else ()
+        needed = without_skipped_masters(view, order, machines)
+        leader = min(view.masters.intersection(machines) or needed.masters)
+        if machines and view.me == leader and _is_safe(needed, machines):
             drained = tuple(peer for peer in machines if (found := view.progress(peer, order)) and found.needs_drain)
             turn = Turn(Phase.BACKUP, order.kind, order.id, order.attempt, machines, drained if view.is_ready else ())
             has_backup = any(view.states[peer].backup_for == order.id for peer in view.masters & view.states.keys())
             return turn if order.needs_backup and not has_backup else replace(turn, phase=_phase_after_backup(turn))
-    return Turn(Phase.UNCORDON) if view.has_cordons and view.is_ready else None
+    if view.has_cordons and view.is_ready and not any(current_turn(view, order) for order in view.orders.values()):
+        return _uncordon_turn(view)
+    return None
+
+
+def _uncordon_turn(view: View) -> Turn:
+    """Return a turn that only uncordons. It belongs to the rollout that left a cordon, if that was resumed."""
+    cordon = view.states[view.me].cordon
+    for order in view.orders.values():
+        if cordon and cordon.id == order.id and is_running(view, order):
+            return Turn(Phase.UNCORDON, order.kind, order.id, order.attempt)
+    return Turn(Phase.UNCORDON)
 
 
 def _phase_after_backup(turn: Turn) -> Phase:
     return Phase.DRAIN if turn.drained else Phase.CHECK
-
-
-def _is_running(view: View, order: Order) -> bool:
-    return order.mode is Mode.RUNNING and not halt_reason(view, order)
 
 
 def _is_safe(view: View, machines: tuple[PeerId, ...]) -> bool:
@@ -212,12 +260,16 @@ def _lead(view: View, state: State, turn: Turn) -> State:
     order = view.orders.get(turn.kind)
     is_current = order is not None and (order.id, order.attempt) == (turn.id, turn.attempt)
     if turn.phase is Phase.APPLY:
-        if not all(_has_finished(view, peer, turn) for peer in turn.machines):
+        if not all(_has_finished(view, peer, turn) or _is_given_up(view, peer, turn) for peer in turn.machines):
             return state
-        failure = failure_among(view, order, list(turn.machines)) if order and is_current else ""
+        failure = ""
+        if order and is_current:
+            failure = failure_among(view, order, [peer for peer in turn.machines if not order.is_skipped(peer)])
         return _ended(_halted(state, turn, failure), turn)
-    is_unsafe = turn.phase is Phase.CHECK and not _is_safe(view, turn.machines)
-    if order is None or not is_current or not _is_running(view, order) or is_unsafe:
+    if order is None or not is_current or not is_running(view, order) or any(map(order.is_skipped, turn.machines)):
+        return _ended(state, turn)
+    may_begin = _is_safe(_with_needed_masters(view, turn), turn.machines) and view.alive.issuperset(turn.machines)
+    if turn.phase is Phase.CHECK and not may_begin:
         return _ended(state, turn)
     return replace(state, turn=replace(turn, phase=Phase.APPLY)) if turn.phase is Phase.CHECK else state
 
@@ -228,6 +280,13 @@ def _has_finished(view: View, peer: PeerId, turn: Turn) -> bool:
         return peer not in view.names
     progress = view.states[peer].progress.get(turn.kind)
     return progress is None or not progress.is_for(turn) or progress.step in (Step.DONE, Step.FAILED)
+
+
+def _is_given_up(view: View, peer: PeerId, turn: Turn) -> bool:
+    """Return True if the operator has ended the wait for a worker. A master keeps the lock until its change ends."""
+    order = view.orders.get(turn.kind)
+    is_ended = order is None or order.id != turn.id or order.mode is Mode.ABORTED or order.is_skipped(peer)
+    return is_ended and peer not in view.masters
 
 
 def _ended(state: State, turn: Turn) -> State:

@@ -81,7 +81,8 @@ class State:
 
     `active` is the order that the machine is applying; it is not published. `halts` records failures, so that a rollout
     stays halted when the failed machine is off. `backup_for` is the ID of the last order for which this master took a
-    backup. See `lock.py` for `ticket` and `highest`.
+    backup. `cordon` says why this master's last attempt to uncordon failed, and after which rollout. See `lock.py` for
+    `ticket` and `highest`.
     """
 
     progress: Mapping[str, Progress] = field(default_factory=dict)
@@ -92,11 +93,13 @@ class State:
     ticket: int = 0
     highest: int = 0
     is_ready: bool = False
+    cordon: Progress | None = None
 
 
 def encode(state: State) -> dict[str, Any]:
     """Return the published part of a state in JSON types."""
-    reasons = sum(bool(each.reason) for each in (*state.progress.values(), *state.halts.values()))
+    cordons = {"last": state.cordon} if state.cordon else {}
+    reasons = sum(bool(each.reason) for each in (*state.progress.values(), *state.halts.values(), *cordons.values()))
     limit = REASON_BYTES // max(reasons, 1)
     return {
         "progress": _encode_table(state.progress, limit),
@@ -106,6 +109,7 @@ def encode(state: State) -> dict[str, Any]:
         "ticket": state.ticket,
         "highest": state.highest,
         "is_ready": state.is_ready,
+        **({"cordons": _encode_table(cordons, limit)} if cordons else {}),
     }
 
 
@@ -120,6 +124,7 @@ def decode(value: Any) -> State | None:
             ticket=_count(value["ticket"]),
             highest=_count(value["highest"]),
             is_ready=value["is_ready"] is True,
+            cordon=_decode_table(value.get("cordons", {})).get("last"),
         )
     except (KeyError, TypeError, ValueError, AttributeError):
         return None

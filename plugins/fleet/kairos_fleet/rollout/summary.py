@@ -8,8 +8,16 @@ from enum import StrEnum
 
 from kairos_core import Finding, PeerId, Severity
 from kairos_fleet.rollout.order import Mode, Order
-from kairos_fleet.rollout.state import Phase, Step, Turn
-from kairos_fleet.rollout.view import View, halt_reason, remaining, unprepared
+from kairos_fleet.rollout.state import Phase, Progress, Step, Turn
+from kairos_fleet.rollout.view import (
+    View,
+    changing,
+    current_turn,
+    halt_reason,
+    remaining,
+    unprepared,
+    without_skipped_masters,
+)
 
 SHOWN = 5
 """Machines that a message names."""
@@ -56,12 +64,11 @@ def exit_advice(summary: Summary) -> str:
 
 def summarize(view: View, order: Order) -> Summary:
     """Describe one rollout."""
-    turns = (view.states[peer].turn for peer in sorted(view.masters & view.states.keys()))
-    turn = next((each for each in turns if each and each.id == order.id), None)
+    turn = current_turn(view, order)
     late = sorted(peer for peer in view.names if order.applies_to(peer) and view.progress(peer, order))
     rows = [_row(view, order, peer, turn) for peer in dict.fromkeys((*view.planned(order), *late))]
     status, message = _status(view, order, turn)
-    is_done = turn is None and all(view.step(peer, order) is Step.DONE for peer in view.planned(order))
+    is_done = all(view.step(peer, order) is Step.DONE for peer in view.planned(order))
     return Summary(
         kind=order.kind,
         id=order.id,
@@ -89,6 +96,18 @@ def findings(summaries: Sequence[Summary]) -> Iterator[Finding]:
             yield Finding("rollout", Severity.NOTE, message, resume)
 
 
+def cordon_findings(view: View) -> Iterator[Finding]:
+    """Yield a finding if a master has failed to uncordon a node after a rollout."""
+    if cordons := _failed_uncordons(view):
+        remedy = "fix the cause, such as an admission webhook that is down. The master tries again by itself"
+        yield Finding("rollout", Severity.WRONG, f"after a rollout, {cordons[0].reason}", remedy)
+
+
+def _failed_uncordons(view: View) -> list[Progress]:
+    states = (view.states[peer] for peer in sorted(view.masters & view.alive & view.states.keys()))
+    return [each.cordon for each in states if each.cordon]
+
+
 def _row(view: View, order: Order, peer: PeerId, turn: Turn | None) -> dict[str, str]:
     progress = view.progress(peer, order)
     step = progress.step.value if progress else "waiting"
@@ -101,21 +120,25 @@ def _row(view: View, order: Order, peer: PeerId, turn: Turn | None) -> dict[str,
 
 
 def _status(view: View, order: Order, turn: Turn | None) -> tuple[Status, str]:
-    if turn is not None:  # a turn always ends first, whatever else has happened
-        away = (view.masters & view.states.keys()) - view.alive - set(turn.machines)
-        is_stalled = any(view.states[peer].turn is turn for peer in away)
-        activity = _ACTIVITY[turn.phase].format(list_names(view, turn.machines))
-        return Status.RUNNING, _obstacle(view, order) if is_stalled else activity
     if order.mode is Mode.ABORTED:
-        return Status.ABORTED, "no further machine will change"
+        busy = list_names(view, changing(view, order))
+        return Status.ABORTED, "no further machine will change" + (f"; still finishing: {busy}" if busy else "")
+    if turn is not None:  # a pause or a halt takes effect after the turn
+        return Status.RUNNING, _activity(view, order, turn)
     if reason := halt_reason(view, order):
         return Status.HALTED, reason
     if not remaining(view, order):
-        offline = [peer for peer in view.planned(order) if view.step(peer, order) is not Step.DONE]
-        return Status.COMPLETE, f"offline, and so not changed yet: {list_names(view, offline)}" if offline else ""
+        return _final_status(view, order)
     if order.mode is Mode.PAUSED:
         return Status.PAUSED, "continue with: kairos rollout resume"
     return Status.RUNNING, _obstacle(view, order)
+
+
+def _final_status(view: View, order: Order) -> tuple[Status, str]:
+    if cordon := next((each for each in _failed_uncordons(view) if each.id == order.id), None):
+        return Status.RUNNING, f"waiting for a new attempt, because {cordon.reason}"
+    offline = [peer for peer in view.planned(order) if view.step(peer, order) is not Step.DONE]
+    return Status.COMPLETE, f"offline, and so not changed yet: {list_names(view, offline)}" if offline else ""
 
 
 _ACTIVITY = {
@@ -128,12 +151,25 @@ _ACTIVITY = {
 }
 
 
+def _activity(view: View, order: Order, turn: Turn) -> str:
+    away = (view.masters & view.states.keys()) - view.alive - set(turn.machines)
+    if any(view.states[peer].turn is turn for peer in away):
+        return _obstacle(view, order)
+    lost = [peer for peer in turn.machines if peer not in view.alive and peer not in view.masters]
+    if lost and turn.phase is Phase.APPLY:
+        is_unique = list(view.names.values()).count(view.name(lost[0])) == 1
+        command = f"kairos rollout resume --skip {view.name(lost[0]) if is_unique else lost[0].short}"
+        return f"changing {list_names(view, lost)} (offline). To go on without it: {command}"
+    return _ACTIVITY[turn.phase].format(list_names(view, turn.machines) or "the nodes")
+
+
 def _obstacle(view: View, order: Order) -> str:
-    if offline := sorted(view.masters - view.alive):
+    masters = without_skipped_masters(view, order, remaining(view, order)[:1]).masters
+    if offline := sorted(masters - view.alive):
         return f"waiting for a master that is offline: {list_names(view, offline)}"
     if waiting := unprepared(view, order):
         return f"preparing {list_names(view, waiting)}"
-    unready = [peer for peer in sorted(view.masters) if peer not in view.states or not view.states[peer].is_ready]
+    unready = [peer for peer in sorted(masters) if peer not in view.states or not view.states[peer].is_ready]
     return (
         f"waiting until Kubernetes is ready on {list_names(view, unready)}" if unready else "waiting for the next turn"
     )

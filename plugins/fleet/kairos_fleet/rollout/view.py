@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
 from kairos_core import PeerId
-from kairos_fleet.rollout.order import Order, key_of
-from kairos_fleet.rollout.state import MAX_BATCH, Progress, State, Step
+from kairos_fleet.rollout.order import Mode, Order, key_of
+from kairos_fleet.rollout.state import MAX_BATCH, Progress, State, Step, Turn
+
+_CHANGING = (Step.APPLYING, Step.REVERTING)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,6 +68,43 @@ def halt_reason(view: View, order: Order) -> str:
     return failure_among(view, order, view.planned(order))
 
 
+def is_running(view: View, order: Order) -> bool:
+    """Return True unless a rollout is paused, aborted or halted."""
+    return order.mode is Mode.RUNNING and not halt_reason(view, order)
+
+
+def is_in_progress(view: View, order: Order) -> bool:
+    """Return True if a rollout is running, and still has a machine to change."""
+    return is_running(view, order) and bool(remaining(view, order))
+
+
+def current_turn(view: View, order: Order) -> Turn | None:
+    """Return a rollout's turn. That of an offline master counts only while the rollout waits for that master."""
+    for peer in sorted(view.masters & view.states.keys()):
+        turn = view.states[peer].turn
+        if turn is None or turn.id != order.id:
+            continue
+        if peer in view.alive or (is_in_progress(view, order) and not order.is_skipped(peer)):
+            return turn
+    return None
+
+
+def changing(view: View, order: Order) -> list[PeerId]:
+    """Return the online machines that have begun their change in any attempt of a rollout, and not finished it."""
+    found = ((peer, view.states[peer].progress.get(order.kind)) for peer in sorted(view.alive & view.states.keys()))
+    return [peer for peer, each in found if each and each.id == order.id and each.step in _CHANGING]
+
+
+def without_skipped_masters(view: View, order: Order, machines: Sequence[PeerId]) -> View:
+    """Return the view for a turn of these machines. A turn of workers does not wait for a skipped master that is down.
+
+    Such a turn takes no master down, so it is safe even if the skipped master is only cut off, and holds the lock.
+    """
+    if view.masters.intersection(machines):
+        return view
+    return replace(view, masters=view.masters - {peer for peer in view.unready_masters() if order.is_skipped(peer)})
+
+
 def failure_among(view: View, order: Order, machines: list[PeerId]) -> str:
     """Return the name and reason of the first of these machines that has failed, or ""."""
     for peer in machines:
@@ -77,7 +116,7 @@ def failure_among(view: View, order: Order, machines: list[PeerId]) -> str:
 def remaining(view: View, order: Order) -> list[PeerId]:
     """Return the machines that a rollout still has to change, in order. Workers are omitted while they are offline."""
     planned = [peer for peer in view.planned(order) if peer in view.alive or peer in view.masters]
-    is_waiting = (Step.PREPARED, Step.APPLYING, Step.REVERTING)
+    is_waiting = (Step.PREPARED, *_CHANGING)
     late = sorted(peer for peer in view.alive if order.applies_to(peer) and view.step(peer, order) in is_waiting)
     machines = [*planned, *late]
     if order.masters_first:
