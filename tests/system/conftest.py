@@ -74,9 +74,16 @@ def outside_venv(tmp_path: Path, wheels: Path, libraries: Path) -> Path:
 @pytest.fixture(scope="session")
 def released_wheels(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Build the wheels of the last release from this repository's history."""
-    source, wheels = tmp_path_factory.mktemp("release"), tmp_path_factory.mktemp("release-wheels")
-    archive = subprocess.run(["git", "archive", LAST_RELEASE], cwd=ROOT, capture_output=True, check=False)
-    assert archive.returncode == 0, f"this clone lacks the commit {LAST_RELEASE}; run: git fetch --unshallow"
+    return build_released_wheels(LAST_RELEASE, tmp_path_factory.mktemp("release"))
+
+
+def build_released_wheels(commit: str, directory: Path) -> Path:
+    """Build the wheels of a commit, and return the subdirectory of `directory` that has them."""
+    source, wheels = directory / "source", directory / "wheels"
+    source.mkdir(parents=True)
+    wheels.mkdir()
+    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
+    assert archive.returncode == 0, f"this clone lacks the commit {commit}; run: git fetch --unshallow"
     subprocess.run(["tar", "-x", "-C", str(source)], input=archive.stdout, check=True)
     projects = (source, *sorted(source.glob("plugins/*/")))
     subprocess.run([sys.executable, "-c", BUILD, str(wheels), *map(str, projects)], check=True, capture_output=True)

@@ -115,3 +115,15 @@ async def test_a_machine_that_lost_its_restart_state_file_fails_instead_of_reboo
     with pytest.raises(FleetError, match="missing or damaged"):
         await node.action.apply(order_for("machine"))
     assert node.restarts == 0
+
+
+@pytest.mark.parametrize("earlier_error", ["", "unknown flag"])
+async def test_a_restart_fails_if_it_makes_kubernetes_reject_its_arguments(node: FakeMachine, earlier_error) -> None:
+    order, node.host.arguments_error = order_for("agent"), earlier_error
+    await node.action.prepare(order)
+    with pytest.raises(AgentEnded):
+        await node.action.apply(order)
+    await node.action.apply(order)
+    node.host.arguments_error = "invalid value"
+    with pytest.raises(FleetError, match="did not start with its new arguments: invalid value"):
+        await node.action.apply(order)

@@ -1,0 +1,27 @@
+"""The child process that unpacks and tests an archive reports its error, and ends with the rollout's step."""
+
+import asyncio
+import os
+from pathlib import Path
+
+import pytest
+from kairos_fleet.agent import unpacking
+from kairos_fleet.errors import FleetError
+
+
+async def test_the_error_of_the_child_reaches_the_rollout(tmp_path):
+    with pytest.raises(FleetError, match="installed with pip or uv, not from an archive"):
+        await unpacking.unpack(tmp_path / "kairos.tar.gz", "1.0.0-a")
+
+
+async def test_a_cancelled_step_kills_a_self_test_that_hangs_and_ignores_sigterm(tmp_path, monkeypatch):
+    python, pipe = tmp_path / "python", tmp_path / "pipe"
+    python.write_text(f"#!/bin/sh\n(trap '' TERM; exec sleep 600 >{pipe}) &\nwait\n")
+    python.chmod(0o755)
+    os.mkfifo(pipe)
+    monkeypatch.setattr("sys.executable", str(python))
+    step = asyncio.create_task(unpacking.unpack(Path("kairos.tar.gz"), "1.0.0-a"))
+    with await asyncio.to_thread(pipe.open) as output:
+        step.cancel()
+        await asyncio.wait([step])
+        assert await asyncio.to_thread(output.read) == ""  # the pipe ends when its writer does
