@@ -30,7 +30,10 @@ async def test_a_machine_that_recovers_too_late_reports_the_time_limit(tmp_path,
 
 
 async def test_a_change_is_not_confirmed_while_kubernetes_runs_with_its_previous_arguments(tmp_path, monkeypatch):
-    host, trial = SimpleNamespace(state_directory=tmp_path, arguments_error="unknown flag"), Trial(tmp_path)
+    host, trial = (
+        SimpleNamespace(state_directory=tmp_path, arguments_error="unknown flag", is_alive=bool),
+        Trial(tmp_path),
+    )
     action = ApplySettings(SimpleNamespace(host=host, directory=tmp_path))
     monkeypatch.setattr(action, "is_switched", lambda _: True)
     trial.begin([], {"order": "a/1", "peers": [], "witnesses": {}, "was_ready": False, "arguments_error": ""})
