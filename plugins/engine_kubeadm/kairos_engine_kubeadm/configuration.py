@@ -57,6 +57,8 @@ def join_config(plan: NodePlan, settings: KubeadmSettings, secrets: JoinSecrets)
     join["timeouts"] = {"discovery": "30s"}  # the next attempt may use another master
     if plan.role.is_master:
         join["controlPlane"] = _control_plane(plan, secrets)
+        # In this time the new etcd member must start and copy the data. kubeadm's two minutes fail on a busy machine.
+        join["timeouts"]["etcdAPICall"] = "5m"
     return format_manifest([join])
 
 
