@@ -46,6 +46,7 @@ _EXPORTS = {
         "ProtocolError StoreError TransportError"
     ),
     "guest_access": "GuestAccess read_guests write_guests",
+    "health.words": "machine_words",
     "hookspecs": "Register hookimpl",
     "host": "netlink",
     "host.commands": "locate_program",

@@ -68,6 +68,7 @@ from kairos_core.firewall.guest_filter import GuestFilter as GuestFilter
 from kairos_core.guest_access import GuestAccess as GuestAccess
 from kairos_core.guest_access import read_guests as read_guests
 from kairos_core.guest_access import write_guests as write_guests
+from kairos_core.health.words import machine_words as machine_words
 from kairos_core.hookspecs import Register as Register
 from kairos_core.hookspecs import hookimpl as hookimpl
 from kairos_core.host import netlink as netlink

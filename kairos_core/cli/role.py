@@ -9,6 +9,7 @@ from kairos_core.cli.options import api_option, checked_network, complete_nodes,
 from kairos_core.cli.output import format_columns, print_json, printable
 from kairos_core.cli.status_text import machine_names
 from kairos_core.errors import ControlError
+from kairos_core.health.words import machine_words
 from kairos_core.model import Role
 
 _FIELDS = ("name", "peer", "role", "address", "alive")
@@ -34,7 +35,10 @@ def list_roles(network_id: str | None, api: str | None, as_json: bool) -> None:
         print_json(rows)
         return
     names = machine_names(rows)
-    table = [(names[row["peer"]], row["role"], row["address"], "yes" if row["alive"] else "no") for row in rows]
+    table = [
+        (names[each["peer"]], machine_words(each).role, each["address"], "yes" if each["alive"] else "no")
+        for each in machines
+    ]
     click.echo(format_columns(("NODE", "ROLE", "ADDRESS", "ALIVE"), table))
 
 

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from kairos_core.cli.output import VERDICT_COLORS, Colored, format_columns, format_table, printable
+from kairos_core.health.words import machine_words
 
 Document = dict[str, Any]
 
@@ -62,7 +63,8 @@ def _machine_messages(status: Document) -> Iterator[str]:
     names = _names(status)
     groups: dict[str, list[str]] = {}
     for machine in machines_of(status):
-        if machine["alive"] and _state(machine) not in _GOOD_STATES and (message := _message(machine, status)):
+        is_unready = machine["alive"] and machine_words(machine).state not in _GOOD_STATES
+        if is_unready and (message := _message(machine, status)):
             groups.setdefault(message, []).append(names[machine["peer"]])
     own = _message(status["me"], status)
     for message in sorted(groups, key=lambda message: message != own)[:MAX_MESSAGES]:
@@ -85,7 +87,7 @@ def format_machines(status: Document, *, verbose: bool = False) -> str:
     rows = [
         (
             names[machine["peer"]],
-            _role(machine),
+            machine_words(machine).role,
             _colored_state(machine),
             machine["address"],
             machine.get("version"),
@@ -112,17 +114,8 @@ def _names(status: Document) -> dict[str, str]:
     return machine_names(machines_of(status))
 
 
-def _role(machine: Document) -> str:
-    return "bridge" if machine["kind"] == "operator" else machine["role"] or ""
-
-
-def _state(machine: Document) -> str:
-    state = machine.get("state") or ((machine["engine"] or "waiting") if machine["alive"] else "silent")
-    return {"silent": "offline", "idle": "online"}.get(state, state)
-
-
 def _colored_state(machine: Document) -> Colored:
-    state = _state(machine)
+    state = machine_words(machine).state
     is_closed_bridge = machine["kind"] == "operator" and not machine["alive"]
     return Colored(state, _STATE_COLORS.get("removed" if is_closed_bridge else state, "yellow"))
 
@@ -135,13 +128,9 @@ def _path(machine: Document, status: Document) -> str:
 
 def _message(machine: Document, status: Document) -> str:
     """Return a machine's status message. The last message of an offline machine is labelled as outdated."""
-    state, message = _state(machine), str(machine["message"])
-    if state == "removed":
-        return "removed from the cluster"
-    if state == "no-master":
-        return "no master serves the cluster"
+    state, _, message = machine_words(machine)
     if not machine["alive"]:
-        return f"last message: {message}" if message else ""
+        return message or (f"last message: {machine['message']}" if machine["message"] else "")
     return "cut off: local workloads keep running" if state == "unknown" and _is_cut_off(status) else message
 
 
@@ -155,7 +144,7 @@ def format_machine(machine: Document, status: Document) -> str:
     return _labelled(
         [
             ("name", machine["name"]),
-            ("role", _role(machine)),
+            ("role", machine_words(machine).role),
             ("state", _colored_state(machine)),
             ("since", _time(machine.get("silent_since"))),
             ("message", _message(machine, status)),

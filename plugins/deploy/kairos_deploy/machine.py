@@ -59,7 +59,7 @@ class AgentStatus:
 
     def __str__(self) -> str:
         if self.is_ready:
-            return f"ready ({self.role})"
+            return f"ready ({self.role.partition('/')[0]})"
         return ": ".join(filter(None, (self.phase, self.message))) or "the agent does not answer"
 
 
