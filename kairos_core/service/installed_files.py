@@ -7,6 +7,7 @@ The record is `state.json` in the engine's state directory. An existing file tha
 from __future__ import annotations
 
 import contextlib
+import errno
 import itertools
 import json
 import os
@@ -167,13 +168,30 @@ class Disk:
     def write(self, file: File) -> None:
         """Write a file atomically. The temporary file also has the file's permissions. Raises EngineError.
 
-        The record does not list the file, so the caller must remove it too.
+        The record does not list the file, so the caller must remove it too. On a full disk, an existing file is
+        overwritten in place, so that Kubernetes can still return to its previous arguments or version.
         """
         path = self.path(file.path)
         try:
             replace_file(path, file)
         except OSError as error:
-            raise EngineError(f"cannot write {path}: {error.strerror}. Is the disk full?") from None
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT) or not (
+                self._is_written(file) or _overwrite(path, file)
+            ):
+                raise EngineError(f"cannot write {path}: {error.strerror}. Is the disk full?") from None
+
+
+def _overwrite(path: Path, file: File) -> bool:
+    """Write a file into the blocks that it already has. Return False if they are too few, or if that fails."""
+    content = file.content.encode()
+    with contextlib.suppress(OSError), open(os.open(path, os.O_WRONLY | os.O_NOFOLLOW), "wb") as output:
+        found = os.fstat(output.fileno())
+        if found.st_mode & 0o7777 == file.mode and len(content) <= found.st_blocks * 512:
+            output.write(content.ljust(found.st_size, b"\n"))  # still valid if the power fails before the truncation
+            output.truncate(len(content))
+            os.fsync(output.fileno())
+            return True
+    return False
 
 
 def under_root(root: Path, name: str) -> Path:

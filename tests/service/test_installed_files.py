@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import errno
 from pathlib import Path
 
 import pytest
@@ -69,3 +70,20 @@ def test_the_error_for_an_unwritable_path_names_the_file(tmp_path: Path) -> None
 
 def test_the_repr_of_a_file_hides_its_content() -> None:
     assert "hidden" not in repr(File(UNIT, "hidden"))
+
+
+def test_on_a_full_disk_a_file_is_overwritten_if_the_new_content_fits(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    disk = Disk(HOME, tmp_path)
+    disk.converge([File("/etc/unit", "new, longer arguments")])
+    monkeypatch.setattr("kairos_core.service.installed_files.replace_file", refuse)
+    disk.converge([File("/etc/unit", "old")])
+    disk.remember(running="digest")
+    for file in (File("/etc/unit", "x" * 1_000_000), File("/etc/unit", "other mode", 0o400), File("/etc/new", "")):
+        with pytest.raises(EngineError, match="Is the disk full"):
+            disk.write(file)
+    assert (disk.read("/etc/unit"), disk.state().running) == ("old", "digest")

@@ -147,3 +147,25 @@ async def test_a_setting_that_disconnects_a_machine_is_rolled_back_despite_a_pow
     await worker.machine.power_on()
     await wait_for_step(services, worker, "failed")
     await assert_only_the_worker_tried(services)
+
+
+@pytest.mark.thorough
+async def test_a_machine_whose_disk_fills_up_during_a_failing_change_goes_back_and_says_why(lab: Lab) -> None:
+    fleet = await LabFleet.create(lab)
+    master, worker = await fleet.add("master"), await fleet.add("worker")
+    await worker.machine.run("mount", "-t", "tmpfs", "-o", "size=32m,mode=0700", "tmpfs", "/var/lib/kairos")
+    await asyncio.gather(master.start(), worker.start())
+    await fleet.wait_until_ready()
+    await fleet.apply("p2p: {backup: {interval: 600}}", "--role", "worker")
+    file, log = worker.machine.path(APPLIED), worker.machine.path("/var/log/k3s-agent.log")
+    working = file.read_text()
+    await fleet.apply("k3s-agent: {args: [--no-such-flag]}", "--role", "worker", "--no-wait")
+    async with asyncio.timeout(120):
+        while "no-such-flag" not in log.read_text():  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+    filler = "while :; do cat /dev/zero >>/var/lib/kairos/filler 2>/dev/null; sleep 0.05; done"  # like a log
+    await worker.machine.start("sh", "-c", filler)
+    output = await fleet.kairos("rollout", "status", "--watch", code=1)
+    assert re.search("halted: worker: .*The machine has gone back", output), output
+    assert file.read_text() == working
+    await fleet.wait_until_ready()
