@@ -45,6 +45,7 @@ def register_commands(register: Register[click.Command]) -> None:
     register("doctor.nodes", lambda: import_module("kairos_fleet.remote.commands").doctor_nodes)
     register("restore", lambda: import_module("kairos_fleet.restore.commands").restore)
     register("cluster.move-master", lambda: import_module("kairos_fleet.restore.commands").move_master)
+    register("cluster.definition", lambda: import_module("kairos_fleet.definition.command").definition)
     register("cluster.grow", lambda: import_module("kairos_fleet.restore.commands").grow)
 
 

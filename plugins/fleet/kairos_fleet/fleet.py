@@ -5,15 +5,18 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, cast
 
-from kairos_core import JobHost, Stream
+from kairos_core import APPLIED_SETTINGS, JobHost, Stream
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.blobs.store import BlobStore
 from kairos_fleet.blobs.transfer import Blobs
 from kairos_fleet.certificates.renewal import Renewal
+from kairos_fleet.definition.keeper import Definitions
+from kairos_fleet.definition.start import serve_master_settings
 from kairos_fleet.errors import FleetError
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.messages import Message
@@ -42,10 +45,15 @@ class Fleet:
         # A machine that is moved to another cluster, even by mistake, keeps the backups of the previous one.
         scope = hashlib.sha256(host.network_secret("fleet scope") + host.me.cluster.encode()).hexdigest()[:16]
         self.host, self.directory = host, host.state_directory / "fleet" / scope
+        self.settings, self.loaded_settings = settings, b""
+        with suppress(OSError):  # what this agent has started with; the file may be edited later
+            self.loaded_settings = (host.state_directory / APPLIED_SETTINGS).read_bytes()
         self.inventory = Inventory(host, holds_backups=backup.hold, accepts=settings.accepts)
         self.blobs = Blobs(host, BlobStore(self.directory / "blobs", settings.quota_mb * 1_000_000))
         self.backups = Backups(Holdings(host, self.blobs, self.directory), self.inventory, backup)
         self.rollouts = Rollouts(host, self.directory, self.blobs, self.backups, Actions(self, settings.accepts))
+        self.definitions = self.backups.holdings.definitions = Definitions(self)
+        self.rollouts.in_force = self.definitions.in_force
         self.turns = LocalTurns(host, self.rollouts, self.inventory)
         renews = "certificates" in settings.accepts
         self.renewal = Renewal(host, self.directory, self.inventory, self.turns, is_automatic=renews)
@@ -53,13 +61,13 @@ class Fleet:
             "blob": self.blobs.serve,
             "ping": partial(answer_ping, host),
             "settings-key": lambda *call: cast("Any", self.rollouts.actions.of("settings")).serve_key(*call),
+            "master-settings": partial(serve_master_settings, self),
             "remote": lambda stream, _: self.remote.answers.serve(stream),
             "usage": lambda *_: self.usage.of(host.me.peer),
             "drain-losses": lambda _, request: self.drain_losses.answer(request),
             **self.backups.handlers,
         }
         self._operations: dict[str, asyncio.Task[Any]] = {}
-        self._accepts = settings.accepts
 
     @cached_property
     def remote(self) -> Relay:
@@ -67,7 +75,7 @@ class Fleet:
         from kairos_fleet.remote.answer import Answers  # noqa: PLC0415
         from kairos_fleet.remote.relay import Relay  # noqa: PLC0415
 
-        return Relay(Answers(self.host, self._accepts))
+        return Relay(Answers(self.host, self.settings.accepts))
 
     @cached_property
     def usage(self) -> Usage:
@@ -86,7 +94,7 @@ class Fleet:
     async def run(self) -> None:
         """Run the fleet plugin's background tasks until cancelled."""
         tasks = [asyncio.create_task(part.run()) for part in (self.inventory, self.blobs, self.backups, self.rollouts)]
-        tasks += [asyncio.create_task(part.run()) for part in (self.turns, self.renewal)]
+        tasks += [asyncio.create_task(part.run()) for part in (self.definitions, self.turns, self.renewal)]
         try:
             await asyncio.gather(*tasks)
         finally:

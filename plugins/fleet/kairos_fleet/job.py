@@ -72,29 +72,28 @@ class FleetJob(Job):
         return self._fleet
 
     async def before_kubernetes(self, plan: NodePlan) -> None:
-        """Give a new machine the version of Kubernetes that the operator has ordered."""
-        host = self._host
-        if (
-            host
-            and "kubernetes" in self._settings.accepts
-            and host.signed_values(f"rollout/{host.me.cluster}/kubernetes")
-        ):
-            from kairos_fleet.kubernetes.action import before_kubernetes  # noqa: PLC0415 - keeps the agent's start fast
+        """Give this machine the cluster's definition."""
+        if (await self._started()).cluster is not None:
+            from kairos_fleet.definition.start import before_kubernetes  # noqa: PLC0415 - keeps the agent's start fast
 
-            await before_kubernetes(self.open())
+            await before_kubernetes(self.open(), plan)
 
     @asynccontextmanager
     async def restart_turn(self) -> AsyncIterator[None]:
-        while self._host is None:  # noqa: ASYNC110 - the job is about to start
-            await asyncio.sleep(0.1)
+        await self._started()
         async with self.open().turns.turn("with its new configuration", stops_at_failure=True):
             yield
+
+    async def _started(self) -> JobHost:
+        while self._host is None:  # noqa: ASYNC110 - the job is about to start
+            await asyncio.sleep(0.1)
+        return self._host
 
     def examine(self) -> Sequence[Finding]:
         notes = (_NO_BACKUPS,) if self._lacks_backups() else ()
         if (fleet := self._fleet) is None:
             return notes
-        local = (*fleet.turns.examine(), *fleet.renewal.examine(), *notes)
+        local = (*fleet.definitions.examine(), *fleet.turns.examine(), *fleet.renewal.examine(), *notes)
         return (*fleet.inventory.examine(), *fleet.backups.health().findings(), *fleet.rollouts.examine(), *local)
 
     def facts(self) -> Mapping[str, str]:

@@ -23,9 +23,10 @@ class FleetSettings(Settings):
     def accepts(self) -> tuple[str, ...]:
         """The names of the remote operations that this machine allows.
 
-        The name "turns" is always included. It means that this agent coordinates its restarts with the masters.
+        Two names are always included. "turns" means that this agent coordinates its restarts with the masters, and
+        "definition" that it keeps the cluster's definition.
         """
-        return ("turns", *(each for each in get_args(Ability) if each not in self.refuse))
+        return ("turns", "definition", *(each for each in get_args(Ability) if each not in self.refuse))
 
 
 class BackupSettings(Settings):

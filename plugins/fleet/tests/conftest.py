@@ -129,7 +129,7 @@ class Node(FakeJobHost):
         now = int(time.time() - age)
         fields = {"scope": self.backups.holdings.scope, "generation": self.cluster.generation, "snapshot": SNAPSHOT}
         fields |= {"serial": self.network.next_serial(), "time": now, "interval": 3600, "master": self.peer}
-        fields |= {"recipient": self.operator, "sealed_key": b"", **changes}
+        fields |= {"recipient": self.operator, "sealed_key": b"", "targets": {}, **changes}
         return Record(blob=self.put(os.urandom(size)), **fields).sign(self.identity)
 
     async def take(self, size: int = 100, **changes: object) -> Record:

@@ -53,6 +53,8 @@ async def test_only_one_master_takes_the_first_backup_and_copies_it_to_workers(n
         ({"age": -DAY}, True),
         ({"generation": 0}, True),
         ({"recipient": Identity(b"x" * 32).peer_id}, True),
+        ({"targets": {"settings": {"sha256": "a" * 64, "size": 1}}}, True),
+        ({"targets": None}, True),
     ],
 )
 async def test_a_backup_is_due_after_the_interval_or_after_a_restore_or_key_change(

@@ -37,6 +37,11 @@ from kairos_core import (
 from kairos_core.trust.signed_orders import OrderBook, sign_order
 
 
+def target_of(version):
+    """Return a target in the format of applied settings, which the cluster's definition records."""
+    return {"sha256": "0" * 64, "size": version}
+
+
 class FakeAction(Action):
     """Sets a machine's version. `apply` waits for `gate`, and then raises `error` if there is one."""
 
@@ -45,14 +50,17 @@ class FakeAction(Action):
         self.gate.set()
 
     async def prepare(self, order):
-        return Need.NOTHING if self.version == order.target["version"] else Need.DRAIN
+        return Need.NOTHING if self.version == order.target["size"] else Need.DRAIN
+
+    async def difference(self, target):
+        return ""
 
     async def apply(self, order):
         self.log.append(self.name)
         await self.gate.wait()
         if self.error:
             raise self.error
-        self.version = order.target["version"]
+        self.version = order.target["size"]
 
     async def revert(self, order):
         self.log.append(f"{self.name} back")
@@ -112,8 +120,8 @@ class Cluster:
         """Start a rollout, and return its error message or ""."""
 
         def command():
-            client, target = RolloutClient(self), {"version": version}
-            previous = client.current_target(kind) or {"version": 1}
+            client, target = RolloutClient(self), target_of(version)
+            previous = client.current_target(kind) or target_of(1)
             fields = {"machines": client.machines(), "target": target, "previous": previous, "is_lasting": True}
             client.start(Proposal(kind=kind, title=f"Set {version}", **fields | changes), Options(yes=True, wait=wait))
 
@@ -218,7 +226,7 @@ async def test_a_halted_rollback_does_not_make_the_failed_change_the_desired_sta
     assert "m2: broken. The machine has gone back" in await cluster.start()
     cluster.nodes[0].action.error = FleetError("broken too")
     assert "m1: broken too" in await cluster.rollout("undo", "--yes")
-    assert await cluster.current_target() == {"version": 1}
+    assert await cluster.current_target() == target_of(1)
     assert cluster.findings()[0].remedy.endswith("kairos rollout abort settings")
 
 
@@ -238,7 +246,7 @@ async def test_a_complete_rollout_still_counts_as_applied_after_an_abort(cluster
     await cluster.start()
     await cluster.rollout("abort", "settings")
     await cluster.nodes[3].start()
-    assert (cluster.status(), await cluster.current_target()) == ("aborted", {"version": 2})
+    assert (cluster.status(), await cluster.current_target()) == ("aborted", target_of(2))
     assert await asyncio.to_thread(lambda: _behind(RolloutClient(cluster), is_complete=True)) == {"w2"}
 
 
@@ -250,7 +258,7 @@ async def test_a_rollout_aborted_during_its_last_step_still_counts_as_applied(cl
     gate.set()
     await cluster.until(lambda: cluster.nodes[0].fleet.rollouts.summaries()[0].message.endswith("will change"))
     assert cluster.status() == "aborted"
-    assert await cluster.current_target() == {"version": 2}
+    assert await cluster.current_target() == target_of(2)
 
 
 async def signed_by_an_isolated_bridge(cluster, book, *arguments):
@@ -271,7 +279,7 @@ async def test_a_bridge_with_an_outdated_ledger_cannot_overwrite_a_newer_rollout
     await cluster.start(3)
     late = await signed_by_an_isolated_bridge(cluster, outdated, *command.split(), "settings")
     assert cluster.book.take(late.raw) is None
-    assert await cluster.current_target() == {"version": 3}
+    assert await cluster.current_target() == target_of(3)
 
 
 async def test_an_abort_wins_over_a_simultaneous_resume_by_another_operator(cluster):
@@ -288,7 +296,7 @@ async def test_a_command_fails_if_another_operator_has_started_a_rollout_meanwhi
     order = (await asyncio.to_thread(client.orders))["settings"]
     await cluster.start(3)
     newest, options = cluster.signed_order(), Options(yes=True)
-    proposal = Proposal(kind="settings", title="Set 4", machines=client.machines(), target={"version": 4})
+    proposal = Proposal(kind="settings", title="Set 4", machines=client.machines(), target=target_of(4))
     for call in ((client.amend, order, 1), (client.undo, order, options), (client.start, proposal, options)):
         with pytest.raises(FleetError, match="another operator has just changed the rollout"):
             await asyncio.to_thread(*call)
@@ -302,7 +310,7 @@ async def test_a_replayed_or_forged_rollout_order_is_rejected(cluster):
     assert cluster.book.take(old.raw) is None
     with pytest.raises(ProtocolError):
         cluster.book.take(sign_order(replace(old, serial=1 << 60), Identity(b"w" * 32), cluster.book.network).raw)
-    assert await cluster.current_target() == {"version": 3}
+    assert await cluster.current_target() == target_of(3)
 
 
 async def test_a_worker_that_was_offline_during_two_rollouts_applies_only_the_last_one(cluster):

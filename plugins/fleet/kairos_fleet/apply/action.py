@@ -6,15 +6,28 @@ import asyncio
 import json
 import logging
 import sys
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from kairos_core import APPLIED_SETTINGS, KairosError, PeerId, Stream, sync_to_disk
+from kairos_core import (
+    APPLIED_SETTINGS,
+    EngineError,
+    KairosError,
+    Member,
+    PeerId,
+    Role,
+    Stream,
+    TrialStep,
+    sync_to_disk,
+)
 from kairos_fleet.apply.layers import Layer, Selector, format_file, is_protected, merge
 from kairos_fleet.apply.sealing import KIND, SealedLayer, blob_of, read_layers
 from kairos_fleet.blobs.store import Blob
+from kairos_fleet.definition.master_settings import public
+from kairos_fleet.definition.observer import served_uid
+from kairos_fleet.definition.start import ask_masters
 from kairos_fleet.errors import FleetError
 from kairos_fleet.files import write_file
 from kairos_fleet.messages import Message, ask, number
@@ -39,22 +52,67 @@ class ApplySettings(TrialAction):
         self._file = self._host.state_directory / APPLIED_SETTINGS
         self._prepared = fleet.directory / "settings" / APPLIED_SETTINGS
         self._received_keys = fleet.directory / "settings" / "keys.json"
+        self._loaded: bytes | None = fleet.loaded_settings
 
     async def prepare(self, order: Order) -> Need:
+        engine = self._host.engine
+        while not order.is_planned(self._host.me.peer) and engine and await engine.service() is None:
+            if self._host.me.role is Role.NONE:
+                break
+            await asyncio.sleep(PAUSE)  # a machine that has joined later gets the settings before it starts Kubernetes
+        await on_disk(write_file, self._prepared, await self.content_for(order.target, order.source))
+        if order.is_planned(self._host.me.peer) and await self._inherit():
+            self._loaded = None  # only a restart of the agent gives them to the engine
+        if await on_disk(self.is_switched, order):
+            return Need.NOTHING
+        await self._validate()
+        return Need.TURN
+
+    async def content_for(self, target: Mapping[str, Any], source: str = "") -> bytes:
+        """Return this machine's part of a file of settings, as a cloud-config. Raises KairosError."""
         layers = []
-        if blob := blob_of(order.target):
-            sealed = read_layers(await on_disk((await self._fetch(order, blob)).read_bytes))
+        if blob := blob_of(target):
+            sealed = read_layers(await on_disk((await self._fetch(blob, source)).read_bytes))
             if self._host.cluster is None:
                 raise FleetError(
                     "the machine does not know its role, because members disagree on the cluster. See: kairos status"
                 )
             mine = [at for at, each in enumerate(sealed) if self._is_selected(each.selector, self._host.me.peer)]
             layers = [await self._open(blob, at, sealed[at]) for at in mine]
-        await on_disk(write_file, self._prepared, format_file(merge(layers)).encode())
-        if await on_disk(self.is_switched, order):
-            return Need.NOTHING
-        await self._validate()
-        return Need.TURN
+        return format_file(merge(layers)).encode()
+
+    async def difference(self, target: Mapping[str, Any]) -> str:
+        """Return how this machine differs from a file of settings, or ""."""
+        try:
+            wanted, present = await self.content_for(target), await on_disk(self._content)
+        except KairosError as error:
+            return f"the applied settings are missing: {error}"
+        if wanted != present:
+            return f"{self._file} has other settings than kairos apply has set"
+        return "" if self._loaded == wanted else "the agent has not started with the applied settings"
+
+    async def _inherit(self) -> bool:
+        """On one of several masters, take over the shared settings that it lacks. Return True if that changes any."""
+        cluster, definitions = self._host.cluster, self._fleet.definitions
+        own, shared = definitions.observer.master_settings, definitions.current().shared
+        if shared is None or cluster is None or not cluster.masters > {self._host.me.peer}:
+            return False
+        before = public(await on_disk(own.effective))
+        if before != shared and (theirs := await ask_masters(self._fleet)) is not None:
+            await on_disk(own.take_over, theirs)
+        return public(await on_disk(own.effective)) != before
+
+    async def _engine_problem(self, before: Mapping[str, Any]) -> str:
+        problem, wanted = await super()._engine_problem(before), self._fleet.definitions.current().uid
+        if problem or not (wanted and before["was_ready"]) or self._trial.step is not TrialStep.PENDING:
+            return problem
+        try:
+            uid = await served_uid(self._host)
+        except EngineError as error:
+            return f"Kubernetes is not ready: {error}"
+        if uid not in ("", wanted):
+            raise FleetError("with these settings, the API server has the data of another cluster")
+        return ""
 
     def files(self, order: Order) -> Collection[str]:
         return [blob.digest for blob in map(blob_of, (order.target, order.previous)) if blob]
@@ -63,7 +121,10 @@ class ApplySettings(TrialAction):
         return (self._file,)
 
     def is_switched(self, order: Order) -> bool:
-        return self._prepared.read_bytes() == (self._file.read_bytes() if self._file.exists() else b"")
+        return self._prepared.read_bytes() == self._content() == self._loaded
+
+    def _content(self) -> bytes:
+        return self._file.read_bytes() if self._file.exists() else b""
 
     def switch(self, order: Order) -> None:
         if content := self._prepared.read_bytes():
@@ -75,8 +136,9 @@ class ApplySettings(TrialAction):
     async def serve_key(self, stream: Stream, request: Message) -> Message:
         """Give a peer the decryption key for a set of settings, if they apply to that peer. Raises KairosError."""
         order, at = self._fleet.rollouts.orders().get(KIND), number(request, "layer")
-        blob = blob_of(order.target) if order else None
-        if blob is None or blob.digest != request.get("digest"):
+        known = map(blob_of, (order.target, order.previous) if order else ())
+        blob = next((each for each in known if each and each.digest == request.get("digest")), None)
+        if blob is None:
             raise FleetError("the machine has a different version of the applied settings")
         sealed = read_layers(await on_disk(self._fleet.blobs.store.path(blob).read_bytes))
         if at >= len(sealed) or not self._is_selected(sealed[at].selector, stream.peer):
@@ -93,16 +155,18 @@ class ApplySettings(TrialAction):
 
     def _is_selected(self, selector: Selector, peer: PeerId) -> bool:
         view = self._fleet.rollouts.view()
-        site = next((each.site for each in self._host.members() if each.peer == peer), "")
+        member = next((each for each in self._host.members() if each.peer == peer), Member(peer))
         is_member = peer == view.me or (peer in view.names and self._host.is_member(peer))
-        return is_member and bool(view.masters) and selector.matches(peer, is_master=peer in view.masters, site=site)
+        identities, is_master = (peer, *member.predecessors), peer in view.masters
+        is_selected = any(selector.matches(each, is_master=is_master, site=member.site) for each in identities)
+        return is_member and bool(view.masters) and is_selected
 
-    async def _fetch(self, order: Order, blob: Blob) -> Path:
+    async def _fetch(self, blob: Blob, first: str) -> Path:
         """Download the encrypted settings file from any peer that has the file.
 
         After `kairos rollout undo`, the signed order does not say which peer has the file.
         """
-        source = [PeerId.parse(order.source)] if order.source else []
+        source = [PeerId.parse(first)] if first else []
         for _ in range(TRIES - 1):
             with suppress(FleetError):
                 return await self._fleet.blobs.fetch(blob, [*source, *self._fleet.rollouts.view().alive])
@@ -129,15 +193,20 @@ class ApplySettings(TrialAction):
         )
 
     def _known_key(self, blob: Blob, at: int, layer: SealedLayer) -> bytes | None:
-        return layer.key_for(self._host.identity) or bytes.fromhex(self._keys(blob).get(str(at), "")) or None
+        received = self._keys().get(blob.digest, {}).get(str(at), "")
+        return layer.key_for(self._host.identity) or bytes.fromhex(received) or None
 
-    def _keys(self, blob: Blob) -> dict[str, str]:
+    def _keys(self) -> dict[str, dict[str, str]]:
+        """Return the keys that peers have sent, by the hash of their file and the position of their layer."""
         with suppress(FileNotFoundError, ValueError):
-            return dict(json.loads(self._received_keys.read_bytes()).get(blob.digest, {}))
+            return dict(json.loads(self._received_keys.read_bytes()))
         return {}
 
     def _keep_key(self, blob: Blob, at: int, key: bytes) -> None:
-        write_file(self._received_keys, json.dumps({blob.digest: {**self._keys(blob), str(at): key.hex()}}).encode())
+        keys = self._keys()
+        layers = {**keys.pop(blob.digest, {}), str(at): key.hex()}
+        previous = dict(list(keys.items())[-1:])  # in force until the rollout of the next file is complete
+        write_file(self._received_keys, json.dumps({**previous, blob.digest: layers}).encode())
 
     async def _validate(self) -> None:
         """Validate the new settings, merged over this machine's files. A child process does it, to save memory."""

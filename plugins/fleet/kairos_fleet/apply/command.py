@@ -2,19 +2,29 @@
 
 from __future__ import annotations
 
-import hashlib
-import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import click
 
-from kairos_core import ApiClient, PeerId, Signer, api_option, printable, read_partial_config
-from kairos_fleet.apply.layers import Layer, Selector, Values, describe_difference, is_below, is_protected, merge, stack
-from kairos_fleet.apply.sealing import KIND, blob_of, read_layers, seal_layers
-from kairos_fleet.backup.client import BackupClient
-from kairos_fleet.blobs.store import Blob
+from kairos_core import ApiClient, Signer, api_option, printable, read_partial_config
+from kairos_fleet.apply.effect import check_effect
+from kairos_fleet.apply.files import SettingsFile, open_layers, selects
+from kairos_fleet.apply.layers import (
+    Layer,
+    Selector,
+    Values,
+    describe_difference,
+    is_below,
+    is_protected,
+    merge,
+    stack,
+    with_successors,
+)
+from kairos_fleet.apply.sealing import KIND
+from kairos_fleet.definition.record import Definition
+from kairos_fleet.definition.repair import differing_machines, repair_versions
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.client import Options, Proposal, RolloutClient, rollout_options
 from kairos_fleet.rollout.planning import Machine
@@ -38,14 +48,14 @@ def apply(file: Path | None, unset: tuple[str, ...], reset: bool, api: str | Non
 
     FILE is a cloud-config with the settings to change. They are added to those of earlier runs, and override each
     machine's own files. A machine that then loses its peers or Kubernetes goes back, and the rollout halts.
-    Without arguments, lists the applied settings, and sends them to the machines that lack them.
+    Without arguments, lists the applied settings, and repairs the machines that differ from the cluster's definition.
     """
     client = RolloutClient(ApiClient(api))
     values = _read(file, client.machines()) if file else {}
     selector = _selector(client, options.pop("nodes"), options.pop("role"), options.pop("sites"))
     signer = Signer.require(client.api, "read or change the applied settings")
     base, last = client.current_target(KIND) or {}, client.orders().get(KIND)
-    old = _layers(signer, base, is_optional=reset)
+    old = with_successors(_layers(signer, base, is_optional=reset), client.successors)
     for name in unset:
         if not any(is_below(key, [name]) for layer in old for key in layer.values):
             raise FleetError(
@@ -55,24 +65,24 @@ def apply(file: Path | None, unset: tuple[str, ...], reset: bool, api: str | Non
         click.echo(
             f"Warning: the rollout '{last.title}' has not completed, so this plan leaves out its changes.", err=True
         )
-    new = stack([] if reset else old, Layer(selector, values, unset))
+    layer = Layer(selector, values, unset)
+    for warning in check_effect(layer, Definition.from_json(client.definition) or Definition(), client.machines()):
+        click.echo(f"Warning: {printable(warning)}.", err=True)
+    new = stack([] if reset else old, layer)
     changes = {each: describe_difference(_values(old, each), _values(new, each)) for each in client.machines()}
     if is_listing := not (file or unset or reset):
         click.echo(_listing(new, client.machines()))
+        repair_versions(client, Options(**options))
     behind = _behind(client, is_complete=last is None or last.target == base)
+    differing = differing_machines(client, KIND)
+    for machine, problem in differing.items():
+        changes[machine] = (*changes.get(machine, ()), f"! {problem}")
     machines = [each for each, lines in changes.items() if lines or (reset and last) or each.name in behind]
     if not machines:
         if not is_listing:
             click.echo("No machine would change.")
         return
-    content = seal_layers(new, lambda chosen: [signer.key.peer_id, *(m.peer for m in changes if _matches(chosen, m))])
-    blob = Blob(hashlib.sha256(content).hexdigest(), len(content))
-
-    def upload() -> PeerId:
-        with tempfile.NamedTemporaryFile() as copy:
-            Path(copy.name).write_bytes(content)
-            return BackupClient(client.api).upload(Path(copy.name), blob)
-
+    sealed = SettingsFile(signer, new, list(changes))
     proposal = Proposal(
         kind=KIND,
         title=f"Apply {printable(file.name)[:80]}"
@@ -81,10 +91,10 @@ def apply(file: Path | None, unset: tuple[str, ...], reset: bool, api: str | Non
         if unset or reset
         else "Apply settings",
         machines=machines,
-        target={"sha256": blob.digest, "size": blob.size},
+        target=sealed.target,
         previous=base,
         details=_grouped(changes),
-        upload=upload,
+        upload=sealed.upload,
         canary=True,
         is_lasting=True,
     )
@@ -121,26 +131,15 @@ def _selector(client: RolloutClient, nodes: Sequence[str], role: str | None, sit
             )
     peers = {str(client.find(name).peer) for name in nodes}
     selector = Selector(tuple(sorted(peers)), role or "", tuple(sorted(set(sites))))
-    if not any(_matches(selector, each) for each in machines):
+    if not any(selects(selector, each) for each in machines):
         raise FleetError("no machine matches this selection. See: kairos status")
     return selector
 
 
 def _layers(signer: Signer, target: Mapping[str, Any], *, is_optional: bool) -> list[Layer]:
     """Fetch and decrypt the settings that `kairos apply` has set. With `is_optional`, return [] on failure."""
-    blob = blob_of(target)
-    if blob is None:
-        return []
     try:
-        while not (answer := signer.client.post({"size": blob.size}, "blobs", blob.digest, "fetch"))["done"]:
-            pass  # the agent waits some seconds before it answers
-        content = b"".join(signer.client.download("blobs", blob.digest)) if not answer["result"] else b""
-        if hashlib.sha256(content).hexdigest() != blob.digest:
-            raise FleetError(answer["result"] or "the file does not match its hash")
-        keys = [(each, each.key_for(signer.key)) for each in read_layers(content)]
-        if not all(key for _, key in keys):
-            raise FleetError("the settings are encrypted for a former operator key")
-        return [each.open(key) for each, key in keys if key]
+        return open_layers(signer, target)[0]
     except FleetError as error:
         if is_optional:
             return []
@@ -161,12 +160,8 @@ def _behind(client: RolloutClient, *, is_complete: bool) -> set[str]:
     return names & (failed if is_complete else changed)
 
 
-def _matches(selector: Selector, machine: Machine) -> bool:
-    return selector.matches(machine.peer, is_master=machine.is_master, site=machine.site)
-
-
 def _values(layers: Sequence[Layer], machine: Machine) -> Values:
-    return merge(each for each in layers if _matches(each.selector, machine))
+    return merge(each for each in layers if selects(each.selector, machine))
 
 
 def _grouped(changes: Mapping[Machine, tuple[str, ...]]) -> list[str]:

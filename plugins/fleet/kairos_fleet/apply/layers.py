@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, TypeAlias
 
 from kairos_core import SettingText
@@ -69,6 +69,15 @@ def stack(layers: Sequence[Layer], new: Layer) -> list[Layer]:
         earlier = [key for each in result for key in each.values]
         unset = tuple(name for name in layer.unset if any(is_below(key, [name]) for key in earlier))
         result += [Layer(layer.selector, layer.values, unset)] if layer.values or unset else []
+    return result
+
+
+def with_successors(layers: Iterable[Layer], successors: Mapping[str, str]) -> list[Layer]:
+    """Give the settings of each replaced machine to the machine that has its name now. Both are peer IDs."""
+    result = []
+    for layer in layers:
+        peers = tuple(sorted({successors.get(peer, peer) for peer in layer.selector.peers}))
+        result.append(replace(layer, selector=replace(layer.selector, peers=peers)))
     return result
 
 

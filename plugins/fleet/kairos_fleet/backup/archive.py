@@ -1,7 +1,7 @@
 """The file format of a backup: a gzipped tar archive, encrypted with age (https://age-encryption.org/v1).
 
-    backup.json      {"format": 1, "time", "snapshot", "size" of the other files, "key"}
-    snapshot/NAME    the files of the engine's snapshot
+    backup.json      {"format": 1, "time", "snapshot", "size" of the other files, "key", "targets"}
+    snapshot/NAME    the files of the engine's snapshot, and the cluster's definition
 
 The file has two recipients: an Ed25519 key (as an SSH key), and a key that opens only this backup. That key is in
 backup.json too, so a downloaded file is enough to pass it to the machine that restores it.

@@ -6,7 +6,7 @@ import hashlib
 import os
 import secrets
 from base64 import b64encode
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -28,6 +28,7 @@ from kairos_core import (
 from kairos_fleet.backup import archive
 from kairos_fleet.backup.record import KEY_CONTEXT, Listed, Record, request_to_sign
 from kairos_fleet.blobs.store import Blob
+from kairos_fleet.definition.record import INVALID, read_targets
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import commit, file_digest, private
 
@@ -49,6 +50,7 @@ class BackupFile:
     key: str = field(repr=False)
     time: int
     snapshot: Snapshot
+    targets: Mapping[str, Any] | None = field(default=None, hash=False)
 
 
 class BackupClient:
@@ -81,11 +83,22 @@ class BackupClient:
 
     def create(self) -> Listed:
         """Ask a master to take a backup, and wait until the backup is taken and copied to other machines."""
+        scope, after = self._last_serial()
+        try:
+            return self._create(scope, after)
+        except ControlError:
+            if (latest := self._last_serial()[1]) == after:
+                raise
+        return self._create(scope, latest)  # a scheduled backup came first, which has made the request invalid
+
+    def _last_serial(self) -> tuple[str, int]:
         answer = self._client.get("backups")
-        after = max((_listed(each).record.serial for each in answer["backups"]), default=0)
+        return answer["scope"], max((_listed(each).record.serial for each in answer["backups"]), default=0)
+
+    def _create(self, scope: str, after: int) -> Listed:
         operator = self._client.get("orders")["operator"]
         keys = [key for key in read_operator_keys() if str(key.peer_id) == operator] if operator else []
-        signature = keys[0].sign(request_to_sign(answer["scope"], after)).hex() if keys else ""
+        signature = keys[0].sign(request_to_sign(scope, after)).hex() if keys else ""
         return self.find(self._wait({"after": after, "signature": signature}, "backups", doing="take the backup"))
 
     def check_copies(self, record: Record) -> list[tuple[str, str]]:
@@ -155,7 +168,11 @@ class BackupClient:
         own_key = manifest.get("key")
         if not (isinstance(own_key, str) and own_key.startswith("AGE-SECRET-KEY-") and own_key.isprintable()):
             raise FleetError(f"the file {path} is not a Kairos backup: it does not contain its own encryption key")
-        return BackupFile(blob=blob, key=own_key, time=time, snapshot=snapshot)
+        try:
+            targets = read_targets(manifest["targets"]) if "targets" in manifest else None
+        except INVALID:
+            raise FleetError(f"the file {path} has an invalid definition of its cluster. Use another backup") from None
+        return BackupFile(blob=blob, key=own_key, time=time, snapshot=snapshot, targets=targets)
 
     def _identities(self) -> Iterator[Identity]:
         yield from read_operator_keys()

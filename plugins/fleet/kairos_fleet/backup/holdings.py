@@ -6,6 +6,7 @@ import logging
 import shutil
 from collections.abc import Mapping
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from kairos_core import Identity, JobHost, PeerId
 from kairos_fleet.backup.announcements import TOPIC, Announcements
@@ -14,6 +15,9 @@ from kairos_fleet.backup.masters import KnownMasters
 from kairos_fleet.backup.record import Record
 from kairos_fleet.blobs.transfer import Blobs
 from kairos_fleet.errors import FleetError
+
+if TYPE_CHECKING:
+    from kairos_fleet.definition.keeper import Definitions
 
 logger = logging.getLogger(__name__)
 
@@ -34,6 +38,8 @@ class Holdings:
         self.announcements.update()
         self.master_report: Mapping[str, object] = {}
         """The fields that this machine adds to its announcement while it is a master."""
+        self.definitions: Definitions | None = None
+        """Provides the cluster's definition, which every backup contains."""
 
     @property
     def network_seed(self) -> bytes:

@@ -16,6 +16,7 @@ from kairos_fleet.backup.copying import Copier
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.backup.record import KEY_CONTEXT, Record
 from kairos_fleet.blobs.store import spare_space
+from kairos_fleet.definition.backups import add_to_snapshot, targets_for_backup
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import make_directory
 from kairos_fleet.inventory.publisher import Inventory
@@ -157,7 +158,8 @@ class MasterDuties:
             if (spare := spare_space(work)) < 0:
                 raise FleetError(f"the disk of {work.parent} is almost full. Free more than {format_size(-spare)}")
         snapshot = await (datastore.final_snapshot(files) if final else datastore.snapshot(files))
-        blob, key = await packing.pack(files, snapshot, now, recipient, packed)
+        targets = await add_to_snapshot(holdings, files)
+        blob, key = await packing.pack(files, snapshot, now, recipient, packed, targets=targets)
         await asyncio.to_thread(shutil.rmtree, files, ignore_errors=True)
         record = Record(
             blob=blob,
@@ -169,6 +171,7 @@ class MasterDuties:
             master=self._host.me.peer,
             snapshot=snapshot,
             recipient=recipient,
+            targets=targets,
             sealed_key=seal_for(recipient, key.encode(), KEY_CONTEXT, os.urandom(32)),
         ).sign(self._host.identity)
         holdings.catalogue.make_room(record)
@@ -213,6 +216,9 @@ class MasterDuties:
             return True
         if newest.master == me and newest.recipient != self._holdings.recipient:  # the operator key has changed
             return True
+        definitions = self._holdings.definitions
+        if newest.master == me and definitions and newest.targets != targets_for_backup(definitions.current()):
+            return True  # a restore of the newest backup must not undo an upgrade or applied settings
         is_lost = not any(map(seen.is_reachable, seen.holders(newest)))
         # Masters whose clocks differ would otherwise find each other's backups old, and take turns without a pause.
         age = min(abs(time.time() - newest.time), now - self._newest_since)

@@ -16,9 +16,14 @@ from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.text import clean
 
 
-async def pack(directory: Path, snapshot: Snapshot, time: int, recipient: PeerId, path: Path) -> tuple[Blob, str]:
-    """Encrypt a snapshot into the file `path`, and verify it. Return its hash and decryption key. Raises FleetError."""
-    manifest = {"time": time, "snapshot": snapshot.to_json()}
+async def pack(
+    directory: Path, snapshot: Snapshot, time: int, recipient: PeerId, path: Path, **more: object
+) -> tuple[Blob, str]:
+    """Encrypt a snapshot into the file `path`, and verify it. Return its hash and decryption key. Raises FleetError.
+
+    `more` is added to the manifest.
+    """
+    manifest = {"time": time, "snapshot": snapshot.to_json(), **more}
     result = await _run(path, directory, recipient=recipient.public_key.hex(), manifest=manifest)
     return Blob(result["digest"], result["size"]), result["key"]
 

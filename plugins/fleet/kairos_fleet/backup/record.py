@@ -11,9 +11,11 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
+from typing import Any
 
 from kairos_core import Drop, EngineError, Identity, PeerId, ProtocolError, Snapshot, is_signed_by
 from kairos_fleet.blobs.store import Blob
+from kairos_fleet.definition.record import read_targets
 from kairos_fleet.messages import number
 
 MAX_TEXT, MAX_HOLDERS = 4096, 8
@@ -31,6 +33,7 @@ class Record:
     `time` is the Unix time on the master, and `interval` the seconds until the next backup. `serial` increases with
     each backup, even if a clock goes back. `scope` identifies the network and its network ID. `sealed_key` is the
     backup's own age key, sealed for `recipient`. `holders` are the members that the master has given a copy.
+    `targets` are those of the cluster's definition, or None if an older Kairos has taken the backup.
     """
 
     blob: Blob
@@ -44,6 +47,7 @@ class Record:
     recipient: PeerId
     sealed_key: bytes = field(repr=False)
     holders: tuple[PeerId, ...] = ()
+    targets: Mapping[str, Any] | None = field(default=None, hash=False, repr=False)
     text: str = field(default="", repr=False)
     signature: str = field(default="", repr=False)
 
@@ -71,6 +75,7 @@ class Record:
             "recipient": str(self.recipient),
             "sealed_key": self.sealed_key.hex(),
             "holders": [str(peer) for peer in self.holders],
+            **({} if self.targets is None else {"targets": self.targets}),
         }
         text = json.dumps(content, separators=(",", ":"))
         return replace(self, text=text, signature=identity.sign(_RECORD_CONTEXT + text.encode()).hex())
@@ -115,6 +120,7 @@ def _verified(text: str, signature: str) -> Record | None:
             recipient=PeerId.parse(content["recipient"]),
             sealed_key=bytes.fromhex(content["sealed_key"]),
             holders=tuple(map(PeerId.parse, content["holders"][:MAX_HOLDERS])),
+            targets=read_targets(content["targets"]) if "targets" in content else None,
             text=text,
             signature=signature,
         )

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import platform
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 from kairos_core import EngineError, EngineState, KairosError, Upgrader
+from kairos_fleet.blobs.store import Blob
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.kubernetes.target import (
@@ -23,7 +25,7 @@ from kairos_fleet.kubernetes.target import (
 )
 from kairos_fleet.rollout.action import Action
 from kairos_fleet.rollout.health import wait_until_ready
-from kairos_fleet.rollout.order import Mode, Order
+from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.rules import Need
 
 if TYPE_CHECKING:
@@ -58,14 +60,14 @@ class KubernetesUpgrade(Action):
     async def prepare(self, order: Order) -> Need:
         target = Target.from_json(order.target)
         upgrader = self._upgrader(target)
-        if (minor_of(self._oldest_master()) or 0) > (minor_of(target.version) or 0):
-            return Need.NOTHING  # the masters were upgraded in another way since this order
         while self._host.engine and await self._host.engine.service() is None:
             if order.is_planned(self._host.me.peer):
                 await self._keep_files(order, target)
                 return Need.NOTHING  # it has no role, and gets the version before its first start
             await asyncio.sleep(FIRST_START_POLL)  # no turn waits for a machine that joined later
         installed = await upgrader.installed()
+        if installed and self._is_unasked_downgrade(installed, target):
+            return Need.NOTHING
         problem = installed and step_problem(installed, target.version, upgrader.minor_upgrade_problem(installed))
         if problem and self._is_master():
             raise FleetError(problem)
@@ -74,10 +76,7 @@ class KubernetesUpgrade(Action):
             has_failed = order.attempt > 1 and self._host.engine_state is not EngineState.READY
             return Need.TURN if has_failed else Need.NOTHING
         await self._stage(order, target)
-        has_company = any(
-            self._host.is_alive(peer) for peer in self._fleet.inventory.machines() if peer != self._host.me.peer
-        )
-        return Need.DRAIN if has_company and minor_of(installed) != minor_of(target.version) else Need.TURN
+        return Need.DRAIN if minor_of(installed) != minor_of(target.version) else Need.TURN
 
     async def apply(self, order: Order) -> None:
         target = Target.from_json(order.target)
@@ -93,7 +92,7 @@ class KubernetesUpgrade(Action):
             raise FleetError("the machine has no earlier version of Kubernetes to return to")
         if self._is_master() and minor_of(before) != minor_of(target.version):
             raise FleetError(
-                f"cannot downgrade a master to {before}. Restore the backup from before the upgrade: kairos restore"
+                f"cannot downgrade a master to {before}. To restore the backup from before: kairos rollout undo"
             )
         upgrader = self._upgrader(target)
         # The old binaries come first: without a working kubelet, kubeadm cannot change the control plane.
@@ -101,32 +100,41 @@ class KubernetesUpgrade(Action):
         await upgrader.migrate(before)
 
     def files(self, order: Order) -> Collection[str]:
-        targets = [Target.from_json(each) for each in (order.target, order.previous) if each]
-        return [blob.digest for each in targets for blobs in each.files.values() for blob in blobs.values()]
+        return [digest for each in (order.target, order.previous) if each for digest in _digests(each)]
 
-    async def before_first_start(self, order: Order) -> None:
-        """On a new machine, install the last upgrade's Kubernetes version if the masters run it. Raises EngineError.
+    async def install_before_start(self, target: Target) -> None:
+        """Install the cluster's version on a machine that is about to start in a new role. Raises KairosError.
 
-        If that fails, the machine may still start with a version of its own that the masters support. If the order has
-        no files, the machine's own settings may install Kubernetes, as they did before the first upgrade.
+        A machine that cannot get it, or has a newer one, keeps its own version if the masters support that. Without
+        any version or files, the machine's own settings install Kubernetes.
         """
-        engine, target, oldest = self._host.engine, Target.from_json(order.target), self._oldest_master()
-        is_in_force = oldest == target.version if oldest else order.mode is not Mode.ABORTED
-        if engine is None or not is_in_force or await engine.service() is not None:
+        upgrader, observer = self._upgrader(target), self._fleet.definitions.observer
+        order, observer.refused_version = self._fleet.rollouts.view().orders.get(KIND), ""
+        installed = await upgrader.installed()
+        if not target.files and (installed is None or (installed == target.version and order is None)):
             return
-        installed = None
-        try:
-            upgrader = self._upgrader(target)
-            if (installed := await upgrader.installed()) is None and not target.files:
+        advice = "kairos apply" if target.files else f"kairos upgrade kubernetes {target.version}"
+        problem = f"it has Kubernetes {installed}, and the cluster runs {target.version}. To install that: {advice}"
+        if not installed or (order and not self._is_unasked_downgrade(installed, target)):
+            try:
+                if installed != target.version:
+                    await self._stage(order, target)
+                await upgrader.switch(target.version)
                 return
-            if installed != target.version:
-                await self._stage(order, target)
-            await upgrader.switch(target.version)
-        except KairosError as error:
-            problem = f"cannot install the cluster's version of Kubernetes, {target.version}: {error}"
-            if not is_within_skew(installed, target.version, is_master=self._is_master()):
-                raise EngineError(problem) from None
-            logger.warning("%s. Starting with the installed Kubernetes version %s", problem.rstrip("."), installed)
+            except KairosError as error:
+                problem = f"cannot install Kubernetes {target.version}: {error}"
+        if minor_of(installed) is None and not target.files:
+            return  # a build of the user's own
+        if not is_within_skew(installed, target.version, is_master=self._is_master()):
+            observer.refused_version = installed or ""
+            raise FleetError(problem)
+        logger.warning("starting with the installed version of Kubernetes: %s", problem)
+
+    def _is_unasked_downgrade(self, installed: str, target: Target) -> bool:
+        """Return True if this machine has a newer version, and the operator's order for `target` does not name it."""
+        order = self._fleet.rollouts.orders().get(KIND)
+        is_asked = order and order.target["version"] == target.version and order.is_planned(self._host.me.peer)
+        return sort_key(installed) > sort_key(target.version) and not is_asked
 
     async def _change(self, upgrader: Upgrader, version: str, *, migrates: bool) -> None:
         try:
@@ -141,21 +149,26 @@ class KubernetesUpgrade(Action):
         await upgrader.confirm(version)
         await wait_until_ready(self._host, READY_TIMEOUT, longest_failure=LONGEST_FAILURE)
 
-    async def _stage(self, order: Order, target: Target) -> None:
+    async def _stage(self, order: Order | None, target: Target) -> None:
         if target.files and self._architecture not in target.files:
             advice = f"Add them: kairos upgrade kubernetes {target.version}"
             raise FleetError(f"the upgrade has no files for {self._architecture}. {advice}")
         blobs = target.files.get(self._architecture, {})
-        files = {name: await self._fleet.rollouts.fetch(order, blob) for name, blob in blobs.items()}
+        files = {name: await self._fetch(order, blob) for name, blob in blobs.items()}
         try:
             await self._upgrader(target).stage(target.version, files)
         except EngineError as error:
             if target.files:
                 raise
             raise FleetError(
-                f"an undo returned the cluster to {target.version}, but no upgrade has sent the files of that version "
+                f"the cluster runs {target.version}, but no upgrade has sent the files of that version "
                 f"({str(error).rstrip('.')}). Send them: kairos upgrade kubernetes {target.version}"
             ) from None
+
+    async def _fetch(self, order: Order | None, blob: Blob) -> Path:
+        if order is not None and blob.digest in _digests(order.target):
+            return await self._fleet.rollouts.fetch(order, blob)
+        return await self._fleet.blobs.fetch(blob, self._fleet.rollouts.view().alive)
 
     async def _keep_files(self, order: Order, target: Target) -> None:
         """Try to download the Kubernetes release files, so that machines that join later can get them from here."""
@@ -172,12 +185,6 @@ class KubernetesUpgrade(Action):
     def _is_master(self) -> bool:
         return self._host.cluster is not None and self._host.me.peer in self._host.cluster.masters
 
-    def _oldest_master(self) -> str:
-        """Return the oldest version of Kubernetes that another master reports, or ""."""
-        masters = self._host.cluster.masters - {self._host.me.peer} if self._host.cluster else ()
-        versions = [each.kubernetes for peer, each in self._fleet.inventory.machines().items() if peer in masters]
-        return min(filter(minor_of, versions), key=sort_key, default="")
-
     def _version_before(self, order: Order) -> str:
         """Return the Kubernetes version that this machine had before it first attempted this upgrade, or ""."""
         with suppress(OSError, ValueError):
@@ -186,8 +193,5 @@ class KubernetesUpgrade(Action):
         return ""
 
 
-async def before_kubernetes(fleet: Fleet) -> None:
-    """Before Kubernetes is configured, apply the cluster's upgrade order if there is one. Raises EngineError."""
-    order, action = fleet.rollouts.orders().get(KIND), fleet.rollouts.actions.of(KIND)
-    if order is not None and order.applies_to(fleet.host.me.peer) and isinstance(action, KubernetesUpgrade):
-        await action.before_first_start(order)
+def _digests(target: Mapping[str, Any]) -> list[str]:
+    return [blob.digest for blobs in Target.from_json(target).files.values() for blob in blobs.values()]

@@ -94,10 +94,8 @@ def _architectures(machines: Sequence[Machine]) -> list[str]:
 
 
 def _previous(client: RolloutClient, machines: Sequence[Machine], target: Target) -> Mapping[str, Any] | None:
-    """Return the release that rolls back a patch upgrade. An upgrade to a new minor version cannot be undone."""
+    """Return the release that an undo returns to."""
     oldest = min((each.kubernetes for each in machines if each.is_master), key=sort_key)
-    if minor_of(oldest) != minor_of(target.version):
-        return None
     last = client.orders().get(KIND)
     if oldest == target.version:  # the command is repeated, for example to add an architecture
         return last.previous if last and last.target["version"] == oldest else None
@@ -118,7 +116,7 @@ def _details(machines: Sequence[Machine], version: str, files: Files) -> Iterato
             yield f"The worker {each.name} goes back from {each.kubernetes}."
     if any(each.is_master and minor_of(each.kubernetes) != minor_of(version) for each in known):
         drain = "Each node is drained first. " * (len(machines) > 1)
-        yield f"{drain}Only `kairos restore` can undo a new minor version."
+        yield f"{drain}To undo a new minor version, `kairos rollout undo` restores a backup, which loses later changes."
 
 
 def _upload(api: ApiClient, files: Files) -> PeerId:

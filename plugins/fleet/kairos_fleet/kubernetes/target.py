@@ -74,7 +74,7 @@ def step_problem(installed: str, version: str, minor_upgrade_problem: str) -> st
     if own is None or wanted is None:
         return "its version of Kubernetes is unknown. Wait until it is ready: kairos status"
     if wanted < own:
-        return f"it has {installed}, and a master cannot go back to 1.{wanted}. Restore a backup: kairos restore"
+        return f"it has {installed}, and a master cannot go back to 1.{wanted}. Instead, run: kairos rollout undo"
     if wanted > own + 1:
         return f"it has {installed}, and a master must not skip a minor version. Upgrade to 1.{own + 1} first"
     return minor_upgrade_problem if wanted > own else ""

@@ -10,9 +10,10 @@ from pathlib import Path
 
 import click
 
-from kairos_core import ApiClient, ControlError, api_option, complete_nodes
+from kairos_core import ApiClient, ControlError, PeerId, api_option, complete_nodes
 from kairos_fleet.restore.choices import Machine, choose_additional, choose_target, restarted_pods
 from kairos_fleet.restore.colleagues import Colleagues
+from kairos_fleet.restore.definition import Rollback
 from kairos_fleet.restore.session import Session, Source
 from kairos_fleet.text import clean, format_age
 
@@ -41,6 +42,16 @@ class _Consent:
             raise ControlError("nothing was changed. To skip the confirmation, use --yes.")
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Choice:
+    """The backup and the machine that the user has named, if any. For `needs_version`, see `Rollback`."""
+
+    backup: str | None = None
+    node: str | None = None
+    force: bool = False
+    needs_version: bool = False
+
+
 @click.command("restore")
 @click.argument("backup", required=False)
 @click.option("--to", "node", metavar="NODE", help="The new master. Default: an online master, a spare, or a worker.")
@@ -57,7 +68,16 @@ def restore(  # noqa: PLR0913 - one parameter for each option
     `kairos backup list`, or a downloaded file. Without it, the data of a remaining etcd member is used, or else the
     newest backup.
     """
-    session = Session(ApiClient(api), "restore the cluster", _say)
+    _restore(ApiClient(api), _Choice(backup=backup, node=node, force=force), _Consent(yes=yes, dry_run=dry_run))
+
+
+def restore_version(client: ApiClient, backup: str, *, yes: bool, dry_run: bool) -> None:
+    """Restore a backup with the version of Kubernetes that wrote it, or else change nothing. Raises KairosError."""
+    _restore(client, _Choice(backup=backup, needs_version=True), _Consent(yes=yes, dry_run=dry_run))
+
+
+def _restore(client: ApiClient, choice: _Choice, consent: _Consent) -> None:
+    session, backup, node = Session(client, "restore the cluster", _say), choice.backup, choice.node
     cluster = session.cluster
     target = cluster.find(node) if node else choose_target(cluster, session.spares)
     session.check(restore=target.peer, origin=_PROBE)
@@ -67,12 +87,12 @@ def restore(  # noqa: PLR0913 - one parameter for each option
             "kairos backup list. To change the master: kairos cluster move-master NODE"
         )
     had_several = len(cluster.master_peers) > 1
-    is_same_cluster, consent, colleagues = True, _Consent(yes=yes, dry_run=dry_run), Colleagues(session)
+    is_same_cluster, colleagues = True, Colleagues(session)
     if backup is None and cluster.survivors:
         survivor = target if target in cluster.survivors else cluster.survivors[0]
-        _rebuild(session, survivor, target if node else survivor, consent)
+        rollback = _rebuild(session, survivor, target if node else survivor, consent)
     else:
-        is_same_cluster = _restore_backup(session, backup, target, consent, force=force)
+        rollback, is_same_cluster = _restore_backup(session, choice, target, consent)
     _finish(session, "The cluster is restored")
     _print(colleagues.settle(is_restore=True))
     if not is_same_cluster:
@@ -81,21 +101,25 @@ def restore(  # noqa: PLR0913 - one parameter for each option
         click.echo(_FETCH_KUBECONFIG)
     if had_several:
         click.echo("The restored cluster has one master now. To add more: kairos cluster grow --masters 3")
+    rollback.follow()
 
 
-def _restore_backup(session: Session, backup: str | None, target: Machine, consent: _Consent, *, force: bool) -> bool:
-    """Restore a backup. Return True if it is known to be a backup of the current cluster."""
-    backups = session.backups
+def _restore_backup(session: Session, choice: _Choice, target: Machine, consent: _Consent) -> tuple[Rollback, bool]:
+    """Restore a backup. Also return True if it is known to be a backup of the current cluster."""
+    backups, backup = session.backups, choice.backup
     if backup is not None and (os.path.exists(backup) or os.sep in backup or backup.endswith(".age")):
         path, file = Path(backup), backups.inspect(Path(backup))
-        name, made, snapshot, source = backup, file.time, file.snapshot, Source(file.blob, file.key, ())
+        name, made, snapshot = backup, file.time, file.snapshot
+        source = Source(file.blob, file.key, (), snapshot=snapshot, targets=file.targets)
     else:
         path, listed = None, backups.find(backup)
         name, made, snapshot = listed.record.id, listed.record.time, listed.record.snapshot
         source = session.source(listed)
     newest = next(iter(backups.listing()), None)
-    is_foreign = newest is not None and newest.record.snapshot.cluster_uid != snapshot.cluster_uid
-    if is_foreign and not force:
+    rollback = Rollback(session, source, needs_version=choice.needs_version)
+    uid = rollback.current.uid or (newest.record.snapshot.cluster_uid if newest else "")
+    is_foreign = uid not in ("", snapshot.cluster_uid)
+    if is_foreign and not choice.force:
         raise ControlError(
             f"{name} is a backup of another cluster than the current one. To replace the current cluster and all its "
             "pods with it, add --force"
@@ -106,23 +130,23 @@ def _restore_backup(session: Session, backup: str | None, target: Machine, conse
         f"This restores the backup {name} ({when}) on {target.name}, which {verb} the only master.",
         "- All changes to Kubernetes objects since then are lost. Volumes are not in the backup.",
         "- All running pods are replaced." if is_foreign else "- Workers keep the pods that are in the backup.",
+        *rollback.plan(),
         *_side_effects(session, target),
     ]
-    if newest is None:
+    if not uid:
         lines.append(
             "- No backup is listed for comparison. If this file is from another cluster, all pods are replaced."
         )
-    elif backup is None and newest.record.id != name:
+    elif backup is None and newest and newest.record.id != name:
         lines.append(f"- The backup {newest.record.id} is newer, but no machine that holds it answers.")
     consent.ask(lines, "Restore the cluster?")
     if path is not None:
         with session.waiting(f"the upload of {path}"):
             source = replace(source, holders=[backups.upload(path, source.blob)])
-    _hand_over(session, source, target)
-    return newest is not None and not is_foreign
+    return _hand_over(session, source, target, rollback), bool(uid) and not is_foreign
 
 
-def _rebuild(session: Session, survivor: Machine, target: Machine, consent: _Consent) -> None:
+def _rebuild(session: Session, survivor: Machine, target: Machine, consent: _Consent) -> Rollback:
     """Restore the data of a remaining master, which is newer than any backup."""
     lines = [
         f"This makes {target.name} the only master, with the data that is now on {survivor.name}.",
@@ -136,7 +160,7 @@ def _rebuild(session: Session, survivor: Machine, target: Machine, consent: _Con
             source = session.final_backup(survivor)
         except ControlError as error:
             raise ControlError(f"{error}\nTo restore a backup instead, name one from: kairos backup list") from None
-        _hand_over(session, source, target)
+        return _hand_over(session, source, target, Rollback(session, source))
 
 
 @click.command("move-master")
@@ -185,11 +209,12 @@ def _move(session: Session, target: Machine, *, yes: bool) -> None:
     if not cluster.is_paused:
         _say(f"Checking with a backup that {target.name} can take over.")
         with session.waiting(f"{masters[0].name} to take a backup"):
-            trial = session.backups.create()
-        session.stage(target, session.source(trial))
+            trial = session.source(session.backups.create())
+        session.stage(target, trial, Rollback(session, trial).release_json)
     with session.paused():
         _say("The API is paused. Taking the final backup.")
-        _hand_over(session, session.final_backup(masters[0]), target)
+        source = session.final_backup(masters[0])
+        _hand_over(session, source, target, Rollback(session, source))
 
 
 @click.command("grow")
@@ -227,11 +252,13 @@ def grow(nodes: tuple[str, ...], masters: int, yes: bool, api: str | None) -> No
     click.echo(_FETCH_KUBECONFIG)
 
 
-def _hand_over(session: Session, source: Source, target: Machine) -> None:
+def _hand_over(session: Session, source: Source, target: Machine, rollback: Rollback) -> Rollback:
     _say(f"Preparing the backup on {target.name}.")
-    origin = session.stage(target, source)
+    origin = session.stage(target, source, rollback.release_json)
+    rollback.order(origin, PeerId.parse(target.peer))
     session.order(restore=target.peer, origin=origin)
     _say(f"{target.name} takes over. It continues if you stop this command.")
+    return rollback
 
 
 def _side_effects(session: Session, target: Machine) -> list[str]:

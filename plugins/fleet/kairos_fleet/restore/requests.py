@@ -42,6 +42,7 @@ class Request:
     A STAGE request makes the node fetch and decrypt a backup. Its `id` later identifies the data to restore.
 
     STAGE also has the backup's file (`digest`, `size`), the peers that hold it, and its key, encrypted for the node.
+    The node also tries to get the Kubernetes `release`, and answers with the version that it will run.
     """
 
     id: str
@@ -52,6 +53,7 @@ class Request:
     size: int = 0
     sources: tuple[str, ...] = ()
     sealed_key: str = field(default="", repr=False)
+    release: Mapping[str, Any] | None = field(default=None, hash=False)
 
     def to_json(self) -> dict[str, Any]:
         return asdict(self) | {"task": self.task.value, "sources": list(self.sources)}
@@ -69,10 +71,12 @@ class Request:
                 "size": int(size),
                 "sources": list(sources),
                 "sealed_key": str(key),
+                **rest,
             } if id.isascii() and id.isalnum() and len(id) <= 64 and task in list(Task):
                 head = {"id": id, "node": node, "digest": digest, "sealed_key": key}
                 peers = tuple(map(str, sources[:16]))
-                return cls(task=Task(task), generation=generation, size=size, sources=peers, **head)
+                release = found if isinstance(found := rest.get("release"), dict) else None
+                return cls(task=Task(task), generation=generation, size=size, sources=peers, release=release, **head)
         return None
 
     @property

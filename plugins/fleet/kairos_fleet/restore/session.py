@@ -5,12 +5,12 @@ from __future__ import annotations
 import secrets
 import time
 from base64 import b64encode
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from kairos_core import ApiClient, ControlError, KairosError, PeerId, Signer, seal_for
+from kairos_core import ApiClient, ControlError, KairosError, PeerId, Signer, Snapshot, seal_for
 from kairos_fleet.backup.client import BackupClient
 from kairos_fleet.backup.record import Listed
 from kairos_fleet.blobs.store import Blob
@@ -35,11 +35,13 @@ _WORK = {
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """A backup to restore: its file, its decryption key, and the peers that store it."""
+    """A backup to restore: its file, its decryption key, the peers that store it, and parts of its `Record`."""
 
     blob: Blob
     key: str = field(repr=False)
     holders: Sequence[PeerId]
+    snapshot: Snapshot | None = field(default=None, kw_only=True)
+    targets: Mapping[str, Any] | None = field(default=None, kw_only=True, hash=False)
 
 
 class Session:
@@ -51,6 +53,7 @@ class Session:
         self._details = {each["peer"]: each.get("details", {}) for each in client.get("status")["machines"]}
         self.cluster = self._read()
         self._generation = self.cluster.generation  # that this command has seen at its start, or has begun
+        self.staged_version = ""
         self._has_staged = False  # a node has a decrypted backup for this generation
 
     @property
@@ -99,13 +102,16 @@ class Session:
                     self.say("The API server starts again, with its data unchanged.")
             raise
 
-    def stage(self, target: Machine, source: Source) -> str:
-        """Make a node fetch, decrypt and check a backup. Return the ID by which the restore refers to that data."""
-        request = self._request(Task.STAGE, target)
+    def stage(self, target: Machine, source: Source, release: Mapping[str, Any] | None = None) -> str:
+        """Make a node fetch, decrypt and check a backup. Return the ID by which the restore refers to that data.
+
+        The node also tries to get this `release` of Kubernetes. `staged_version` is then the one that it will run.
+        """
+        request = replace(self._request(Task.STAGE, target), release=release)
         sealed = seal_for(PeerId.parse(target.peer), source.key.encode(), request.context, secrets.token_bytes(32))
         holders, key = tuple(map(str, source.holders)), b64encode(sealed).decode()
         request = replace(request, digest=source.blob.digest, size=source.blob.size, sources=holders, sealed_key=key)
-        self._send(request, f"{target.name} cannot restore this backup")
+        self.staged_version = self._send(request, f"{target.name} cannot restore this backup")
         self._has_staged = True
         return request.id
 
@@ -121,7 +127,8 @@ class Session:
     def source(self, listed: Listed) -> Source:
         """Return a backup's file, its decryption key and the peers that store it."""
         record = listed.record
-        return Source(record.blob, self.backups.key(record), tuple(dict.fromkeys((*listed.copies, record.master))))
+        holders = tuple(dict.fromkeys((*listed.copies, record.master)))
+        return Source(record.blob, self.backups.key(record), holders, snapshot=record.snapshot, targets=record.targets)
 
     def prepare_growth(self, master: Machine) -> None:
         """Make a master back up its datastore, and convert the datastore if it does not support several masters."""

@@ -16,7 +16,12 @@ from pathlib import Path
 from kairos_core import EngineError, Snapshot
 from kairos_fleet.files import make_directory, write_file
 
-_DESCRIPTION = "snapshot.json"
+_ROOT, _DESCRIPTION = "fleet/restore", "snapshot.json"
+
+
+def data_directory(state_directory: Path, origin: str) -> Path:
+    """Return the directory of the snapshot for the restore with this ID."""
+    return state_directory / _ROOT / origin / "data"
 
 
 class Staging:
@@ -24,7 +29,7 @@ class Staging:
 
     def __init__(self, state_directory: Path) -> None:
         self.staged: dict[str, tuple[Path, Snapshot]] = {}
-        self._root = state_directory / "fleet/restore"
+        self._root = state_directory / _ROOT
 
     async def load(self) -> None:
         """Find the complete snapshots of an earlier process, and delete incomplete ones."""

@@ -12,45 +12,50 @@ from kairos_core import (
     ExternalDatastoreError,
     JobHost,
     PeerId,
-    ProtocolError,
     unseal,
 )
 from kairos_fleet.backup.packing import unpack
 from kairos_fleet.blobs.store import Blob
+from kairos_fleet.definition.backups import prepare_restore
+from kairos_fleet.definition.record import INVALID
 from kairos_fleet.job import fleet_of
+from kairos_fleet.kubernetes.target import Target
 from kairos_fleet.restore.requests import Request, Task
 from kairos_fleet.restore.staging import Staging
 
 
 async def carry_out(request: Request, host: JobHost, staging: Staging) -> str:
-    """Carry out a request, and return the ID of the backup that it made, if any. Raises KairosError, OSError."""
+    """Carry out a request, and return the ID of the backup that it made, or the version that it has prepared.
+
+    Raises KairosError, OSError."""
     if request.task is Task.FINAL_BACKUP:
         return await _final_backup(host)
     if request.task is Task.PREPARE_GROWTH:
         return await _prepare_growth(host)
     try:
-        if request.id not in staging.staged:
-            await _stage(request, host, staging)
+        await staging.discard(request.id)  # the agent may have stopped before it could answer
+        return await _stage(request, host, staging)
     except BaseException:
         await staging.discard(request.id)
         raise
-    return ""
 
 
-async def _stage(request: Request, host: JobHost, staging: Staging) -> None:
-    datastore = host.engine.datastore() if host.engine else None
-    if datastore is None:
+async def _stage(request: Request, host: JobHost, staging: Staging) -> str:
+    if host.engine is None or host.engine.datastore() is None:
         raise EngineError("the machine's Kubernetes engine cannot restore backups")
     try:
         key = unseal(host.identity, b64decode(request.sealed_key), request.context).decode()
         blob, sources = Blob(request.digest, request.size), [PeerId.parse(each) for each in request.sources]
-    except (ProtocolError, ValueError):
+        release = Target.from_json(request.release) if request.release and host.operator else None
+    except INVALID:
         raise ControlError("the request is damaged, or is meant for another machine") from None
-    file = await (await fleet_of(host)).backups.fetch(blob, sources)
+    fleet = await fleet_of(host)
+    file = await fleet.backups.fetch(blob, sources)
     directory = staging.directory(request.id)
     snapshot = await unpack(file, key, directory)
-    await datastore.check(snapshot, host.master_plan, sum(path.stat().st_size for path in directory.iterdir()))
+    version = await prepare_restore(fleet, directory, snapshot, release)
     await staging.commit(request.id, snapshot)
+    return version
 
 
 async def _final_backup(host: JobHost) -> str:

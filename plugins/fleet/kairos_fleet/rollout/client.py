@@ -114,6 +114,11 @@ class RolloutClient:
         """Where machines differ from the cluster's definition. Each has the fields of a `Difference`."""
         return list(self._document.get("differences", ()))
 
+    @property
+    def successors(self) -> Mapping[str, str]:
+        """Maps the peer ID of each replaced machine to that of the machine that has its name now."""
+        return dict(self._document.get("successors", {}))
+
     def machines(self) -> list[Machine]:
         """Return the machines of the cluster, sorted by name."""
         rows = self._document["machines"]
@@ -166,7 +171,7 @@ class RolloutClient:
         if is_undo:
             self.amend(order, UNDO_PRIORITY)
         elif Signer.signed_values(self.api, self._prefix).get(order.kind) == replaced:
-            Signer.require(self.api, "start a rollout").set_value(f"{self._prefix}{order.kind}", order.to_json())
+            self.sign(order)
         else:  # the plan is based on an outdated state
             raise FleetError(_CONFLICT)
         del self._values
@@ -191,6 +196,10 @@ class RolloutClient:
             masters_first=order.masters_first,
         )
         self.start(proposal, options, is_undo=True)
+
+    def sign(self, order: Order) -> None:
+        """Sign an order, which replaces the last one of its kind."""
+        Signer.require(self.api, "start a rollout").set_value(f"{self._prefix}{order.kind}", order.to_json())
 
     def amend(self, order: Order, priority: int) -> None:
         """Update a rollout's signed order, unless another operator has changed the order since this command read it."""

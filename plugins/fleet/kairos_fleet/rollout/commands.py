@@ -10,6 +10,7 @@ import click
 
 from kairos_core import ApiClient, api_option, format_columns, json_option, print_json
 from kairos_fleet.errors import FleetError
+from kairos_fleet.kubernetes.undo import undo_by_restore
 from kairos_fleet.rollout.client import PRIORITY, Options, RolloutClient, rollout_options
 from kairos_fleet.rollout.order import Mode, Order, key_of
 from kairos_fleet.rollout.summary import Status, Summary, exit_advice
@@ -110,9 +111,14 @@ def resume(kind: str | None, skip: tuple[str, ...], wait: bool, api: str | None)
 @rollout_options
 @api_option
 def undo(kind: str | None, api: str | None, **options: Any) -> None:
-    """Take the machines back to what they had before a rollout, in turns."""
+    """Take the machines back to what they had before a rollout, in turns.
+
+    After a new minor version of Kubernetes, this restores the last backup of the previous one.
+    """
     client = RolloutClient(ApiClient(api))
-    client.undo(_select(client, kind)[0], Options(**options))
+    order, chosen = _select(client, kind)[0], Options(**options)
+    if not undo_by_restore(client, order, chosen):
+        client.undo(order, chosen)
 
 
 def _require_only_workers(client: RolloutClient, order: Order, summary: Summary, absent: str) -> None:

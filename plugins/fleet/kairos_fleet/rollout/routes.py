@@ -32,7 +32,16 @@ async def _describe(call: Call) -> Response:
         for peer, name in sorted(view.names.items(), key=lambda item: item[::-1])
     ]
     rollouts = [asdict(each) for each in fleet.rollouts.summaries()]
-    return json_response({"cluster": fleet.host.me.cluster, "machines": machines, "rollouts": rollouts})
+    return json_response(
+        {
+            "cluster": fleet.host.me.cluster,
+            "machines": machines,
+            "rollouts": rollouts,
+            "definition": fleet.definitions.current().to_json(),
+            "differences": [asdict(each) for each in fleet.definitions.differences()],
+            "successors": {str(old): str(each.peer) for each in fleet.host.members() for old in each.predecessors},
+        }
+    )
 
 
 async def _plan_drain(call: Call) -> Response:

@@ -1,0 +1,63 @@
+"""Reads and writes the encrypted file of applied settings on the operator's machine."""
+
+from __future__ import annotations
+
+import hashlib
+import tempfile
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from kairos_core import PeerId, Signer
+from kairos_fleet.apply.layers import Layer, Selector
+from kairos_fleet.apply.sealing import blob_of, read_layers, seal_layers
+from kairos_fleet.backup.client import BackupClient
+from kairos_fleet.blobs.store import Blob
+from kairos_fleet.errors import FleetError
+from kairos_fleet.rollout.planning import Machine
+
+
+def selects(selector: Selector, machine: Machine) -> bool:
+    """Return True if the settings with this selector are for a machine."""
+    return selector.matches(machine.peer, is_master=machine.is_master, site=machine.site)
+
+
+class SettingsFile:
+    """Layers of settings, encrypted for the operator and for the machines that each selects. `target` names it."""
+
+    def __init__(self, signer: Signer, layers: Sequence[Layer], machines: Sequence[Machine]) -> None:
+        def recipients(selector: Selector) -> list[PeerId]:
+            return [signer.key.peer_id, *(each.peer for each in machines if selects(selector, each))]
+
+        self._signer, self._content = signer, seal_layers(layers, recipients)
+        self._blob = Blob(hashlib.sha256(self._content).hexdigest(), len(self._content))
+        self.target = {"sha256": self._blob.digest, "size": self._blob.size} if layers else {}
+
+    def upload(self) -> PeerId:
+        """Store the file in the local agent, and return that agent's peer ID. Raises KairosError."""
+        with tempfile.NamedTemporaryFile() as copy:
+            Path(copy.name).write_bytes(self._content)
+            return BackupClient(self._signer.client).upload(Path(copy.name), self._blob)
+
+
+def open_layers(
+    signer: Signer, target: Mapping[str, Any], machines: Sequence[Machine] = ()
+) -> tuple[list[Layer], bool]:
+    """Fetch and decrypt a file of settings. Raises FleetError.
+
+    Also return whether each of `machines` can get the keys that it needs, from the file or from another of them.
+    """
+    blob = blob_of(target)
+    if blob is None:
+        return [], True
+    while not (answer := signer.client.post({"size": blob.size}, "blobs", blob.digest, "fetch"))["done"]:
+        pass  # the agent waits some seconds before it answers
+    content = b"".join(signer.client.download("blobs", blob.digest)) if not answer["result"] else b""
+    if hashlib.sha256(content).hexdigest() != blob.digest:
+        raise FleetError(answer["result"] or "the file does not match its hash")
+    keys = [(each, each.key_for(signer.key)) for each in read_layers(content)]
+    if not all(key for _, key in keys):
+        raise FleetError("the settings are encrypted for a former operator key")
+    needed = (layer for layer, _ in keys if any(selects(layer.selector, each) for each in machines))
+    is_readable = all(any(str(each.peer) in layer.keys for each in machines) for layer in needed)
+    return [each.open(key) for each, key in keys if key], is_readable

@@ -1,0 +1,54 @@
+"""Installs the applied settings on a machine that is about to start Kubernetes, without waiting for a turn."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from kairos_core import TrialStep
+from kairos_fleet.apply.action import ApplySettings
+from kairos_fleet.apply.sealing import KIND
+from kairos_fleet.files import write_file
+from kairos_fleet.rollout.order import Order
+from kairos_fleet.trial_action import on_disk
+
+if TYPE_CHECKING:
+    from kairos_fleet.fleet import Fleet
+
+_PREFIX = "start-"
+
+
+class FirstSettings(ApplySettings):
+    """Tries the settings as a rollout does, but confirms them as soon as the machine reaches its peers again."""
+
+    def __init__(self, fleet: Fleet) -> None:
+        super().__init__(fleet)
+        self._prepared = self._prepared.with_name(f"first-{self._prepared.name}")
+
+    async def install(self, target: Mapping[str, Any]) -> None:
+        """Return when this agent runs with these settings. It may have to restart first. Raises KairosError."""
+        trial = self._trial
+        if trial.step and not (await on_disk(lambda: trial.notes))["order"].startswith(_PREFIX):
+            return  # a rollout is changing the settings
+        content = await self.content_for(target)
+        name = _PREFIX + hashlib.sha256(repr(target).encode() + content).hexdigest()[:16]
+        order = Order(kind=KIND, id=name, title="", time=0, batches=(), target=target)
+        await on_disk(write_file, self._prepared, content)
+        if await self._step(order) is None:
+            if await on_disk(self.is_switched, order):
+                await self._close()
+                return
+            await self._validate()
+        try:
+            await self.apply(order)
+        finally:
+            cluster = self._host.cluster
+            if trial.step is TrialStep.UNDONE and cluster and cluster.masters == {self._host.me.peer}:
+                await self._close()  # the only master starts anyway. Any other machine must not try again
+
+    async def _observe(self) -> dict[str, Any]:
+        return {**await super()._observe(), "was_ready": False}
+
+    async def _wait_until_healthy(self, before: Mapping[str, Any], *, is_back: bool = False) -> None:
+        await super()._wait_until_healthy(before, is_back=True)

@@ -1,0 +1,40 @@
+"""The command `kairos cluster definition`."""
+
+from __future__ import annotations
+
+import click
+
+from kairos_core import ApiClient, api_option, format_columns, json_option, print_json, printable
+from kairos_fleet.definition.record import Definition
+from kairos_fleet.errors import FleetError
+from kairos_fleet.rollout.client import RolloutClient
+
+
+@click.command("definition")
+@api_option
+@json_option
+def definition(api: str | None, as_json: bool) -> None:
+    """Show what every machine of the cluster should run, and where a machine differs."""
+    client = RolloutClient(ApiClient(api))
+    found = Definition.from_json(client.definition)
+    if found is None or not found.number:
+        raise FleetError(
+            "the cluster has no definition until a master with a current agent is ready. See: kairos status"
+        )
+    if as_json:
+        print_json({**found.to_json(), "differences": client.differences})
+        return
+    release, names = found.kubernetes, {str(each.peer): each.name for each in client.machines()}
+    rows = [
+        ("number", str(found.number)),
+        ("cluster UID", found.uid or "unknown"),
+        ("Kubernetes", f"{release.engine} {release.version}" if release else "unknown"),
+        ("Kairos", found.agent or "unknown"),
+        ("applied settings", "see: kairos apply --dry-run" if found.settings else "none"),
+        *((name, each.shown) for name, each in sorted((found.shared or {}).items())),
+    ]
+    click.echo(format_columns(("PART", "VALUE"), rows))
+    for each in client.differences:
+        click.echo(
+            printable(f"{names.get(each['peer'], each['peer'])}: {each['problem']}. To fix it: {each['remedy']}")
+        )

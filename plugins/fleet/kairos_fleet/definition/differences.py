@@ -1,0 +1,111 @@
+"""Compares what the machines run with the cluster's definition. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+
+from kairos_core import Finding, PeerId, Severity
+from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition, Shared
+from kairos_fleet.rollout.order import Mode
+from kairos_fleet.rollout.state import Step
+from kairos_fleet.rollout.view import View
+
+AGENT, DATA = "agent", "data"
+
+REPAIR = "kairos apply"
+
+SHOWN = 5
+"""Findings in a status, and machines that one finding names."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Report:
+    """What one machine says that it runs. Empty values are unknown.
+
+    `settings_problem` says how it differs from the applied settings with the hash `settings`. Only a master reports
+    `shared`, the names of those that it sets itself (`own`), and the `uid` of the data that it serves.
+    """
+
+    engine: str = ""
+    kubernetes: str = ""
+    agent: str = ""
+    settings: str = ""
+    settings_problem: str = ""
+    shared: Mapping[str, Shared] | None = None
+    own: Collection[str] = ()
+    uid: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """One way in which a machine differs. `kind` is a kind of rollout, or DATA. `peer` is the machine's peer ID."""
+
+    peer: str
+    kind: str
+    problem: str
+    remedy: str = REPAIR
+    severity: Severity = Severity.WRONG
+
+
+def differences(definition: Definition, view: View, reports: Mapping[PeerId, Report]) -> list[Difference]:
+    """Return the differences of these machines, except those that a rollout is about to repair or has to explain."""
+    found = []
+    for peer, report in reports.items():
+        compared = _compare(definition, str(peer), report)
+        found += [each for each in compared if not _is_changing(view, peer, each.kind)]
+    return found
+
+
+def findings(found: Sequence[Difference], view: View) -> list[Finding]:
+    """Return one finding for each group of machines with the same difference, the serious ones first."""
+
+    def key(each: Difference) -> tuple[bool, str, str, Severity]:
+        return each.severity is not Severity.WRONG, each.problem, each.remedy, each.severity
+
+    result = []
+    for (_, problem, remedy, severity), group in groupby(sorted(found, key=key), key):
+        names = sorted(view.name(PeerId.parse(each.peer)) for each in group)
+        listed = ", ".join(names[:SHOWN]) + (f" and {len(names) - SHOWN} more" if len(names) > SHOWN else "")
+        message = f"{listed} {'differs' if len(names) == 1 else 'differ'} from the cluster's definition: {problem}"
+        result.append(Finding("definition", severity, message, remedy))
+    return result[:SHOWN]
+
+
+def _compare(definition: Definition, peer: str, report: Report) -> Iterator[Difference]:
+    release = definition.kubernetes
+    if release and report.kubernetes not in ("", release.version):
+        problem = f"Kubernetes is {report.kubernetes}, not {release.version}"
+        if release.files:
+            yield Difference(peer, KUBERNETES, problem)
+        else:  # no upgrade has asked for this version, so the difference may be intended
+            yield Difference(peer, KUBERNETES, problem, f"kairos upgrade kubernetes {release.version}", Severity.NOTE)
+    if definition.agent and report.agent not in ("", definition.agent):
+        problem, remedy = f"Kairos is {report.agent}, not {definition.agent}", "kairos upgrade agent ARCHIVE"
+        yield Difference(peer, AGENT, problem, remedy, Severity.NOTE)
+    if report.settings_problem and report.settings == definition.settings.get("sha256", ""):
+        yield Difference(peer, SETTINGS, report.settings_problem)
+    if report.uid not in ("", definition.uid):
+        remedy = "undo the change to its datastore, or restore a backup from: kairos backup list"
+        yield Difference(peer, DATA, "the API server has the data of another cluster", remedy)
+    if definition.shared is not None and report.shared is not None:
+        for name in sorted({*definition.shared, *report.shared}):
+            wanted, actual = (
+                table[name].shown if name in table else "not set" for table in (definition.shared, report.shared)
+            )
+            problem = f"{name} is {actual}, but {wanted} for the cluster"
+            if wanted != actual and name in report.own:
+                remedy = f"give {name} the same value in the files of all masters"
+                yield Difference(peer, SETTINGS, problem, remedy, Severity.NOTE)
+            elif wanted != actual:
+                yield Difference(peer, SETTINGS, problem)
+
+
+def _is_changing(view: View, peer: PeerId, kind: str) -> bool:
+    order = view.orders.get(kind)
+    if order is None or order.mode is Mode.ABORTED:
+        return False
+    return not order.has_completed or (
+        order.applies_to(peer) and view.step(peer, order) not in (Step.DONE, Step.FAILED)
+    )

@@ -1,0 +1,188 @@
+"""Knows the cluster's definition on this node, and publishes the next one if this node is the leading master.
+
+The ledger topic `fleet-definition` has an entry for each master, and for each other machine that differs:
+
+    a master:     "definition", and what it runs: "engine", "kubernetes", "shared", "own", "uid"
+    any machine:  "settings" and "settings_problem"; "kubernetes" while its version keeps it from starting
+
+The ledger signs each entry, and only those of the current masters can change the definition.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from kairos_core import ClusterInfo, Finding, PeerId, Role
+from kairos_fleet.definition import rules
+from kairos_fleet.definition.differences import Difference, Report, differences, findings
+from kairos_fleet.definition.observer import Observer
+from kairos_fleet.definition.record import INVALID, MAX_SHARED, Definition, read_shared
+from kairos_fleet.files import write_file
+from kairos_fleet.rollout.state import MAX_REASON
+from kairos_fleet.rollout.view import View
+from kairos_fleet.text import clean
+
+if TYPE_CHECKING:
+    from kairos_fleet.fleet import Fleet
+
+logger = logging.getLogger(__name__)
+
+TOPIC = "fleet-definition"
+
+
+class Definitions:
+    """The cluster's definition, as far as this node knows it. `observer` knows what this machine really runs."""
+
+    def __init__(self, fleet: Fleet) -> None:
+        self._fleet, self._host = fleet, fleet.host
+        self._file = fleet.directory / "definition.json"
+        self._saved = self._newest = self._load()
+        self._read_from: object = None
+        self.observer = Observer(fleet, self.current, self._publish)
+
+    async def run(self) -> None:
+        """Follow the definition until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self.observer.run())
+            async for _ in self._host.changes():
+                self._publish()
+                if self._newest is not self._saved:
+                    await asyncio.to_thread(self._save, self._newest)
+
+    def current(self) -> Definition:
+        """Return the definition in force. If no master keeps one, as with older agents, derive it from the orders."""
+        definition, cluster, orders = self._recorded(), self._host.cluster, self._fleet.rollouts.orders()
+        if cluster is None:
+            return Definition()
+        if definition is None or not self._is_kept(cluster):
+            definition = self._next(definition, cluster)
+        return rules.authorized(rules.with_restore(definition, orders, cluster.origin), orders)
+
+    def in_force(self, view: View) -> View:
+        """Return a view of the rollouts with only the orders that are in force."""
+        cluster = self._host.cluster
+        if cluster is None or not view.orders:
+            return view
+        definition = self._recorded()
+        if definition is None or not self._is_kept(cluster):
+            definition = self._next(definition, cluster)
+        return rules.in_force(definition, view)
+
+    def differences(self) -> list[Difference]:
+        """Return where the online machines differ from the definition."""
+        view = self._fleet.rollouts.view()
+        running = {each.peer for each in self._host.members() if each.role not in (None, Role.NONE)}
+        return differences(self.current(), view, self._reports(view.alive & running))
+
+    def examine(self) -> Sequence[Finding]:
+        """Return a finding for each difference."""
+        found = self.differences()
+        return findings(found, self._fleet.rollouts.view()) if found else ()
+
+    def _recorded(self) -> Definition | None:
+        """Return the newest definition that a master of this cluster has published, or None."""
+        cluster, entries = self._host.cluster, self._host.published(TOPIC)
+        if cluster is None:
+            return None
+        values = [entries[peer].get("definition") for peer in sorted(cluster.masters & entries.keys())]
+        if (cluster, values) != self._read_from:
+            self._read_from = cluster, values
+            known = [each for each in (self._newest, *map(Definition.from_json, values)) if each]
+            valid = (each for each in known if each.cluster == cluster.id and each.generation <= cluster.generation)
+            self._newest = max(valid, key=lambda each: each.rank, default=self._newest)
+        return self._newest if self._newest and self._newest.cluster == cluster.id else None
+
+    def _is_kept(self, cluster: ClusterInfo) -> bool:
+        """Return False if all masters are known to run agents that keep no definition."""
+        machines = self._fleet.inventory.machines()
+        return any(peer not in machines or "definition" in machines[peer].accepts for peer in cluster.masters)
+
+    def _next(self, definition: Definition | None, cluster: ClusterInfo) -> Definition:
+        """Return the definition with the results of the rollouts, and with what the masters run."""
+        view = self._fleet.rollouts.full_view()
+        definition = rules.with_outcomes(definition or rules.first_definition(view, cluster.id), view)
+        reports, me = self._reports(cluster.masters), self._host.me.peer
+        if me in cluster.masters and self.observer.is_current:
+            definition = rules.with_restore(definition, view.orders, cluster.origin)
+            if definition.origin != cluster.origin or not definition.uid:
+                definition = replace(definition, origin=cluster.origin, uid=self.observer.uid)
+        elif me in cluster.masters:
+            return definition
+        masters = [reports[peer] for peer in sorted(cluster.masters, key=lambda peer: (peer != me, peer))]
+        return rules.authorized(rules.with_masters(definition, masters), view.orders)
+
+    def _publish(self) -> None:
+        """Publish what this machine runs. The leading master first advances the definition."""
+        cluster, me, definition = self._host.cluster, self._host.me.peer, self._recorded()
+        if cluster is None:
+            return
+        entry = self.observer.entry()
+        if me in cluster.masters:
+            if cluster.has_data and me == self._leader(cluster):
+                definition = self._advance(definition, cluster)
+            if definition is None or definition.origin != cluster.origin:
+                entry.pop("uid", None)  # a restore may bring another one
+            entry |= {"definition": definition.to_json()} if definition else {}
+        if (entry or None) != self._host.published(TOPIC).get(me):
+            self._host.publish(TOPIC, entry or None)
+
+    def _leader(self, cluster: ClusterInfo) -> PeerId:
+        """Return the master that writes the definition: the first one that is online and has reported its state."""
+        entries, me = self._host.published(TOPIC), self._host.me.peer
+        able = (peer for peer in cluster.masters & entries.keys() if "shared" in entries[peer])
+        return min((peer for peer in able if peer == me or self._host.is_alive(peer)), default=me)
+
+    def _advance(self, definition: Definition | None, cluster: ClusterInfo) -> Definition | None:
+        if definition is None and not self.observer.is_current and not self._fleet.rollouts.orders():
+            return None
+        following = self._next(definition, cluster)
+        if following != definition:
+            self._newest = following = replace(following, generation=cluster.generation, number=following.number + 1)
+            logger.info("the cluster's definition now has the number %d", following.number)
+        return following
+
+    def _reports(self, peers: frozenset[PeerId]) -> dict[PeerId, Report]:
+        machines, cluster = self._fleet.inventory.machines(), self._host.cluster
+        entries = {**self._host.published(TOPIC), self._host.me.peer: self.observer.entry()}
+        reports = {}
+        for peer in peers:
+            report = _report(entries.get(peer, {}), is_master=cluster is not None and peer in cluster.masters)
+            if (machine := machines.get(peer)) is not None:
+                version = report.kubernetes or (machine.kubernetes if machine.engine else "")
+                report = replace(
+                    report, engine=report.engine or machine.engine, kubernetes=version, agent=machine.agent
+                )
+            reports[peer] = report
+        return reports
+
+    def _load(self) -> Definition | None:
+        with suppress(OSError, ValueError):
+            return Definition.from_json(json.loads(self._file.read_bytes()))
+        return None
+
+    def _save(self, definition: Definition | None) -> None:
+        """Keep the definition for the time when no master is left. After a failure, the next change tries again."""
+        with suppress(OSError):
+            write_file(self._file, json.dumps(definition and definition.to_json()).encode())
+            self._saved = definition
+
+
+def _report(entry: Mapping[str, Any], *, is_master: bool) -> Report:
+    """Parse what a machine has published about itself."""
+    report = Report(
+        engine=clean(entry.get("engine")),
+        kubernetes=clean(entry.get("kubernetes")),
+        settings=clean(entry.get("settings")),
+        settings_problem=clean(entry.get("settings_problem"), MAX_REASON),
+    )
+    if is_master:
+        with suppress(*INVALID):
+            own = [clean(name) for name in entry["own"][:MAX_SHARED]]
+            return replace(report, shared=read_shared(entry["shared"]), own=own, uid=clean(entry.get("uid")))
+    return report

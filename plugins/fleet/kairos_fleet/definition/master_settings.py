@@ -1,0 +1,159 @@
+"""Keeps the settings that all masters share on this master, so that they outlive the machine that had them first."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from itertools import islice
+from pathlib import Path
+from typing import Any, TypeAlias
+
+from kairos_core import ClusterSetting, Engine, SecretStr, SettingScope
+from kairos_fleet.definition.record import INVALID, MAX_NAME, MAX_SHARED, MAX_SHOWN, Shared
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.files import write_file
+from kairos_fleet.text import clean
+
+
+MAX_KEPT, MAX_TEXT = 1000, 4096
+"""Settings that a master inherits, and characters in the name of one or in a path."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Kept:
+    """A setting of the masters, with its secret value. `is_own` is True if this machine's configuration has set it."""
+
+    scope: SettingScope
+    shown: str
+    value: SecretStr
+    files: tuple[str, ...] = ()
+    is_own: bool = False
+
+
+Table: TypeAlias = Mapping[str, Kept]
+
+
+def shown_text(text: str, limit: int = MAX_SHOWN) -> str:
+    """Return a setting's name or value for the definition. A long one is cut, and ends in its hash."""
+    text = clean(text, len(text))
+    suffix = f"... ({hashlib.sha256(text.encode()).hexdigest()[:12]})"
+    return text if len(text) <= limit else text[: limit - len(suffix)] + suffix
+
+
+def public(table: Table) -> dict[str, Shared]:
+    """Return the settings for the definition: without secrets, and of very many only the most important."""
+    names = sorted(table, key=lambda name: (table[name].scope is SettingScope.SHARED, name))[:MAX_SHARED]
+    return {shown_text(name, MAX_NAME): Shared(table[name].scope, table[name].shown) for name in names}
+
+
+def encode(table: Table) -> dict[str, Any]:
+    """Return the settings in JSON types, with their secrets."""
+    return {
+        name: {"scope": each.scope.value, "shown": each.shown, "value": each.value.get_secret_value()}
+        | {"files": list(each.files), "is_own": each.is_own}
+        for name, each in table.items()
+    }
+
+
+def decode(value: Any) -> dict[str, Kept] | None:
+    """Parse the result of `encode`. Return None if it is invalid."""
+    try:
+        return {
+            clean(name, MAX_TEXT): Kept(
+                scope=SettingScope(each["scope"]),
+                shown=clean(each["shown"], MAX_SHOWN),
+                value=SecretStr(str(each["value"])),
+                files=tuple(clean(path, MAX_TEXT) for path in each["files"][:MAX_KEPT]),
+                is_own=each["is_own"] is True,
+            )
+            for name, each in islice(value.items(), MAX_KEPT)
+        }
+    except INVALID:
+        return None
+
+
+class MasterSettings:
+    """The cluster's settings on this machine: its own, and those that it has inherited. Calls block."""
+
+    def __init__(self, engine: Engine | None, file: Path) -> None:
+        self._engine, self._file = engine.cluster_settings() if engine else None, file
+
+    def effective(self) -> Table:
+        """Return the settings with which this machine runs as a master. Raises EngineError."""
+        saved, own = self._saved(), self._own()
+        table = {name: each for name, each in (saved or {}).items() if not _is_removable(each)}
+        for name, each in own.items():
+            is_late = saved is not None and (name not in saved or saved[name].scope is SettingScope.SHARED)
+            # The cluster was not created with this one, so the user must be able to remove it again.
+            table[name] = replace(each, scope=SettingScope.SHARED) if is_late and _is_fixed(each) else each
+        return table
+
+    def use(self) -> None:
+        """Give the engine the settings that this machine's configuration lacks. Raises EngineError."""
+        if self._engine is not None:
+            self._engine.inherit({name: each.value for name, each in self.effective().items()})
+
+    def check(self, theirs: Table) -> None:
+        """Raise KairosError if this machine cannot be a master of a cluster with these settings."""
+        if self._engine is None:
+            return
+        try:  # the engine names a setting that has its default value only if it has inherited that setting
+            self._engine.inherit({name: each.value for name, each in theirs.items()})
+            own = self._own()
+        finally:
+            self.use()
+        for name in sorted({*own, *theirs}):
+            mine, wanted = own.get(name), theirs.get(name)
+            if mine and _is_fixed(wanted or mine) and mine.shown != (wanted and wanted.shown):
+                created = f"with {wanted.shown}" if wanted else "without it"
+                raise FleetError(
+                    f"this machine's configuration sets {name} to {mine.shown}, but the cluster was created "
+                    f"{created}. Remove that setting, and restart the agent"
+                )
+            for path in wanted.files if wanted and not mine else ():
+                if not os.path.exists(path):
+                    raise FleetError(f"the masters' setting {name} needs the file {path}. Copy it to this machine")
+
+    def take_over(self, theirs: Table) -> None:
+        """Replace the inherited settings. They take effect after `use`. Raises KairosError."""
+        self.check(theirs)
+        self.save({name: replace(each, is_own=False) for name, each in theirs.items()})
+
+    def save(self, table: Table) -> None:
+        """Save settings that are known to work. Raises FleetError."""
+        if table != self._saved():
+            with disk_errors(f"write {self._file}"):
+                write_file(self._file, json.dumps(encode(table)).encode())
+
+    def forget(self) -> None:
+        """Delete the settings and their secrets, because this machine is no longer their master. Raises FleetError."""
+        with disk_errors(f"delete {self._file}"):
+            self._file.unlink(missing_ok=True)
+
+    def _own(self) -> dict[str, Kept]:
+        return {
+            each.name: Kept(
+                scope=each.scope, shown=shown_text(each.shown), value=each.value, files=each.files, is_own=True
+            )
+            for each in (self._engine.own() if self._engine else ())
+        }
+
+    def _saved(self) -> Table | None:
+        try:
+            return decode(json.loads(self._file.read_bytes()))
+        except FileNotFoundError:
+            return None
+        except (OSError, ValueError):
+            raise FleetError(f"cannot read {self._file}. Copy it from another master, or delete it") from None
+
+
+def _is_fixed(setting: Kept) -> bool:
+    return setting.scope is SettingScope.CREATION
+
+
+def _is_removable(setting: Kept) -> bool:
+    """Return True if a setting ends when it is removed from this machine's configuration."""
+    return setting.is_own and setting.scope is SettingScope.SHARED

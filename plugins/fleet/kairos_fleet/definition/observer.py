@@ -1,0 +1,134 @@
+"""Observes what this machine really runs, for comparison with the cluster's definition."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, cast
+
+from kairos_core import APPLIED_SETTINGS, ClusterObjects, EngineError, EngineState, JobHost, KairosError, Trial
+from kairos_fleet.definition.master_settings import MasterSettings, public
+from kairos_fleet.definition.record import SETTINGS, Definition
+from kairos_fleet.rollout.state import MAX_REASON
+
+if TYPE_CHECKING:
+    from kairos_fleet.apply.action import ApplySettings
+    from kairos_fleet.fleet import Fleet
+
+logger = logging.getLogger(__name__)
+
+RETRY = 5.0
+"""Seconds until a master that could not read its own state tries again."""
+
+FILE_CHECK = 20.0
+"""Seconds between two comparisons of the applied settings with their file. Only a cluster that has some makes any."""
+
+
+class Observer:
+    """Watches this machine's applied settings and, on a master, its version, shared settings and data."""
+
+    def __init__(self, fleet: Fleet, definition: Callable[[], Definition], changed: Callable[[], None]) -> None:
+        self._fleet, self._host, self._definition, self._changed = fleet, fleet.host, definition, changed
+        self.master_settings = MasterSettings(fleet.host.engine, fleet.directory / "master-settings.json")
+        self.refused_version = ""
+        """The installed version of Kubernetes, while it is the reason why this machine does not start."""
+        self._master: dict[str, Any] = {}
+        self._settings: dict[str, Any] = {}
+        self._origin: str | None = None
+
+    @property
+    def is_current(self) -> bool:
+        """True if this master has been observed since the cluster's last restore."""
+        cluster = self._host.cluster
+        return cluster is not None and cluster.origin == self._origin and self._host.me.peer in cluster.masters
+
+    @property
+    def uid(self) -> str:
+        """The UID of the cluster whose data this master served when it was last observed, or ""."""
+        return str(self._master.get("uid", ""))
+
+    def entry(self) -> dict[str, Any]:
+        """Return this machine's part of its ledger entry."""
+        refused = {"kubernetes": self.refused_version} if self.refused_version else {}
+        return {**(self._master if self.is_current else {}), **self._settings, **refused}
+
+    async def run(self) -> None:
+        """Observe this machine until cancelled."""
+        if self._host.engine is not None:
+            await asyncio.gather(self._watch_master(), self._watch_settings())
+
+    async def _watch_master(self) -> None:
+        """Observe a master each time it has become ready with settings that it keeps."""
+        host, seen, trial = self._host, None, Trial(self._host.state_directory)
+        async for _ in host.changes():
+            while (cluster := host.cluster) and cluster.has_data and host.engine_state is EngineState.READY:
+                if seen == cluster.origin or host.me.peer not in cluster.masters or trial.is_open:
+                    break
+                try:
+                    self._master = await self._observe_master()
+                    self._origin = seen = cluster.origin
+                    self._changed()
+                except KairosError as error:
+                    logger.info("cannot compare this master with the cluster's definition yet: %s", error)
+                    await asyncio.sleep(RETRY)
+            else:
+                seen = None
+
+    async def _observe_master(self) -> dict[str, Any]:
+        upgrader = self._host.engine.upgrader() if self._host.engine else None
+        uid, table = await served_uid(self._host), await asyncio.to_thread(self.master_settings.effective)
+        definition, cluster = self._definition(), self._host.cluster
+        is_foreign = cluster and definition.origin == cluster.origin and definition.uid not in ("", uid)
+        if not is_foreign:
+            await asyncio.to_thread(self.master_settings.save, table)
+        shared = public(table)
+        return {
+            "engine": upgrader.engine if upgrader else "",
+            "kubernetes": (await upgrader.installed() if upgrader else None) or "",
+            "uid": uid,
+            "shared": {name: {"scope": each.scope.value, "shown": each.shown} for name, each in shared.items()},
+            "own": sorted(shared.keys() & public({name: each for name, each in table.items() if each.is_own})),
+        }
+
+    async def _watch_settings(self) -> None:
+        """Compare the applied settings with the definition, as soon as the cluster or this machine has any."""
+        host = self._host
+        if SETTINGS not in self._fleet.settings.accepts:
+            return
+        if not (host.state_directory / APPLIED_SETTINGS).exists():
+            async for _ in host.changes():
+                if self._fleet.rollouts.orders().get(SETTINGS):
+                    break
+        action = cast("ApplySettings", await self._fleet.rollouts.actions.load(SETTINGS))
+        while True:
+            key, target = self._settings_key(), self._definition().settings
+            if host.cluster is not None:
+                problem = (await action.difference(target))[:MAX_REASON]
+                self._settings = {"settings": target.get("sha256", ""), "settings_problem": problem} if problem else {}
+                self._changed()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(FILE_CHECK):
+                    async for _ in host.changes():
+                        if self._settings_key() != key:
+                            break
+
+    def _settings_key(self) -> object:
+        cluster = self._host.cluster
+        return cluster and cluster.masters, self._definition().settings
+
+
+async def served_uid(host: JobHost) -> str:
+    """Return the UID of the cluster that this master's API server has, or "" without a kubeconfig.
+
+    Raises EngineError.
+    """
+    if host.kubeconfig is None:
+        return ""
+    namespace = await ClusterObjects(host.kubeconfig.get_secret_value(), "kairos-fleet").get(
+        "Namespace", "", "kube-system"
+    )
+    if namespace is None:
+        raise EngineError("the API server has no namespace kube-system yet")
+    return str(namespace["metadata"].get("uid", ""))

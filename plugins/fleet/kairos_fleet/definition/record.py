@@ -1,0 +1,129 @@
+"""The cluster's definition, as a master publishes it in the ledger. No I/O."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
+from itertools import islice
+from typing import Any
+
+from kairos_core import ProtocolError, SettingScope
+from kairos_fleet.blobs.store import Blob
+from kairos_fleet.kubernetes.target import Target
+from kairos_fleet.messages import number
+from kairos_fleet.rollout.state import MAX_KINDS, MAX_REASON
+from kairos_fleet.text import clean
+
+KUBERNETES, SETTINGS = "kubernetes", "settings"
+"""The kinds of rollouts that change the `targets` of a definition."""
+
+MAX_SHARED, MAX_NAME, MAX_SHOWN = 24, 60, 100
+"""Shared settings in a definition, and characters of each name and value. They keep it within one ledger entry."""
+
+INVALID = (KeyError, TypeError, ValueError, AttributeError, ProtocolError)
+"""The errors with which a value in the wrong format fails to parse."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Outcome:
+    """How a rollout has ended. With `is_adopted`, it has changed the definition. `halt` says why `attempt` halted."""
+
+    id: str
+    time: int
+    is_adopted: bool = False
+    attempt: int = 0
+    halt: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Shared:
+    """A setting that all masters share. `shown` is its value without secrets; only masters have the real one."""
+
+    scope: SettingScope
+    shown: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Definition:
+    """What a cluster should be. `number` increases with each change, and is 0 until a master has published one.
+
+    `cluster`, `generation` and `origin` are those of `ClusterInfo`. `uid` is the UID of the namespace kube-system.
+    `targets` has the Kubernetes release and the applied settings, each as the target of that kind of rollout.
+    `shared` is None until a master has been ready. `outcomes` describes the last rollout of each kind.
+    """
+
+    cluster: str = ""
+    generation: int = 0
+    origin: str = ""
+    number: int = 0
+    uid: str = ""
+    agent: str = ""
+    targets: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    shared: Mapping[str, Shared] | None = None
+    outcomes: Mapping[str, Outcome] = field(default_factory=dict)
+
+    @property
+    def kubernetes(self) -> Target | None:
+        """The Kubernetes release, or None if it is unknown."""
+        return Target.from_json(self.targets[KUBERNETES]) if self.targets.get(KUBERNETES) else None
+
+    @property
+    def settings(self) -> Mapping[str, Any]:
+        """The hash and size of the encrypted file of applied settings. Empty if there are none."""
+        return self.targets.get(SETTINGS, {})
+
+    @property
+    def rank(self) -> tuple[int, int, str]:
+        """Sorts definitions from old to new. A replaced master that still runs has an earlier generation."""
+        return self.generation, self.number, json.dumps(self.to_json(), sort_keys=True)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the definition in JSON types."""
+        return dict(json.loads(json.dumps(asdict(self))))
+
+    @classmethod
+    def from_json(cls, value: Any) -> Definition | None:
+        """Parse an untrusted definition. Return None if it is invalid."""
+        try:
+            shared, outcomes = value.get("shared"), islice(value.get("outcomes", {}).items(), MAX_KINDS)
+            return cls(
+                generation=number(value, "generation"),
+                number=number(value, "number"),
+                targets=read_targets(value["targets"]),
+                shared=None if shared is None else read_shared(shared),
+                outcomes={clean(kind): _outcome(each) for kind, each in outcomes},
+                **{name: clean(value.get(name)) for name in ("cluster", "origin", "uid", "agent")},
+            )
+        except INVALID:
+            return None
+
+
+def read_targets(value: Any) -> dict[str, Mapping[str, Any]]:
+    """Parse the `targets` of a definition. Raises one of INVALID."""
+    targets: dict[str, Mapping[str, Any]] = {}
+    if release := value.get(KUBERNETES):
+        files = Target.from_json(release).files
+        targets[KUBERNETES] = Target(clean(release["engine"]), clean(release["version"]), files).to_json()
+    if settings := value.get(SETTINGS):
+        blob = Blob(settings["sha256"], settings["size"])
+        targets[SETTINGS] = {"sha256": blob.digest, "size": blob.size}
+    return targets
+
+
+def read_shared(value: Any) -> dict[str, Shared]:
+    """Parse the masters' shared settings. Raises one of INVALID."""
+    settings = islice(value.items(), MAX_SHARED)
+    return {
+        clean(name): Shared(SettingScope(each["scope"]), clean(each["shown"], MAX_SHOWN)) for name, each in settings
+    }
+
+
+def _outcome(value: Any) -> Outcome:
+    return Outcome(
+        id=clean(value["id"]),
+        time=number(value, "time"),
+        is_adopted=value["is_adopted"] is True,
+        attempt=number(value, "attempt"),
+        halt=clean(value["halt"], MAX_REASON),
+    )

@@ -1,0 +1,116 @@
+"""Gives a machine the cluster's definition before it starts Kubernetes for the first time, or in another role."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from typing import TYPE_CHECKING, cast
+
+from kairos_core import APPLIED_SETTINGS, ClusterInfo, EngineError, EngineState, KairosError, NodePlan, Stream
+from kairos_fleet.definition.backups import read_staged
+from kairos_fleet.definition.master_settings import Table, decode, encode, public
+from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.files import write_file
+from kairos_fleet.messages import Message, ask
+from kairos_fleet.rollout.state import Step
+
+if TYPE_CHECKING:
+    from kairos_fleet.fleet import Fleet
+    from kairos_fleet.kubernetes.action import KubernetesUpgrade
+
+logger = logging.getLogger(__name__)
+
+TRIES, PAUSE = 20, 0.5
+"""How often a new master asks the others for their settings, and the seconds in between. They may not know it yet."""
+
+
+async def before_kubernetes(fleet: Fleet, plan: NodePlan) -> None:
+    """Prepare this machine for a Kubernetes configuration. Raises EngineError if it cannot follow the definition."""
+    host, masters, file = fleet.host, fleet.definitions.observer.master_settings, fleet.directory / "started-as"
+    cluster, is_master = host.cluster, plan.role.is_master
+    if cluster is None or host.engine is None:
+        return
+    place, before = f"{cluster.id} master {cluster.origin}" if is_master else f"{cluster.id} worker", None
+    with suppress(OSError, ValueError):
+        before = file.read_text()
+    try:
+        # Without the file, an older agent has started this Kubernetes. It must not restart.
+        is_restoring = is_master and bool(cluster.origin) and not cluster.has_data and before != place
+        if is_restoring or before not in (None, place) or await host.engine.service() is None:
+            await _adopt(fleet, cluster, plan)
+        if before != place:
+            with suppress(FleetError), disk_errors(f"write {file}"):  # a full disk must not stop Kubernetes
+                await asyncio.to_thread(write_file, file, place.encode())
+        if is_master:
+            await asyncio.to_thread(masters.use)
+    except FleetError as error:
+        raise EngineError(f"this machine cannot follow the cluster's definition: {error}") from None
+
+
+async def _adopt(fleet: Fleet, cluster: ClusterInfo, plan: NodePlan) -> None:
+    """Install the applied settings, the masters' shared settings, and the version of Kubernetes."""
+    is_master = plan.role.is_master
+    definition, masters = fleet.definitions.current(), fleet.definitions.observer.master_settings
+    staged = await asyncio.to_thread(read_staged, fleet.host.state_directory, cluster.origin) if is_master else None
+    if SETTINGS in fleet.settings.accepts:
+        try:
+            await _install_settings(fleet, definition)
+        except KairosError as error:
+            if cluster.masters != {fleet.host.me.peer}:
+                raise FleetError(f"{str(error).rstrip('.')}. To send the settings again: kairos apply") from None
+            logger.error("starting without the applied settings, because only a master can change them: %s", error)
+    if staged or (is_master and (plan.join or plan.rejoin)):
+        if (theirs := staged.master_settings if staged else await ask_masters(fleet)) is not None:
+            await asyncio.to_thread(masters.take_over, theirs)
+    elif not (is_master and definition.number):  # a worker, or the master that creates a cluster
+        await asyncio.to_thread(masters.forget)
+    upgrader = fleet.host.engine.upgrader() if fleet.host.engine else None
+    if staged and staged.version and upgrader:
+        await upgrader.switch(staged.version)
+    elif not staged and (release := definition.kubernetes) and upgrader and KUBERNETES in fleet.settings.accepts:
+        action = cast("KubernetesUpgrade", await fleet.rollouts.actions.load(KUBERNETES))
+        await action.install_before_start(release)
+
+
+async def _install_settings(fleet: Fleet, definition: Definition) -> None:
+    """Install the applied settings. If they differ from the current ones, the agent restarts, and calls this again."""
+    view, target = fleet.rollouts.view(), definition.settings
+    if (order := view.orders.get(SETTINGS)) and view.step(view.me, order) is Step.DONE and not order.has_completed:
+        target = order.target  # this machine has had its turn in a rollout that has not ended
+    if target or (fleet.host.state_directory / APPLIED_SETTINGS).exists():
+        from kairos_fleet.apply.first_start import FirstSettings  # noqa: PLC0415 - most clusters have none
+
+        await FirstSettings(fleet).install(target)
+
+
+async def ask_masters(fleet: Fleet) -> Table | None:
+    """Fetch the shared settings from the other masters. Return None if none of them keeps any. Raises FleetError."""
+    host = fleet.host
+    for _ in range(TRIES):
+        others = sorted((host.cluster.masters if host.cluster else frozenset()) - {host.me.peer})
+        answers = await asyncio.gather(
+            *(ask(host, peer, {"request": "master-settings"}) for peer in others if host.is_alive(peer)),
+            return_exceptions=True,
+        )
+        tables = [decode(each.get("settings")) for each in answers if not isinstance(each, BaseException)]
+        shared, known = fleet.definitions.current().shared, [each for each in tables if each is not None]
+        if known:
+            return next((each for each in known if public(each) == shared), known[0])
+        if not others or not (tables or shared):
+            return None
+        await asyncio.sleep(PAUSE)
+    if not shared:
+        return None
+    raise FleetError("no other master has sent the settings that all masters share. See: kairos status")
+
+
+async def serve_master_settings(fleet: Fleet, stream: Stream, request: Message) -> Message:
+    """Give another master the shared settings, with their secrets. The answer is empty for any other machine."""
+    host, observer = fleet.host, fleet.definitions.observer
+    if host.cluster is None or not {stream.peer, host.me.peer} <= host.cluster.masters:
+        return {}
+    if not (observer.is_current or (host.cluster.has_data and host.engine_state is EngineState.READY)):
+        return {}
+    return {"settings": encode(await asyncio.to_thread(observer.master_settings.effective))}

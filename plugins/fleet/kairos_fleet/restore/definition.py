@@ -1,0 +1,116 @@
+"""Brings back the Kubernetes version and the applied settings of a backup, as part of a restore.
+
+The command signs an order for each that differs. Such an order names the restore, and waits until that has happened.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+import click
+
+from kairos_core import ControlError, PeerId
+from kairos_fleet.apply.files import SettingsFile, open_layers
+from kairos_fleet.apply.layers import with_successors
+from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
+from kairos_fleet.errors import FleetError
+from kairos_fleet.kubernetes.target import Target
+from kairos_fleet.restore.session import Session, Source
+from kairos_fleet.rollout.client import POLL, Proposal, RolloutClient, order_for
+from kairos_fleet.rollout.order import Order
+from kairos_fleet.rollout.planning import plan_batches
+
+START = 25.0
+"""Seconds in which a restored master that is ready starts the rollouts of its restore."""
+
+
+class Rollback:
+    """The way from the cluster's definition to that of a backup. All methods raise KairosError.
+
+    Nothing changes with a backup of an older Kairos, or without an operator key. With `needs_version`, the restore is
+    refused unless it returns to the version of Kubernetes that wrote the backup.
+    """
+
+    def __init__(self, session: Session, source: Source, *, needs_version: bool = False) -> None:
+        self._session, self._client, self._needs_version = session, RolloutClient(session.client), needs_version
+        self.current = Definition.from_json(self._client.definition) or Definition()
+        targets = source.targets if session.signer and self._client.definition else None
+        self._settings = None if targets is None else targets.get(SETTINGS, {})
+        self._orders: list[Order] = []
+        self._release: Target | None = None
+        if (snapshot := source.snapshot) and (targets is not None or needs_version):
+            last = self._client.orders().get(KUBERNETES)
+            known = (*((last.target, last.previous) if last else ()), (targets or {}).get(KUBERNETES))
+            found = [Target.from_json(each) for each in known if each and each["version"] == snapshot.version]
+            self._release = max((Target(snapshot.engine, snapshot.version), *found), key=lambda each: len(each.files))
+
+    @property
+    def release_json(self) -> Mapping[str, Any] | None:
+        """The release of Kubernetes that the new master should get."""
+        return self._release.to_json() if self._release else None
+
+    def plan(self) -> list[str]:
+        """Return the lines for the plan of the restore."""
+        lines, running = [], self.current.kubernetes
+        if self._release and running and running.version != self._release.version:
+            lines.append(f"- All machines return from Kubernetes {running.version} to {self._release.version}.")
+        if self._settings not in (None, self.current.settings):
+            lines.append("- The settings from `kairos apply` return to those in the backup.")
+        return lines
+
+    def order(self, origin: str, master: PeerId) -> None:
+        """Sign the orders for a restore that its new master has prepared."""
+        running, release, version = self.current.kubernetes, self._release, self._session.staged_version
+        if release and version != release.version and (self._needs_version or (running and version)):
+            problem = f"the new master has no copy of Kubernetes {release.version}"
+            if self._needs_version:
+                self._session.withdraw()
+                raise ControlError(f"nothing was changed, because {problem}. Install that version there")
+            self._session.say(f"The cluster will run {version}, because {problem}.")
+        elif release and (self._needs_version or (running and running.version != release.version)):
+            previous = running.to_json() if running else None
+            title = f"Return to Kubernetes {release.version}"
+            proposal = Proposal(kind=KUBERNETES, title=title, machines=(), target=release.to_json(), previous=previous)
+            self._sign(replace(proposal, masters_first=True), origin, master)
+        if self._settings is not None:
+            try:
+                self._order_settings(self._settings, origin, master)
+            except FleetError as error:
+                self._session.say(
+                    f"The applied settings stay as they are, because those of the backup cannot be read: {error}."
+                )
+
+    def follow(self) -> None:
+        """Show the progress of the restore's rollouts until they have ended."""
+        deadline = time.monotonic() + START
+        for order in self._orders:
+            while all(each.id != order.id for each in self._client.summaries()):
+                if time.monotonic() > deadline:
+                    raise ControlError(f"the rollout '{order.title}' has not begun. See: kairos rollout status")
+                time.sleep(POLL)
+            click.echo(order.title)
+            self._client.watch(order)
+
+    def _order_settings(self, target: Mapping[str, Any], origin: str, master: PeerId) -> None:
+        """Order the backup's settings if they differ, or if only lost machines can give them to the remaining ones."""
+        machines = [replace(each, is_master=each.peer == master) for each in self._client.machines()]
+        signer = self._session.signer
+        assert signer is not None
+        layers, is_readable = open_layers(signer, target, [each for each in machines if each.is_alive])
+        if target == self.current.settings and is_readable:
+            return
+        file = SettingsFile(signer, with_successors(layers, self._client.successors), machines)
+        title, previous = "Return to the settings of the backup", self.current.settings
+        proposal = Proposal(kind=SETTINGS, title=title, machines=(), target=file.target, previous=previous)
+        self._sign(proposal, origin, master, str(file.upload()))
+
+    def _sign(self, proposal: Proposal, origin: str, master: PeerId, source: str = "") -> None:
+        followers = (each for each in self._client.machines() if proposal.kind in each.accepts or each.peer == master)
+        machines = [replace(each, is_master=each.peer == master) for each in followers]
+        proposal = replace(proposal, is_lasting=True, origin=origin)
+        order = order_for(proposal, plan_batches(machines, canary=False), source)
+        self._client.sign(order)
+        self._orders.append(order)

@@ -1,0 +1,123 @@
+"""The settings that all masters share, and those that `kairos apply` refuses, with the real k3s engine."""
+
+import pytest
+from kairos_engine_k3s.engine import K3sEngine
+from kairos_engine_k3s.settings import ServerSettings
+from kairos_fleet.apply.effect import check_effect
+from kairos_fleet.apply.layers import Layer, Selector
+from kairos_fleet.definition.master_settings import MasterSettings, decode, encode, public
+from kairos_fleet.definition.record import MAX_NAME, MAX_SHARED, Definition
+from kairos_fleet.errors import FleetError
+from kairos_fleet.rollout.planning import Machine
+
+from kairos_core import Identity, SettingText
+
+CIDR, ENCRYPTION, DISABLE = "--service-cidr=10.99.0.0/16", "--secrets-encryption", "--disable=traefik"
+PASSWORD = "correct-horse"
+DATABASE = f"--datastore-endpoint=postgres://k3s:{PASSWORD}@db/k3s"
+
+
+@pytest.fixture
+def machine(tmp_path):
+    def start(name, *arguments):
+        engine = K3sEngine(ServerSettings(args=list(arguments)), root=tmp_path / name)
+        return MasterSettings(engine, tmp_path / name / "master-settings.json")
+
+    return start
+
+
+def created(machine, *arguments):
+    first = machine("first", *arguments)
+    first.save(first.effective())
+    return decode(encode(first.effective()))
+
+
+def test_a_new_master_keeps_the_inherited_settings_after_a_restart(machine):
+    theirs = created(machine, CIDR, ENCRYPTION, DISABLE)
+    machine("second").take_over(theirs)
+    assert public(machine("second").effective()) == public(theirs)
+    assert set(theirs) == {"--service-cidr", "--secrets-encryption", DISABLE}
+
+
+def test_only_a_setting_that_the_data_does_not_depend_on_ends_when_it_is_removed(machine):
+    created(machine, CIDR, ENCRYPTION, DISABLE)
+    assert set(machine("first").effective()) == {"--service-cidr", "--secrets-encryption"}
+
+
+def test_a_setting_that_was_added_by_mistake_after_the_creation_can_be_removed_again(machine):
+    created(machine)
+    for _ in range(2):
+        created(machine, CIDR)
+    assert machine("first").effective() == {}
+
+
+@pytest.mark.parametrize(("arguments", "words"), [((CIDR,), "with 10.99.0.0/16"), ((), "without it")])
+def test_a_machine_with_another_service_range_cannot_become_a_master(machine, arguments, words):
+    second = machine("second", "--service-cidr=10.50.0.0/16")
+    with pytest.raises(FleetError, match=f"sets --service-cidr to 10.50.0.0/16, but the cluster was created {words}"):
+        second.take_over(created(machine, *arguments))
+
+
+def test_a_machine_that_names_the_default_service_range_cannot_become_the_master_of_another_one(machine):
+    with pytest.raises(FleetError, match=r"sets --service-cidr to 10\.43\.0\.0/16"):
+        machine("second", "--service-cidr=10.43.0.0/16").check(created(machine, CIDR))
+
+
+def test_a_machine_without_a_file_that_a_setting_names_cannot_become_a_master(machine, tmp_path):
+    policy = tmp_path / "audit.yaml"
+    theirs = created(machine, f"--kube-apiserver-arg=audit-policy-file={policy}")
+    with pytest.raises(FleetError, match=f"needs the file {policy}. Copy it"):
+        machine("second").check(theirs)
+    policy.touch()
+    machine("second").check(theirs)
+
+
+def test_a_password_is_in_a_private_file_and_not_in_the_definition(machine, tmp_path):
+    theirs = created(machine, DATABASE)
+    assert PASSWORD in theirs["--datastore-endpoint"].value.get_secret_value()
+    assert PASSWORD not in f"{public(theirs)} {theirs}"
+    assert (tmp_path / "first/master-settings.json").stat().st_mode & 0o777 == 0o600
+
+
+def test_many_long_settings_are_all_inherited_although_the_definition_names_only_some(machine):
+    theirs = created(machine, ENCRYPTION, *(f"--tls-san={'a.' * 100}{at}" for at in range(50)))
+    machine("second").take_over(theirs)
+    assert machine("second").effective().keys() == theirs.keys()
+    assert len(theirs) == 51
+    assert (len(public(theirs)), max(map(len, public(theirs)))) == (MAX_SHARED, MAX_NAME)
+    assert ENCRYPTION in public(theirs)
+
+
+MACHINES = [
+    Machine(peer=Identity(name.encode() * 16).peer_id, name=name, is_master="m" in name, engine="k3s", kubernetes="v1")
+    for name in ("m1", "m2", "w1")
+]
+
+
+def warnings(block, argument, shared, *nodes):
+    selector = Selector(tuple(str(each.peer) for each in MACHINES if each.name in nodes))
+    layer = Layer(selector, {(block, "args"): SettingText(f'["{argument}"]', "")})
+    return check_effect(layer, Definition(shared=public(shared)), MACHINES)
+
+
+@pytest.mark.parametrize(
+    ("block", "argument", "nodes", "words"),
+    [
+        ("k3s", DATABASE, (), "counts only when a cluster is created. This one was created without it"),
+        ("k3s", "--service-cidr=10.50.0.0/16", (), "was created with 10.99.0.0/16"),
+        ("k3s", "--service-cidr=10.43.0.0/16", (), "was created with 10.99.0.0/16"),
+        ("k3s", DISABLE, ("m1",), "all masters need the same --disable"),
+        ("k3s-agent", "--node-taint=a=b:NoSchedule", ("w1",), "has no effect on w1"),
+    ],
+)
+def test_the_plan_refuses_a_setting_that_cannot_take_effect(machine, block, argument, nodes, words):
+    with pytest.raises(FleetError, match=words) as refusal:
+        warnings(block, argument, created(machine, CIDR), *nodes)
+    assert PASSWORD not in str(refusal.value)
+
+
+def test_the_plan_accepts_a_new_password_and_warns_about_a_setting_for_new_nodes_only(machine):
+    shared = created(machine, DATABASE)
+    assert warnings("k3s", DATABASE.replace(PASSWORD, "another"), shared) == []
+    [warning] = warnings("k3s-agent", "--node-taint=a=b:NoSchedule", shared)
+    assert "no effect on w1. Machines that join later get it" in warning
