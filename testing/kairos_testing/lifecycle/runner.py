@@ -67,8 +67,9 @@ async def play(  # noqa: PLR0913 - keyword options
             await _finish(world)
         except (Violation, LabError) as error:
             failure = str(error)
+            world.terminal.note(f"  $ kairos status\n{(await world.terminal.read('status')).rstrip()}")
             if logs is not None:
-                _save_logs(world, await world.terminal.read("status", "--verbose"), logs)
+                _save_logs(world, logs)
         finally:
             cpu = _cpu_seconds(lab)
             for host in world.every_host:
@@ -143,10 +144,9 @@ async def _catch_up(world: World, *, ends_halt: bool) -> None:
         await check(world)
 
 
-def _save_logs(world: World, status: str, directory: Path) -> None:
+def _save_logs(world: World, directory: Path) -> None:
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(0o700, parents=True)  # the output of some commands is a kubeconfig
-    (directory / "status.txt").write_text(status)
     for host in world.every_host:
         for part in ("log", "disk/var/log"):
             with suppress(OSError):

@@ -60,8 +60,9 @@ async def restore_on_new_machines(world: World) -> None:
         await membership.set_up_laptop(world)
     reused = lost[:2] if world.random.random() < 0.5 else []
     first, second = [*reused, *[await membership.new_host(world) for _ in range(2 - len(reused))]]
-    await membership.install(world, first, is_first=True)
-    await membership.install(world, second)
+    version = backup.contents.definition.version  # no machine is left that could send its files
+    await membership.install(world, first, version=version, is_first=True)
+    await membership.install(world, second, version=version)
     if is_laptop_lost:  # nobody knows of the old cluster, so they form an empty one
 
         async def is_formed() -> bool:
