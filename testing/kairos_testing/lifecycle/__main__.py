@@ -16,8 +16,9 @@ import click
 from kairos_testing.agents import fork_server
 from kairos_testing.lab import ForkServer, LabError
 from kairos_testing.lifecycle.adapter import EngineAdapter
+from kairos_testing.lifecycle.faults import BETWEEN, DURING
 from kairos_testing.lifecycle.runner import Result, play, shrink
-from kairos_testing.lifecycle.sequence import Move, generate, pairs_of
+from kairos_testing.lifecycle.sequence import Move, generate, pairs_of, without
 from kairos_testing.lifecycle.steps import STEPS
 
 _ADAPTERS = {
@@ -68,13 +69,22 @@ def _adapter(name: str) -> EngineAdapter:
 @click.option("--jobs", default=1, type=click.IntRange(1), help="Seeds at a time. A CPU carries 4 with the fake.")
 @click.option("--engine", default="fake", help="fake, kubeadm, or MODULE:CLASS of your EngineAdapter.")
 @click.option("--play", "moves", callback=_moves, metavar="MOVES", help="Play these moves, as a failure prints them.")
+@click.option(
+    "--without",
+    "left_out",
+    multiple=True,
+    type=click.Choice([*STEPS, *BETWEEN | DURING]),
+    metavar="NAME",
+    help="Leave out this step or fault; may be repeated.",
+)
 @click.option("--shrink", "shrinks", is_flag=True, help="Drop the steps that a failure does not need. This is slow.")
 @click.option("--logs", type=click.Path(path_type=Path, file_okay=False), help="Keep the logs of failed seeds here.")
 @click.option("--list", "only_lists", is_flag=True, help="Print the moves of each seed, and play nothing.")
 @click.option("--verbose", "-v", is_flag=True, help="Print each command as it runs.")
 def main(seeds: list[int], steps: int, moves: list[Move] | None, only_lists: bool, **options: Any) -> None:
     """Play an operator against real agents, with faults, and check the cluster after each step. Needs root."""
-    plans = {seed: generate(seed, steps) if moves is None else moves for seed in seeds}
+    left_out = options.pop("left_out")
+    plans = {seed: without(generate(seed, steps) if moves is None else moves, left_out) for seed in seeds}
     if only_lists:
         for seed, plan in plans.items():
             click.echo(f"{seed}: {' '.join(map(str, plan))}")

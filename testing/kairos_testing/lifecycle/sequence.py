@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
 from itertools import count, islice, pairwise
 from random import Random
 
@@ -46,6 +46,11 @@ def generate(seed: int, steps: int) -> list[Move]:
         fault = random.choice(list(DURING)) if random.random() < FAULT_DURING else ""
         moves.append(Move(name, random.randrange(1000), fault))
     return moves
+
+
+def without(moves: Iterable[Move], names: Collection[str]) -> list[Move]:
+    """Leave out the steps and faults with these names."""
+    return [replace(move, fault="") if move.fault in names else move for move in moves if move.name not in names]
 
 
 def pairs_of(moves: Iterable[Move]) -> set[tuple[str, str]]:

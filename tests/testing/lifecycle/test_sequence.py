@@ -7,7 +7,7 @@ import pytest
 from kairos_testing.lifecycle import Move, Result, generate
 from kairos_testing.lifecycle.faults import BETWEEN, DURING
 from kairos_testing.lifecycle.runner import shrink
-from kairos_testing.lifecycle.sequence import pairs_of
+from kairos_testing.lifecycle.sequence import pairs_of, without
 from kairos_testing.lifecycle.steps import STEPS
 
 FORTY = [generate(seed, 12) for seed in range(1, 41)]
@@ -28,6 +28,10 @@ def test_forty_seeds_have_every_fault_and_disturb_every_step():
 def test_a_seed_always_has_the_same_moves_and_they_can_be_read_back():
     assert generate(7, 12) == FORTY[6]
     assert [Move.parse(str(move)) for move in FORTY[6]] == FORTY[6]
+
+
+def test_a_fault_that_is_left_out_strikes_neither_between_nor_during_steps():
+    assert without([Move("partition"), Move("add", 1, "partition")], ["partition"]) == [Move("add", 1)]
 
 
 @pytest.mark.parametrize("text", ["dance", "add+long-absence"])
