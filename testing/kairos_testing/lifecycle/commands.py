@@ -14,6 +14,21 @@ RETRY = 5.0
 """Seconds until the operator repeats a command that a fault has broken."""
 
 
+async def attempt(world: World, *words: str, seconds: float, needs: Collection[Host] = ()) -> Outcome:
+    """Run a command that may fail. The step's fault strikes within `seconds`, and destroys no machine in `needs`."""
+    fault, world.fault = world.fault, None
+    if fault is None:
+        return await world.terminal.attempt(*words)
+    bystanders = [host for host in await world.workers() if host not in needs]
+    process, ending = await world.terminal.start(*words)
+    try:
+        await asyncio.wait([ending], timeout=world.random.uniform(0.2, seconds))
+        await fault(world, process, bystanders)
+        return await ending
+    finally:
+        ending.cancel()
+
+
 async def perform(
     world: World,
     *words: str,
@@ -23,22 +38,12 @@ async def perform(
 ) -> str:
     """Run a command that must succeed, and return its output. Raises Violation.
 
-    The step's fault strikes within `seconds`, and destroys none of the machines in `needs`. Only then may the command
-    fail: it is repeated, or `again` is called, until it succeeds.
+    It may fail only if a fault strikes, as in `attempt`. Then it is repeated, or `again` is called, until it succeeds.
     """
-    fault, world.fault = world.fault, None
-    if fault is None:
-        return await world.terminal.run(*words)
-    bystanders = [host for host in await world.workers() if host not in needs]
-    process, ending = await world.terminal.start(*words)
-    try:
-        await asyncio.wait([ending], timeout=world.random.uniform(0.2, seconds))
-        await fault(world, process, bystanders)
-        outcome = await ending
-    finally:
-        ending.cancel()
+    may_fail = world.fault is not None
+    outcome = await attempt(world, *words, seconds=seconds, needs=needs)
     deadline = time.monotonic() + world.engine.patience
-    while outcome.code and time.monotonic() < deadline:
+    while may_fail and outcome.code and time.monotonic() < deadline:
         await asyncio.sleep(RETRY)
         outcome = await (again() if again else world.terminal.attempt(*words))
     return outcome.require_success()

@@ -9,7 +9,7 @@ import yaml
 
 from kairos_testing.lifecycle.adapter import Sections, minor_of
 from kairos_testing.lifecycle.checking import check
-from kairos_testing.lifecycle.commands import perform, roll_out
+from kairos_testing.lifecycle.commands import attempt, perform, roll_out
 from kairos_testing.lifecycle.membership import ensure_workers
 from kairos_testing.lifecycle.model import Definition, Halt, Violation
 from kairos_testing.lifecycle.observation import Row
@@ -60,13 +60,15 @@ async def apply_bad(world: World) -> None:
     model = world.model
     settings = world.random.choice([*_BAD_FOR_AGENTS, *world.engine.bad_settings(world.lab.directory)])
     before, last = await world.fingerprint(), await world.rollout("settings")
-    outcome = await world.terminal.attempt("apply", _file(world, settings), "--yes")
+    is_disturbed = world.fault is not None
+    outcome = await attempt(world, "apply", _file(world, settings), "--yes", seconds=6)
     rollout = await world.rollout("settings")
     if not outcome.code:
         await check(world)  # it names the damage, if there is any
         raise Violation(f"`{outcome.line}` reports success for {settings}")
     if rollout is None or (last and rollout["id"] == last["id"]):
-        await world.require_unchanged(before, outcome.line)
+        if not is_disturbed:
+            await world.require_unchanged(before, outcome.line)
         return
     rollout = await _until_resting(world, "settings")
     failed = frozenset(row["name"] for row in rollout["machines"] if row["step"] == "failed")
@@ -174,6 +176,8 @@ def _record(world: World, change: _Change) -> None:
 
 
 async def _until_resting(world: World, kind: str) -> Row:
+    await world.terminal.attempt("rollout", "status", kind, "--watch")
+
     async def resting() -> Row | None:
         rollout = await world.rollout(kind)
         return rollout if rollout and rollout["status"] != "running" else None
