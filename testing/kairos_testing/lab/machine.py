@@ -37,7 +37,8 @@ class Machine:
     else, including /tmp, is the host's. A machine for containers also has its own cgroups, /opt, /usr/libexec,
     /usr/local/bin and /usr/local/share, and keeps these directories and all of /etc and /var/lib over a power cut.
 
-    `power_on` calls the functions in `on_boot`, which start services in place of an init system.
+    `power_on` calls the functions in `before_init`, which can mount file systems before systemd starts, and then those
+    in `on_boot`, which start services in place of an init system.
     """
 
     def __init__(  # noqa: PLR0913 - only the lab calls it
@@ -51,6 +52,7 @@ class Machine:
         kind: Kind = Kind.PLAIN,
     ) -> None:
         self.kind = kind
+        self.before_init: list[Callable[[Machine], Awaitable[None]]] = []
         self.on_boot: list[Callable[[Machine], Awaitable[None]]] = []
         self.name, self.link, self.directory = name, link, directory
         self.ipv4, self.ipv6 = ipv4_of(link.host), ipv6_of(link.host)
@@ -93,6 +95,8 @@ class Machine:
         )
         self.has_cgroups = self._namespaces.has_own("cgroup")
         await self.link.wire(self._namespaces)
+        for prepare in self.before_init:
+            await prepare(self)
         if self.kind is Kind.SYSTEMD:
             if not self.has_cgroups:  # systemd would take over the host's cgroups
                 raise LabError(NO_CGROUPS)

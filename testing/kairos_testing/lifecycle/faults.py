@@ -49,7 +49,7 @@ async def lost_disk(world: World, command: Process | None, bystanders: list[Host
     host = world.random.choice(bystanders)
     await switch_off(world, host, loses_disk=True)
     world.lost.append(host)
-    for kind in ("kubernetes", "settings", "restart"):
+    for kind in ("kubernetes", "agent", "settings", "restart"):
         if (rollout := await world.rollout(kind)) and rollout["status"] == "running":
             await world.terminal.run("rollout", "resume", kind, "--skip", host.name, "--no-wait")
 
@@ -71,7 +71,6 @@ async def long_absence(world: World, command: Process | None, bystanders: list[H
 
 async def new_laptop(world: World, command: Process | None, bystanders: list[Host]) -> None:
     """The laptop is lost. The new one has only the cluster's first file, the operator key and downloaded backups."""
-    await world.laptop.destroy()
     await set_up_laptop(world)
 
 

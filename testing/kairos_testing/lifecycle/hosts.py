@@ -16,12 +16,15 @@ from kairos_core.errors import ControlError
 from kairos_testing.agents import CONFIG, SOCKET, Agent
 from kairos_testing.fleets import KEY_FILE
 from kairos_testing.lab import LabError, Machine
+from kairos_testing.lifecycle.adapter import processes
+from kairos_testing.lifecycle.archives import write_tree
 
 ENVIRONMENT = {"KAIROS_OPERATOR_KEY": KEY_FILE}
 
 RESTART_DELAY = 2.0
 """Seconds until an agent that has exited starts again, as under systemd."""
 
+_VERSIONS = "/opt/kairos"
 _STATE, _STATE_SIZE = "/var/lib/kairos", "4g"
 
 
@@ -38,24 +41,30 @@ class Host:
         self._agent = Agent(machine)
         self._service: asyncio.Task[None] | None = None
         self._state: int | None = None  # an open directory keeps the file system over a power cut
+        machine.before_init.append(self._mount_state)
 
     @property
     def disk(self) -> str:
         """An id that changes when the disk is replaced."""
         return self.machine.machine_id
 
-    def configure(self, cloud_config: str) -> None:
+    async def boot_blank(self) -> None:
+        """Boot the machine with a new disk, so that programs can be installed."""
+        await self.destroy()
+        await self.machine.power_on()
+
+    async def install(self, cloud_config: str, build: str = "") -> None:
+        """Configure and start the agent. Only a `ServiceHost` has a build."""
         self._agent.configure(cloud_config)
+        await self.power_on()
+
+    def running_build(self) -> str:
+        """Return the build of the running agent, or "" if it does not run from an archive."""
+        return ""
 
     async def power_on(self) -> None:
         """Boot the machine, and start the agent."""
         await self.machine.power_on()
-        await self.machine.run("mount", "-t", "tmpfs", "-o", f"size={_STATE_SIZE},mode=0700", "tmpfs", _STATE)
-        if self._state is not None:
-            old, new = f"/proc/self/fd/{self._state}", self.machine.path(_STATE)
-            shutil.copytree(old, new, symlinks=True, dirs_exist_ok=True, ignore=_sockets)
-            os.close(self._state)
-        self._state = os.open(self.machine.path(_STATE), os.O_RDONLY)
         self.is_on, self._service = True, asyncio.create_task(self._serve())
 
     async def power_off(self) -> None:
@@ -98,12 +107,42 @@ class Host:
         except (ControlError, LabError):
             return None
 
+    async def _mount_state(self, machine: Machine) -> None:
+        await machine.run("mount", "-t", "tmpfs", "-o", f"size={_STATE_SIZE},mode=0700", "tmpfs", _STATE)
+        if self._state is not None:
+            old = f"/proc/self/fd/{self._state}"
+            shutil.copytree(old, machine.path(_STATE), symlinks=True, dirs_exist_ok=True, ignore=_sockets)
+            os.close(self._state)
+        self._state = os.open(machine.path(_STATE), os.O_RDONLY)
+
     async def _serve(self) -> None:
         while True:
             command = ("kairos", self._command, "--config", CONFIG)
             self._agent.process = await self.machine.start(*command, env=ENVIRONMENT, log="agent")
             await self._agent.process.wait()
             await asyncio.sleep(RESTART_DELAY)
+
+
+class ServiceHost(Host):
+    """A machine with systemd, whose agent is a service that runs an archive. Only such an agent can be upgraded."""
+
+    async def install(self, cloud_config: str, build: str = "") -> None:
+        self._agent.configure(cloud_config)
+        write_tree(self.machine.path(f"{_VERSIONS}/{build}"), build)
+        self.machine.path(f"{_VERSIONS}/current").symlink_to(build)
+        await self.machine.run(f"{_VERSIONS}/current/bin/kairos", "install", timeout=300)
+        await self.power_on()
+
+    def running_build(self) -> str:
+        programs = (Path(line.split()[0]) for _, line in processes(self.machine) if "kairos_core.cli start" in line)
+        return next((program.parent.parent.name for program in programs), "")
+
+    async def restart_agent(self) -> None:
+        await self.machine.run("systemctl", "restart", "kairos", timeout=300)
+
+    async def _serve(self) -> None:
+        """Copy the journal, so that it outlives a failed run."""
+        await self.machine.start("journalctl", "--follow", "--boot", "--lines=all", "--no-hostname", log="agent")
 
 
 def _sockets(directory: str, names: list[str]) -> list[str]:

@@ -32,6 +32,8 @@ def machines_run_the_definition(model: Model, seen: Observation) -> Iterator[str
             yield from (f"{name} runs {each}" for each in _deviations(model, machine.process, {model.definition}))
         elif machine.is_on:
             yield f"{name} runs no Kubernetes"
+        if machine.is_on and machine.build != model.build:
+            yield f"{name} runs the agent {machine.build!r} instead of {model.build}"
         for start in machine.first_starts:
             role = "master" if start.is_master else "worker"
             for each in _deviations(model, start, {model.definition, *model.recent}):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from kairos_testing.fleets import KEY_FILE
 from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.commands import perform
-from kairos_testing.lifecycle.hosts import Host
+from kairos_testing.lifecycle.hosts import Host, ServiceHost
 from kairos_testing.lifecycle.observation import ApiView
 from kairos_testing.lifecycle.terminal import Outcome
 from kairos_testing.lifecycle.world import World
@@ -30,17 +30,17 @@ async def form_cluster(world: World) -> None:
 
 
 async def set_up_laptop(world: World) -> None:
-    """Give a blank laptop the cluster's first file and the operator key, and start its bridge."""
-    await world.laptop.machine.power_on()
-    world.laptop.configure(world.network.cloud_config())
+    """Give a new laptop the cluster's first file and the operator key, and start its bridge."""
+    await world.laptop.boot_blank()
     world.laptop.machine.path(KEY_FILE).touch(0o600)
     world.laptop.machine.path(KEY_FILE).write_text(world.network.operator_key)
-    await world.laptop.power_on()
+    await world.laptop.install(world.network.cloud_config())
 
 
 async def new_host(world: World) -> Host:
     """Return a blank machine with a new name."""
-    host = Host(await world.lab.add(f"node-{len(world.every_host):02}"))
+    kind = ServiceHost if world.model.build else Host
+    host = kind(await world.lab.add(f"node-{len(world.every_host):02}"))
     world.every_host.append(host)
     return host
 
@@ -52,10 +52,10 @@ async def install(world: World, host: Host, *, version: str = "", is_first: bool
     role = {"role": "master"} if is_first else {}
     shared = " and shared settings" if sections != engine.own_settings(with_shared=False) else ""
     world.terminal.note(f"  {host.name} is installed with {version}{', the role master' if role else ''}{shared}")
-    await host.machine.power_on()
+    await host.boot_blank()
     await engine.install(host.machine, version)
-    host.configure(world.network.cloud_config(sections=sections, plugins={"engine": engine.name}, **role))
-    await host.power_on()
+    cloud_config = world.network.cloud_config(sections=sections, plugins={"engine": engine.name}, **role)
+    await host.install(cloud_config, world.model.build)
     world.hosts[host.name] = host
     is_approved = False
 

@@ -57,6 +57,7 @@ class Model:
     contents: Contents
     has_shared_settings: bool
     uid: str = ""
+    build: str = ""  # of Kairos, if the agents are services that run an archive
     backups: list[Backup] = field(default_factory=list)
     undoable: dict[str, Contents] = field(default_factory=dict)  # by kind of rollout: the contents before the last one
     recent: set[Definition] = field(default_factory=set)  # those that were in force since the last check

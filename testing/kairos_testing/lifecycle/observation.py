@@ -18,6 +18,7 @@ class MachineView:
     disk: str
     is_on: bool = True
     process: KubernetesProcess | None = None
+    build: str = ""  # of the running agent
     first_starts: Sequence[KubernetesProcess] = ()  # since the last check: its very first, or the first as a master
 
 

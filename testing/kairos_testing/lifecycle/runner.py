@@ -12,6 +12,7 @@ from random import Random
 
 from kairos_testing.lab import ForkServer, Lab, LabError
 from kairos_testing.lifecycle.adapter import EngineAdapter
+from kairos_testing.lifecycle.archives import build_name
 from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.faults import BETWEEN, DURING
 from kairos_testing.lifecycle.hosts import Host
@@ -21,6 +22,9 @@ from kairos_testing.lifecycle.sequence import Move
 from kairos_testing.lifecycle.steps import STEPS
 from kairos_testing.lifecycle.steps.objects import create_object
 from kairos_testing.lifecycle.world import World
+
+SERVICES_EVERY = 4
+"""In every such seed the agents are services of systemd. Elsewhere they are forked, which takes less CPU time."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,9 +59,10 @@ async def play(  # noqa: PLR0913 - keyword options
     """
     began, failure = time.monotonic(), ""
     played: list[Move] = []
-    async with Lab(forks=forks, containers=True) as lab:
+    has_services = seed % SERVICES_EVERY == 0
+    async with Lab(forks=forks, containers=True, systemd=has_services) as lab:
         world = World(lab, Host(await lab.add("laptop"), "bridge"), engine, report)
-        world.random = Random(seed)
+        world.random, world.model.build = Random(seed), build_name(0) if has_services else ""
         try:
             await form_cluster(world)
             await check(world)

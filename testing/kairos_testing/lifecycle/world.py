@@ -152,7 +152,7 @@ class World:
             for at in range(host.checked_starts, len(starts))
             if at == 0 or (starts[at].is_master and not starts[at - 1].is_master)
         ]
-        return MachineView(disk=host.disk, process=process, first_starts=first)
+        return MachineView(disk=host.disk, process=process, build=host.running_build(), first_starts=first)
 
     async def _read_api(self) -> ApiView | str:
         try:

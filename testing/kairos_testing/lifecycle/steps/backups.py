@@ -56,7 +56,6 @@ async def restore_on_new_machines(world: World) -> None:
     world.absent.clear()
     if is_laptop_lost := world.random.random() < 0.5:
         world.terminal.note("  the laptop is lost too")
-        await world.laptop.destroy()
         await membership.set_up_laptop(world)
     reused = lost[:2] if world.random.random() < 0.5 else []
     first, second = [*reused, *[await membership.new_host(world) for _ in range(2 - len(reused))]]

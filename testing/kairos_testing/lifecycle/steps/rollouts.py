@@ -8,6 +8,7 @@ from functools import partial
 import yaml
 
 from kairos_testing.lifecycle.adapter import Sections, minor_of
+from kairos_testing.lifecycle.archives import build_name, write_archive
 from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.commands import attempt, perform, roll_out
 from kairos_testing.lifecycle.membership import ensure_workers
@@ -40,7 +41,13 @@ async def upgrade_kubernetes(world: World) -> None:
 
 
 async def upgrade_kairos(world: World) -> None:
-    """The agents restart one after the other, as in an upgrade with pip: by hand, or by a rollout."""
+    """Services get a new build. Other agents restart one after the other, as in an upgrade with pip."""
+    if world.model.build:
+        build = build_name(world.number())
+        archive = write_archive(world.new_path("release"), build)
+        await roll_out(world, "agent", "upgrade", "agent", str(archive), "--yes", seconds=_TURN["settings"] * 2)
+        world.model.build = build
+        return
     if world.random.random() < 0.5:
         await roll_out(world, "restart", "restart", *(host.name for host in world.live), "--yes", seconds=8)
         return
