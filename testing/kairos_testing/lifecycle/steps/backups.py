@@ -76,7 +76,8 @@ async def restore_on_new_machines(world: World) -> None:
 
 async def restore(world: World, backup: Backup, target: Host, *options: str) -> None:
     """Restore a backup by its id if a machine still has it, or else from its file."""
-    listed = {each["id"] for each in json.loads(await world.terminal.read("backup", "list", "--json") or "[]")}
+    listing = json.loads(await world.terminal.read("backup", "list", "--json") or "[]")
+    listed = {each["id"] for each in listing if each["copies"]}
     source = backup.id if backup.id in listed and world.random.random() < 0.7 else str(backup.file)
     await perform(world, "restore", source, "--to", target.name, "--yes", *options, seconds=5, needs=[target])
     world.model.restore(backup.contents)
