@@ -45,6 +45,13 @@ async def test_only_one_master_takes_the_first_backup_and_copies_it_to_workers(n
     assert not any(node.backups.holdings.work_directory.exists() for node in nodes)
 
 
+async def test_a_masters_first_backup_is_listed_before_its_announcement_has_arrived(network, monkeypatch) -> None:
+    boss, worker = await network.with_master("one")
+    monkeypatch.setattr(worker, "published", lambda topic: {})
+    record, _ = await boss.backups.create()
+    assert [name for name, _ in await listed(worker)] == [record.id]
+
+
 @pytest.mark.parametrize(
     ("changes", "is_due"),
     [

@@ -91,6 +91,7 @@ class Backups:
         seen.update()
         # Any member can repeat a master's announcement, so the machines that a master has named go first.
         named = {peer for record in seen.newest.values() for peer in (record.master, *record.holders)}
+        named.update(seen.cluster.masters if seen.cluster else ())  # an announcement may still be on its way
         others = [peer for peer in named | seen.newest.keys() if peer != me and seen.is_reachable(peer)]
         asked = sorted(others, key=lambda peer: (peer not in named, not seen.is_master(peer), peer))[:MAX_ASKED]
         held = dict(zip(asked, await asyncio.gather(*map(self._records_of, asked)), strict=True))
