@@ -28,7 +28,7 @@ from kairos_core.agent.firewall_job import PortFilterJob
 from kairos_core.agent.standalone import with_network
 from kairos_core.agent.state_directory import StateDirectory
 from kairos_core.agent.traffic import Meter, MeteredTransport
-from kairos_core.cluster import leave_requests, roles
+from kairos_core.cluster import leave_requests, roles, succession
 from kairos_core.config import Config
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import Terms, parse_token
@@ -46,6 +46,7 @@ from kairos_core.node.reconciler import Sources
 from kairos_core.node.state_machine import DEPARTURE_TIME, LOOK_AT_ADDRESSES, PureNode
 from kairos_core.registry.registry import PluginRegistry
 from kairos_core.runtime.api_failover import Failover, Forward
+from kairos_core.runtime.belongings import inherit_guests, inherited_address, publish_set_aside_data
 from kairos_core.runtime.clock import SystemClock
 from kairos_core.runtime.connectivity import publish_reach
 from kairos_core.runtime.gossip_driver import GossipDriver
@@ -229,6 +230,7 @@ class Node:
             approvals=self.trust.approvals if self.trust else None,
             wanted_addresses=wanted_addresses(self.config),
             leases=self.leases,
+            inherited=lambda: inherited_address(self.reconciler),
         )
 
     async def run(self, serve: Callable[[Node], Work]) -> None:
@@ -286,10 +288,12 @@ class Node:
         works += [self.twins.run(self._has_kubernetes), keep_small(), self._run_if_not_clone(self.jobs.run)]
         works.append(self._run_if_not_clone(self.leases.run))
         if self.trust is not None:
-            works.append(self.trust.sweep(self.reconciler))
             works.append(self.trust.run())
         if self.kind == "node":
             works.append(self._run_if_not_clone(lambda: obey_leave_requests(self.driver, self.reconciler)))
+            works += [self._run_if_not_clone(work) for work in (self._sync_nodes, self._inherit_guests)]
+        if self.parts.engine is not None:
+            works.append(publish_set_aside_data(self.driver, self.reconciler, self.parts.engine))
         if self.doorkeeper is not None:
             works.append(self.doorkeeper.run())
         if self.kind == "node":
@@ -305,6 +309,26 @@ class Node:
         works += [self._discover(name, found, beacon) for name, found in self.parts.discoveries.items()]
         seeds = assembly.network_block(self.config).peers
         return [*works, self._dial_seeds(seeds, sessions)]
+
+    async def _sync_nodes(self) -> None:
+        """Once this machine is a master, keep the Kubernetes Nodes in step with the members."""
+        async for _ in self.driver.changes():
+            if self.reconciler.engine and self.reconciler.engine.status.kubeconfig:
+                break
+        from kairos_core.runtime.node_sync import NodeSync  # noqa: PLC0415 - workers never need it
+
+        assert self.reconciler.expeller is not None
+        sync = NodeSync(self.reconciler)
+        self.reconciler.expeller.prepare = sync.prepare
+        await sync.run(self.driver, self.trust.book if self.trust else None)
+
+    async def _inherit_guests(self) -> None:
+        async for _ in self.driver.changes():
+            view, actions = self.reconciler.view, self.reconciler.actions
+            mine = succession.inherited(view, actions.decision).get(view.me)
+            if mine and not succession.pending(view, actions.decision, actions.local.durable):
+                await inherit_guests(self.driver, mine.peer, self._state.path)
+                return
 
     async def _run_if_not_clone(self, work: Callable[[], Work]) -> None:
         """Run a task only after confirming that this machine is not a disk clone with another node's identity."""

@@ -1,10 +1,13 @@
-"""The API routes that plan, request and report the removal of a machine."""
+"""The API routes that plan, request and report the removal or the replacement of a machine."""
 
 from __future__ import annotations
 
+from dataclasses import replace
+from typing import Any
+
 from starlette.responses import Response
 
-from kairos_core.api.route import Call, Refusal, Route, json_response
+from kairos_core.api.route import Call, Refusal, Route, json_response, read_body
 from kairos_core.api.schema import shape
 from kairos_core.api.v1 import find_named
 from kairos_core.model import PeerId
@@ -15,7 +18,8 @@ class RemovalShape:
     """The plan and the progress of a machine's removal. `state` is `present`, `removing` or `removed`.
 
     `node` is the Kubernetes Node to delete, if any. `refusal` is why the removal cannot start, and `message` is the
-    step in progress. `stays_in_network` is true for a machine whose older Kairos leaves only Kubernetes.
+    step in progress. `stays_in_network` is true for a machine whose older Kairos leaves only Kubernetes. `guests` lose
+    their access, and `set_aside` are the paths of old control plane data that is erased.
     """
 
     peer: str
@@ -27,6 +31,29 @@ class RemovalShape:
     is_etcd_member: bool
     stays_in_network: bool
     refusal: str
+    state: str
+    message: str
+    guests: list[str]
+    set_aside: list[str]
+
+
+@shape(title="Replacement")
+class ReplacementShape:
+    """The plan and the progress of a dead machine's replacement. `state` is `present`, `replacing` or `replaced`.
+
+    `request` is the body of the `role` order to sign. `is_in_place`: the successor is the only master, and keeps its
+    Node and its address. `message` is the step in progress.
+    """
+
+    peer: str
+    name: str
+    successor: str
+    successor_name: str
+    successor_node: str
+    is_in_place: bool
+    takes_master_role: bool
+    guests: list[str]
+    request: dict[str, Any]
     state: str
     message: str
 
@@ -57,7 +84,23 @@ async def _ask_to_leave(call: Call) -> Response:
     return json_response({"peer": str(peer)})
 
 
+async def _replacement(call: Call) -> Response:
+    return json_response(dict(call.control.replacement(call.parameters["node"], call.query.get("with", ""))))
+
+
+async def _replace(call: Call) -> Response:
+    match read_body(call):
+        case {"with": str(successor), **others} if not others:
+            await call.control.replace_machine(call.parameters["node"], successor)
+            return await _replacement(replace(call, query={"with": successor}))
+    raise Refusal(400, "bad_body", 'the body must be {"with": MACHINE}')
+
+
+_REPLACEMENT = "/api/v1/machines/{node}/replacement"
+
 OPERATIONS = (
+    Route("GET", _REPLACEMENT, _replacement, "The plan and progress of a replacement", ReplacementShape),
+    Route("POST", _REPLACEMENT, _replace, "Replace a dead machine", ReplacementShape, dict[str, str]),
     Route("GET", "/api/v1/machines/{node}/removal", _removal, "The plan and progress of a removal", RemovalShape),
     Route("POST", "/api/v1/machines/{node}/leave", _ask_to_leave, "Remove a machine", dict[str, str]),
 )

@@ -164,8 +164,10 @@ def find_peer(machines: Sequence[MachineStatus], text: str) -> PeerId:
     """Find a node by its name, its peer id, or the last eight characters of its peer id.
 
     A peer id is accepted also for a node that was never seen, so that its role can be set before it joins.
-    Raises Refusal when no node, or more than one, matches.
+    Of several machines with one name, the online one is meant. Raises Refusal when no node, or more than one, matches.
     """
+    online = {machine.name for machine in machines if machine.alive}
+    machines = [each for each in machines if each.alive or each.name != text or text not in online]
     return find_named({machine.peer: machine.name for machine in machines}, text)
 
 

@@ -56,7 +56,7 @@ COMMANDS: dict[str, Builtin] = {
         "kairos_core.cli.start:start", "Run the agent: find peers, take a role, start Kubernetes.", "setup"
     ),
     "admit": Builtin("kairos_core.cli.admit:admit", "List or approve the machines that wait to join.", "machines"),
-    "node": Builtin("kairos_core.cli.node:node", "Remove a machine from the cluster and the network.", "machines"),
+    "node": Builtin("kairos_core.cli.node:node", "Remove a machine, or replace a dead one.", "machines"),
     "role": Builtin("kairos_core.cli.role:role", "List and set the roles of nodes.", "machines"),
     "cluster": Builtin("kairos_core.cli.cluster:cluster", "Change the masters, or replace a lost cluster.", "machines"),
     "leave": Builtin(

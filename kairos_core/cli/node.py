@@ -1,7 +1,8 @@
-"""`kairos node remove`: removes an online or offline machine from the cluster and the network."""
+"""`kairos node`: removes a machine from the cluster and the network, or replaces a dead one."""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -14,7 +15,7 @@ from kairos_core.cli.output import print_json, printable
 from kairos_core.cli.progress import Progress, wait_option
 from kairos_core.cli.signing import Signer
 from kairos_core.cluster.leave_requests import LEAVE_REQUEST
-from kairos_core.errors import ControlError
+from kairos_core.errors import ControlError, KairosError
 from kairos_core.trust.signed_orders import ROLE
 
 Removal = Mapping[str, Any]
@@ -23,7 +24,7 @@ Removal = Mapping[str, Any]
 
 @click.group()
 def node() -> None:
-    """Remove a machine from the cluster and the network."""
+    """Remove a machine, or replace a dead one."""
 
 
 @node.command()
@@ -47,7 +48,7 @@ def remove(  # noqa: PLR0913 - one parameter for each option
         raise ControlError(removal["refusal"])
     if removal["state"] == "present":
         signer = None if removal["is_me"] else Signer.find(client, "remove a machine")
-        click.echo("\n".join(map(printable, _plan(removal))), err=as_json)
+        click.echo("\n".join(map(printable, (*_plan(removal), *_losses(client, removal)))), err=as_json)
         if not dry_run:
             if not yes and not click.confirm(f"Remove {_label(removal)}?", default=False, err=True):
                 raise ControlError("nothing was changed")
@@ -75,6 +76,28 @@ def _plan(removal: Removal) -> Iterator[str]:
     yield "  - release its VPN address, and remove it from the status"
     condition = "" if removal["alive"] else ", if it returns"
     yield f"  - erase Kubernetes, its data and the identity on the machine{condition}"
+
+
+def _losses(client: ApiClient, removal: Removal) -> Iterator[str]:
+    """Yield the plan's lines about what goes with a machine. Agents of older versions report only a part."""
+    if guests := removal.get("guests"):
+        yield f"  - end the VPN access of its guests: {', '.join(guests)}"
+    if paths := removal.get("set_aside"):
+        yield f"  - erase the control plane data that was set aside on it: {', '.join(paths)}"
+    yield from _volumes(client, removal["node"], "lose the data of its local volumes")
+
+
+def _volumes(client: ApiClient, node_name: str, effect: str) -> Iterator[str]:
+    import asyncio
+
+    from kairos_core.cli.kubeconfig import fetch_kubeconfig
+    from kairos_core.kubernetes.local_volumes import local_volumes
+
+    try:
+        if node_name and (volumes := asyncio.run(local_volumes(fetch_kubeconfig(client), node_name))):
+            yield f"  - {effect}: {', '.join(volumes)}"
+    except KairosError:
+        yield f"  - {effect}, if there are any. They cannot be listed from here; see: kubectl get pv"
 
 
 def _request(client: ApiClient, signer: Signer | None, removal: Removal) -> None:
@@ -113,6 +136,85 @@ def _outcome(removal: Removal) -> str:
         return f"{name} has left Kubernetes, but stays in the VPN. To finish, run on {name}: kairos leave"
     on_return = "" if removal["alive"] else " If it returns, it leaves the network by itself."
     return f"{name} is removed.{on_return} To add it again, run on {name}: sudo kairos join"
+
+
+@node.command()
+@click.argument("name", shell_complete=complete_nodes)
+@click.option("--with", "successor", default="", metavar="MACHINE", help="The new machine.  [default: the namesake]")
+@click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
+@wait_option("10m", "How long to wait. The replacement continues afterwards.")
+@api_option
+@json_option
+def replace(  # noqa: PLR0913 - one parameter for each option
+    name: str, *, successor: str, yes: bool, dry_run: bool, wait: float, api: str | None, as_json: bool
+) -> None:
+    """Let a blank machine take over from a dead one.
+
+    The new machine gets the name, the Node's name, labels and taints, the VPN address and the guests of the offline
+    machine NAME. It must be online, and may have joined the cluster. It is safe to run the command again.
+    """
+    client = ApiClient(api)
+    plan = json.loads(client.text("machines", name, "replacement", query={"with": successor}))
+    if plan["state"] == "present":
+        signer = Signer.find(client, "replace a machine")
+        click.echo("\n".join(map(printable, _replacement_plan(client, plan))), err=as_json)
+        if not dry_run:
+            if not yes and not click.confirm(f"Replace {_label(plan)}?", default=False, err=True):
+                raise ControlError("nothing was changed")
+            _request_replacement(client, signer, plan)
+    elif dry_run:
+        click.echo(f"The replacement of {_label(plan)} is already requested.", err=as_json)
+    if not dry_run:
+        plan = {**plan, **_wait_until_replaced(client, plan, Progress(wait))}
+    if as_json:
+        print_json(plan)
+    elif not dry_run:
+        click.echo(f"{_label(plan)} is replaced, and is ready.")
+
+
+def _replacement_plan(client: ApiClient, plan: Removal) -> Iterator[str]:
+    request, own = plan["request"], plan["successor_node"]
+    new = f"{plan['successor_name']} ({plan['successor'][-8:]})"
+    yield f"{_label(plan)} ({plan['peer'][-8:]}) is offline. The machine {new} will:"
+    yield f"  - take its name{', and its place as a master' if plan['takes_master_role'] else ''}"
+    if plan["is_in_place"]:
+        yield f"  - keep its own Node {own} and its VPN address, because it is the only master"
+    else:
+        if own:
+            yield f"  - have its own Node {own} drained and deleted, and erase its Kubernetes data"
+            yield from _volumes(client, own, "lose the data of its own local volumes")
+        if request["node"]:
+            yield f"  - join as the Node {request['node']}, with that Node's labels and taints"
+            yield from _volumes(client, request["node"], "not have the data of that Node's local volumes")
+        if request["address"]:
+            yield f"  - take the VPN address {request['address']}, unless its configuration sets another"
+    if guests := plan["guests"]:
+        yield f"  - take over these guests, which need a new file from `kairos vpn peer show`: {', '.join(guests)}"
+    yield "If the old machine returns, it erases Kubernetes, its data and its identity, and leaves the network."
+
+
+def _request_replacement(client: ApiClient, signer: Signer | None, plan: Removal) -> None:
+    peer, successor = plan["peer"], {"with": plan["successor"]}
+    if signer is None:
+        client.post(successor, "machines", peer, "replacement")
+        return
+    # The machine may have returned during the confirmation, and a signed order takes effect without a check.
+    plan = json.loads(client.text("machines", peer, "replacement", query=successor))
+    if plan["state"] == "present":
+        signer.send(signer.sign(ROLE, peer, plan["request"]))
+
+
+def _wait_until_replaced(client: ApiClient, plan: Removal, progress: Progress) -> Removal:
+    while (latest := client.get("machines", plan["peer"], "replacement"))["state"] != "replaced":
+        if latest["state"] == "present" or progress.is_over:
+            raise ControlError(
+                f"{_label(plan)} is not replaced yet: {printable(latest['message']) or 'the request was withdrawn'}. "
+                f"To continue, run: kairos node replace {plan['peer'][-8:]}"
+            )
+        progress.report(f"{_label(plan)}: {printable(latest['message'])}")
+        progress.pause()
+    return {key: latest[key] for key in ("state", "message")}
 
 
 def _label(removal: Removal) -> str:

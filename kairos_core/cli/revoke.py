@@ -81,6 +81,9 @@ def _find(signer: Signer, text: str) -> Subject:
     """Look up a machine, even if it is revoked, removed, or has been offline for days. Raises ControlError."""
     revoked = {order.subject: {"name": "", **order.body} for order in signer.book.of(REVOKE).values()}
     known = {row["peer"]: {"name": row["name"]} for row in signer.client.get("members")["members"]} | revoked
+    if len(namesakes := [row["peer"][-8:] for row in signer.client.get("machines") if row["name"] == text]) > 1:
+        # Elsewhere a name means the online machine, but a stolen machine is often the offline one.
+        raise ControlError(f"{len(namesakes)} machines are named {text}. Use one of these ids: {', '.join(namesakes)}")
     try:
         subject = signer.subject(text)
     except NotFoundError:

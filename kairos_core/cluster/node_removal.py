@@ -142,7 +142,7 @@ def offline_removers(view: View, decision: Decision) -> list[PeerId]:
     return [master.peer for master in known if leave_requests.FEATURE in master.reads]
 
 
-def _offline(view: View, decision: Decision) -> list[NodeRemoval]:
+def offline_removals(view: View, decision: Decision) -> list[NodeRemoval]:
     """Return the offline machines that an administrator has removed, and that still have a Kubernetes node."""
     machines = (
         each for peer, each in sorted(leave_requests.requested(view, decision).items()) if peer not in view.alive
@@ -158,7 +158,7 @@ def _offline(view: View, decision: Decision) -> list[NodeRemoval]:
 def nodes_to_remove(view: View, decision: Decision) -> tuple[NodeRemoval, ...]:
     """Return the nodes that this master must remove now; none if another master is responsible."""
     is_responsible = view.leave_requests and offline_removers(view, decision)[:1] == [view.me]
-    offline = _offline(view, decision) if is_responsible else []
+    offline = offline_removals(view, decision) if is_responsible else []
     if _removers(view, decision)[:1] != [view.me]:
         return tuple(offline)
     leaving = tuple(
@@ -173,7 +173,7 @@ def nodes_to_remove(view: View, decision: Decision) -> tuple[NodeRemoval, ...]:
 
 def failed_offline_removals(view: View, decision: Decision) -> Iterator[tuple[str, str]]:
     """Yield the node name of each removed offline machine that a master has failed to delete, with the reason."""
-    for each in _offline(view, decision):
+    for each in offline_removals(view, decision):
         yield from [(each.node_name, s.message) for s in statuses_of(view, decision, each.peer) if s.message][:1]
 
 

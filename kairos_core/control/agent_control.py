@@ -16,6 +16,7 @@ from kairos_core.cluster.api_servers import ranked_servers
 from kairos_core.cluster.continuation import Change
 from kairos_core.cluster.election import guarantee, largest_needed_to_start
 from kairos_core.cluster.fencing import DISPUTED, is_disputed
+from kairos_core.cluster.leases import held_by
 from kairos_core.cluster.node_name import kubernetes_name
 from kairos_core.cluster.role_authorization import may_set
 from kairos_core.cluster.view import NodeEntry, View
@@ -28,7 +29,7 @@ from kairos_core.errors import ControlError, KairosError, NetworkError, StoreErr
 from kairos_core.gossip.wire import Life
 from kairos_core.health.cluster_checks import ClusterFacts, examine
 from kairos_core.health.connectivity import examine_reach
-from kairos_core.health.duplicate_nodes import examine_addresses, examine_copies
+from kairos_core.health.duplicate_nodes import examine_addresses, examine_copies, examine_namesakes
 from kairos_core.health.etcd_latency import examine_distance, examine_etcd_size
 from kairos_core.health.events import Event
 from kairos_core.health.ledger_usage import quota_warning
@@ -38,14 +39,16 @@ from kairos_core.host.lan_addresses import is_linked
 from kairos_core.interfaces import Discovery, Network, Stream
 from kairos_core.interfaces.job import Job, JobHost, Metric
 from kairos_core.kubernetes.kubeconfig import rewrite_kubeconfig, server_address
-from kairos_core.ledger.buckets import CARRIED, PEERS, ROLES, Policy, policy_of
+from kairos_core.ledger.buckets import CARRIED, PEERS, ROLES, SAVED_LABELS, Policy, policy_of
 from kairos_core.ledger.entry import Entry
 from kairos_core.model import API_PORT, Finding, PeerId, Role, Severity
 from kairos_core.registry.providers import Kind
 from kairos_core.runtime.admin_requests import NEEDS_ORDER, request_adoption, request_generation, request_leave
+from kairos_core.runtime.belongings import guests_of, set_aside_data_of
 from kairos_core.runtime.connectivity import read_reaches
 from kairos_core.runtime.master_reports import read_master_reports
 from kairos_core.runtime.order_preview import OrderPreview
+from kairos_core.runtime.plugin_hosts import read_topic
 from kairos_core.runtime.remote_leave import describe_removal
 
 if TYPE_CHECKING:
@@ -214,8 +217,10 @@ class AgentControl(Control):
         round_trips = {member.peer: member.round_trip for member in members if member.round_trip is not None}
         among = (*examine_copies(view), *examine_addresses(view), *examine_distance(view, decision, round_trips))
         situation = Situation(view, decision)
-        if not (self._reconciler.spec.datastore or read_master_reports(self._driver, situation).has_external_datastore):
+        reported = read_master_reports(self._driver, situation)
+        if not (self._reconciler.spec.datastore or reported.has_external_datastore):
             among += tuple(examine_etcd_size(situation))
+        among += tuple(examine_namesakes(replace(situation, deleted=reported.deleted)))
         rotation = node.doorkeeper.examine() if node.doorkeeper else ()
         return (*rotation, *among, *around, *([quota] if quota else ()), *node.leases.examine())
 
@@ -412,9 +417,33 @@ class AgentControl(Control):
         machine = view.nodes.get(peer) or self._absent_machines().get(peer)
         if machine is None:
             raise ControlError(f"no machine of this cluster has the peer id {peer}. See: kairos status")
-        report = read_master_reports(self._driver, Situation(view, decision))
-        has_etcd = not (self._reconciler.spec.datastore or report.has_external_datastore)
-        return describe_removal(view, decision, machine, has_etcd=has_etcd)
+        plan = describe_removal(view, decision, machine, has_etcd=self._has_etcd(Situation(view, decision)))
+        guests, paths = sorted(guests_of(self._driver, peer)), set_aside_data_of(self._driver, peer)
+        return {**plan, "guests": guests, "set_aside": paths}
+
+    def _has_etcd(self, it: Situation) -> bool:
+        return not (self._reconciler.spec.datastore or read_master_reports(self._driver, it).has_external_datastore)
+
+    def replacement(self, name: str, successor: str = "") -> Mapping[str, Any]:
+        from kairos_core.runtime import replacement  # noqa: PLC0415 - few agents need it
+
+        it, leases = self._cluster_facts().situation, self._node.leases
+        dead = replacement.find_dead(it, {**self._absent_machines(), **it.view.nodes}, name)
+        replacement.check_is_not_only_master(it, dead)
+        heir = replacement.find_successor(it, dead, successor)
+        address = held_by(dead.peer, leases.node_addresses()) or leases.last_address(dead.peer)
+        plan = replacement.describe_replacement(it, dead, heir, str(address or ""), has_etcd=self._has_etcd(it))
+        lists = (read_topic(self._driver, SAVED_LABELS).get(master, {}).get("machines") for master in it.serving)
+        if plan["state"] == "replaced" and any(isinstance(each, list) and plan["peer"] in each for each in lists):
+            plan |= {"state": "replacing", "message": "a master is restoring the Node's labels and taints"}
+        return {**plan, "guests": sorted(guests_of(self._driver, dead.peer))}
+
+    async def replace_machine(self, name: str, successor: str) -> None:
+        plan = self.replacement(name, successor)
+        if self._node.trust is not None:
+            raise ControlError(f"replacing a machine {NEEDS_ORDER} kairos node replace {plan['peer'][-8:]}")
+        if plan["state"] == "present":
+            await self.put(ROLES, plan["peer"], plan["request"])
 
     def absent_machines(self) -> Mapping[PeerId, str]:
         return {peer: machine.name for peer, machine in self._absent_machines().items()}

@@ -163,6 +163,14 @@ class Control(ABC):
         """Return the plan and the progress of a machine's removal, as JSON. Raises ControlError."""
         raise ControlError(f"this node cannot remove {peer} from the network. Run on that machine: kairos leave")
 
+    def replacement(self, name: str, successor: str = "") -> Mapping[str, Any]:
+        """Return the plan and the progress of a dead machine's replacement, as JSON. Raises ControlError."""
+        raise ControlError(f"this node cannot replace {name}")
+
+    async def replace_machine(self, name: str, successor: str) -> None:
+        """Let a machine take over from a dead one, and save the request. Raises ControlError."""
+        raise ControlError(f"this node cannot replace {name}")
+
     async def ping(self, peer: PeerId) -> Mapping[str, Any] | None:
         """Ping a member once. Return the round-trip time and the path as JSON, or None if there is no reply."""
         raise ControlError(f"this agent cannot send pings, so it cannot check the path to {peer}")

@@ -1,10 +1,11 @@
-"""Finds machines that share an identity (a cloned disk) or a Kubernetes node address."""
+"""Finds machines that share an identity (a cloned disk), a name or a Kubernetes node address."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
 from kairos_core.cluster.view import NodeEntry, Report, View
+from kairos_core.health.summary import Situation
 from kairos_core.model import Finding, PeerId, Role, Severity
 
 REMEDY = "on the copy: kairos uninstall --purge && kairos install"
@@ -45,6 +46,14 @@ def examine_addresses(view: View) -> Iterator[Finding]:
                 "restart the agent"
             )
             yield Finding("addresses", Severity.WRONG, message, remedy)
+
+
+def examine_namesakes(it: Situation) -> Iterator[Finding]:
+    """Yield a note for each machine that has the name of a removed one, but has not taken over from it."""
+    for peer in sorted(it.removed)[:_SHOWN]:
+        if command := it.replacement_command(peer):
+            message = f"a new machine is named {it.name_of(peer)}, but has not taken over from the old one"
+            yield Finding("names", Severity.NOTE, message, command)
 
 
 def _listed(names: Sequence[str]) -> str:

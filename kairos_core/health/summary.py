@@ -97,6 +97,20 @@ class Situation:
         """Return True if a machine has had enough time to answer, but does not answer."""
         return peer not in self.view.alive and peer not in self.arriving
 
+    def replacement_command(self, dead: PeerId) -> str:
+        """Return the command that replaces an offline machine with its online namesake; "" if that is not possible."""
+        view, name = self.view, self.name_of(dead)
+        namesakes = {peer for peer, node in view.nodes.items() if node.name == name and node.kind == "node"}
+        heirs = (namesakes & view.alive) - {each.successor for each in view.replacements.values()}
+        if dead in view.nodes and not view.nodes[dead].serves:  # a machine without a suffix was there first
+            heirs = {peer for peer in heirs if view.nodes[peer].node != name.lower()}
+        needed = len(self.masters) // 2 + 1 if dead in self.masters else 1
+        if len(heirs) != 1 or self.decision is None or len(self.serving) < needed:
+            return ""
+        if len(namesakes) == 2:
+            return f"kairos node replace {name}"
+        return f"kairos node replace {dead.short} --with {heirs.pop().short}"
+
     def is_in_maintenance(self, peers: Collection[PeerId]) -> bool:
         """Return True if there are such machines, and all have announced a restart, as they do in a rollout."""
         return bool(peers) and all(peer in self.view.nodes and self.view.nodes[peer].maintenance for peer in peers)
@@ -225,6 +239,8 @@ def _silence(it: Situation, findings: Sequence[Finding]) -> Finding:
     message += "".join(f"; {each.message}" for each in findings if each.check == REVOCATION)
     if is_planned:  # still a failure, because the machine may never return
         return Finding(NETWORK, Severity.WRONG, message, _WAIT_FOR_RESTART)
+    if command := next(filter(None, map(it.replacement_command, sorted(silent)[:FEW_SILENT])), ""):
+        return Finding(NETWORK, Severity.WRONG, message, f"if it was reinstalled: {command}")
     if len(silent) > FEW_SILENT:
         return Finding(
             NETWORK,

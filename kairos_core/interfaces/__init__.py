@@ -310,6 +310,10 @@ class EngineService(ABC):
         Raises EngineError.
         """
 
+    def set_aside_data(self) -> Sequence[str]:
+        """Return the paths of earlier control plane data, which `Engine.remove` deletes too. Blocks; reads the disk."""
+        return ()
+
 
 class Engine(ABC):
     """Runs Kubernetes on this node."""

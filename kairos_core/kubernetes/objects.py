@@ -17,7 +17,7 @@ from urllib.parse import quote, urlencode
 
 from kairos_core.errors import ApiServerUnavailableError, EngineError
 from kairos_core.kubernetes.credentials import parse_kubeconfig
-from kairos_core.kubernetes.health import request_server, silence
+from kairos_core.kubernetes.health import NAMES, request_server, silence
 
 Object: TypeAlias = Mapping[str, Any]
 
@@ -29,12 +29,15 @@ KINDS = {
     "EndpointSlice": ("discovery.k8s.io/v1", "endpointslices"),
     "Namespace": ("v1", "namespaces"),
     "Node": ("v1", "nodes"),
+    "PersistentVolume": ("v1", "persistentvolumes"),
     "Pod": ("v1", "pods"),
     "RoleBinding": ("rbac.authorization.k8s.io/v1", "rolebindings"),
     "Service": ("v1", "services"),
     "ServiceAccount": ("v1", "serviceaccounts"),
 }
 """The API version of each supported kind, and the name of its resource in paths."""
+
+_JSON = "application/json"
 
 MAX_REFUSAL = 300
 """Maximum length of the API server's message in an error."""
@@ -50,9 +53,10 @@ class ClusterObjects:
             raise EngineError(f"cannot use the kubeconfig of this master: {error}. See: kairos doctor") from None
         self._owner = owner
 
-    async def list(self, kind: str, selector: str = "") -> Sequence[Object]:
+    async def list(self, kind: str, selector: str = "", *, only_metadata: bool = False) -> Sequence[Object]:
         """Return the objects of a kind in all namespaces that match a label selector."""
-        found = await self._request("GET", f"{path_of(kind)}?{urlencode({'labelSelector': selector})}")
+        path = f"{path_of(kind)}?{urlencode({'labelSelector': selector})}"
+        found = await self._request("GET", path, accept=NAMES if only_metadata else _JSON)
         if found is None:
             raise EngineError(f"the cluster has no {kind} in {KINDS[kind][0]}. Kubernetes 1.21 or later is needed")
         return [{**item, "kind": kind} for item in found.get("items") or ()]
@@ -93,7 +97,8 @@ class ClusterObjects:
         """
         metadata = present["metadata"]
         path = path_of(present["kind"], metadata.get("namespace", ""), metadata["name"])
-        await self._request("PATCH", path, {**fields, "metadata": {"resourceVersion": metadata["resourceVersion"]}})
+        unchanged = {**fields.get("metadata", {}), "resourceVersion": metadata["resourceVersion"]}
+        await self._request("PATCH", path, {**fields, "metadata": unchanged})
 
     async def delete(self, kind: str, namespace: str, name: str) -> bool:
         """Delete an object; return False, and change nothing, if it is missing or has another owner."""
@@ -119,10 +124,10 @@ class ClusterObjects:
     def _owns(self, present: Object) -> bool:
         return bool(present["metadata"].get("labels", {}).get(MANAGED_BY) == self._owner)
 
-    async def _request(self, method: str, path: str, body: Object | None = None) -> Object | None:
+    async def _request(self, method: str, path: str, body: Object | None = None, accept: str = _JSON) -> Object | None:
         """Return the API server's response, or None if the object to read or delete does not exist."""
-        media = "application/merge-patch+json" if method == "PATCH" else "application/json"
-        headers = {"Accept": "application/json", "Content-Type": media}
+        media = "application/merge-patch+json" if method == "PATCH" else _JSON
+        headers = {"Accept": accept, "Content-Type": media}
         content = "" if body is None else json.dumps(body)
         try:
             status, text = await request_server(self._credentials, f"{method} {path}", headers, content)

@@ -107,6 +107,10 @@ class Leases:
         found = (each for each in (*listed, *own) if each.address in pool and each.address not in claimed)
         return {each.address: each.peer for each in found if not is_released(each)}
 
+    def last_address(self, peer: PeerId) -> IPv4Address | None:
+        """Return the VPN address that is reserved for an offline machine, apart from those of its guests."""
+        return leases.held_by(peer, self.reserved(_EVERYWHERE))
+
     def abandoned(self, pool: IPv4Network) -> list[IPv4Address]:
         """Return the VPN addresses of `kairos bridge` peers that stopped without releasing their address."""
         members = self._driver.gossip.membership.members

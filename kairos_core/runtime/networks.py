@@ -57,6 +57,7 @@ class NetworkRunner:
         self._driver, self._keyring, self._networks, self._state = driver, keyring, networks, state
         self.node_address = NodeAddress(driver, state, around.goes_on, around.wanted_addresses)
         self._given: tuple[Attachment, str | None] | None = None  # the attachment, and the address to display
+        self._host: NodeNetworkHost | None = None
 
     def new_host(self) -> NodeNetworkHost:
         """Return a new object through which a network plugin uses this node."""
@@ -64,14 +65,15 @@ class NetworkRunner:
 
     async def run(self) -> None:
         while True:
-            host = self.new_host()
+            host = self._host = self.new_host()
             try:
                 async with AsyncExitStack() as stack:
                     await self._enter(stack, host)
                     await self._guard(host)
                 if host.is_outdated:
                     continue
-                logger.warning("another node holds this node's VPN address now")
+                if not host.must_move:
+                    logger.warning("another node holds this node's VPN address now")
                 self._set(None, None, None)
             except KairosError as error:
                 if isinstance(error, AddressTakenError) and self._callbacks.leases and self._callbacks.leases.is_bridge:
@@ -127,7 +129,10 @@ class NetworkRunner:
     def _settle(self) -> None:
         if self._given is None:
             return
-        if self.node_address.is_outdated():
+        if self._host is not None and self._host.must_move:  # Kubernetes must not start with the old address
+            self._host.renew()
+            self._set(None, None, None)
+        elif self.node_address.is_outdated():
             lan = self.node_address.choose()
             if lan.node_ip and (lan.node_ip,) != self.attachments.lan:
                 self._complete(lan)

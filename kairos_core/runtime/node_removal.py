@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 
@@ -30,6 +30,8 @@ class NodeRemovalDriver:
     def __init__(self, engine: Engine, tell: Callable[[NodeRemoval, RemovalStatus], None]) -> None:
         self._engine, self._publish = engine, tell
         self.kubeconfig: SecretStr | None = None
+        self.prepare: Callable[[NodeRemoval], Awaitable[bool]] | None = None
+        """Awaited before a removal, unless the node is revoked. If it returns False, the Node is left alone."""
         self._wanted: tuple[NodeRemoval, ...] = ()
         self._changed = asyncio.Event()
         self._round: asyncio.Task[None] | None = None
@@ -107,6 +109,8 @@ class NodeRemovalDriver:
     async def _remove(self, each: NodeRemoval) -> RemovalStatus:
         logger.log(logging.DEBUG if each.is_revoked else logging.INFO, "removing %s from the cluster", each.node_name)
         try:
+            if self.prepare and not each.is_revoked and not await self.prepare(each):
+                return RemovalStatus(is_done=True, stopped=each.stopped)
             await self._engine.expel(each.node_name)
             if not each.is_revoked:
                 await self._delete_remaining_pods(each.node_name)

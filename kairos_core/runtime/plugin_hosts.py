@@ -88,6 +88,8 @@ class NodeCallbacks:
     """The node IPs in the administrator's Kubernetes arguments."""
     leases: Leases | None = field(default=None, kw_only=True)
     """The node's knowledge of VPN addresses. None: only the ledger is read."""
+    inherited: Callable[[], addresses.Holding | None] = field(default=lambda: None, kw_only=True)
+    """Returns the VPN address of the dead machine that this one is about to replace."""
 
 
 BARE = NodeCallbacks()
@@ -253,7 +255,7 @@ class NodeNetworkHost(NetworkHost):
         self._last_lease = LastLease(state_directory, driver.me)
         self._leases = around.leases or Leases(driver)
         self._leased: list[tuple[IPv4Network, IPv4Address]] = []
-        self._callbacks, self._is_lost = around, False
+        self._callbacks, self._is_lost, self._is_static = around, False, False
         self.is_outdated = False
         """True if the attachment must be renewed, keeping its address."""
 
@@ -296,6 +298,7 @@ class NodeNetworkHost(NetworkHost):
 
     async def lease(self, pool: IPv4Network, wanted: IPv4Address | None = None, *, guest: str = "") -> IPv4Address:
         self._leases.pool = pool
+        self._is_static = self._is_static if guest else wanted is not None
         await self._wait_for_first_sync()
         if not guest and not self._claimed(pool, guest):  # leases are not visible while pending approval
             await self._driver.admitted.wait()
@@ -333,9 +336,22 @@ class NodeNetworkHost(NetworkHost):
         async for _ in self._driver.changes():
             if self.is_outdated:
                 return
-            if any(self.leases(pool).get(address) != self._driver.me for pool, address in self._leased):
+            if self.must_move or any(
+                self.leases(pool).get(address) != self._driver.me for pool, address in self._leased
+            ):
                 self._is_lost = True
                 return
+
+    @property
+    def must_move(self) -> bool:
+        """True if this node must give up its address for that of the machine that it replaces."""
+        return any(self._inherited(pool) not in (None, address) for pool, address in self._leased)
+
+    def _inherited(self, pool: IPv4Network) -> IPv4Address | None:
+        dead = None if self._is_static else self._callbacks.inherited()
+        if dead is None or not pool[0] < dead.address < pool[-1]:
+            return None
+        return dead.address if self.leases(pool).get(dead.address) in (None, dead.peer, self._driver.me) else None
 
     async def _wait_for_first_sync(self) -> None:
         """Wait for the first ledger sync with a peer, so that this node sees the existing address leases."""
@@ -358,6 +374,8 @@ class NodeNetworkHost(NetworkHost):
                 f"the address {wanted} is not in the VPN subnet {pool}. Choose an address in that subnet, or another "
                 "subnet"
             )
+        if not guest and (inherited := self._inherited(pool)):
+            return inherited
         if mine and wanted in (None, *mine):
             return wanted or min(mine)
         last = None if guest else self._last_lease.load()

@@ -117,12 +117,3 @@ class SignedOrdersDriver:
             self._orders.handle_timer()
             self.flush()
             await self._driver.until(self._orders.next_timer)
-
-    async def sweep(self, reconciler: ReconcilerDriver) -> None:
-        """Once any machine is revoked, keep deleting Kubernetes nodes that belong to no member, until cancelled."""
-        async for _ in self._driver.changes():
-            if self.book.revoked:
-                break
-        from kairos_core.runtime.unknown_nodes import sweep_unknown_nodes  # noqa: PLC0415 - few networks ever need it
-
-        await sweep_unknown_nodes(reconciler, self.book, self._driver.clock)

@@ -48,6 +48,12 @@ class SupervisedService(EngineService):
             async for line in printed:
                 yield self._blot(line, secrets)
 
+    def set_aside_data(self) -> Sequence[str]:
+        if not (name := self._disk.state().data_directory):
+            return ()
+        data = self._disk.path(name)  # see `Disk.retire`
+        return sorted(map(str, (*data.parent.glob(f"{data.name}.until-*"), *data.glob("*.until-*"))))
+
     def _secrets(self) -> list[str]:
         """Return the environment values to redact, because the engine may print them in its log."""
         return [value for name, value in self._disk.environment().items() if name not in self._plain]

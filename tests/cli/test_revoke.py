@@ -15,7 +15,9 @@ PEER = str(PeerId(bytes(32)))
 def fake_signer() -> SimpleNamespace:
     """Return a signer whose agent knows the machine `stolen` only as a removed machine."""
 
-    def get(*path: str) -> dict[str, object]:
+    def get(*path: str) -> object:
+        if path == ("machines",):
+            return [{"peer": peer, "name": "twice"} for peer in ("AAAAAAAA", "BBBBBBBB")]
         if path == ("members",):
             return {"members": []}
         if path == ("machines", "stolen", "removal"):
@@ -28,6 +30,11 @@ def fake_signer() -> SimpleNamespace:
         return {"peer": PEER, "name": "", "node": ""}
 
     return SimpleNamespace(book=SimpleNamespace(of=lambda _: {}), client=SimpleNamespace(get=get), subject=subject)
+
+
+def test_the_name_of_two_machines_is_refused_even_if_only_one_is_online() -> None:
+    with pytest.raises(ControlError, match="AAAAAAAA, BBBBBBBB"):
+        _find(fake_signer(), "twice")
 
 
 def test_a_removed_machine_can_still_be_revoked_by_its_name() -> None:

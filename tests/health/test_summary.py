@@ -98,6 +98,11 @@ def test_a_disconnected_node_reports_the_state_of_other_machines_as_unknown() ->
     assert machine_states(Situation(replace(VIEW, alive=frozenset((B,)))))[E] == "unknown"
 
 
+def test_a_new_namesake_of_a_dead_worker_is_advised_as_its_replacement() -> None:
+    nodes = {**NODES, D: NodeEntry(D, "e", node=f"e-{D.short.lower()}"), E: NodeEntry(E, "e", node="e")}
+    assert seen(A, B, C, D, nodes=nodes).remedy.endswith(": kairos node replace e")
+
+
 def test_the_advice_to_remove_a_dead_worker_uses_its_name_only_if_that_is_safe_and_unique() -> None:
     def named(name: str) -> Finding:
         nodes = {**NODES, A: NodeEntry(A, "a", node="a"), E: NodeEntry(E, name, node=name)}

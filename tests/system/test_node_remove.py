@@ -1,8 +1,9 @@
-"""`kairos node remove` with online and offline machines, with and without an operator key."""
+"""`kairos node remove` and `kairos node replace` with online and offline machines, with and without an operator key."""
 
 import asyncio
 import json
 import re
+import shutil
 
 import pytest
 import yaml
@@ -67,6 +68,13 @@ async def power_off(agent: Agent, observer: Agent) -> None:
     await until([observer], is_offline, DEADLINE, "the machine is offline")
 
 
+async def until_replaceable(observer: Agent, name: str) -> str:
+    """Wait until the status advises the replacement of a machine, and return the arguments of that command."""
+    seen = await until([observer], lambda seen: "node replace" in seen[0]["verdict"]["remedy"], DEADLINE, "the advice")
+    assert seen[0]["verdict"]["remedy"].endswith(f": kairos node replace {name}")
+    return f"node replace {name}"
+
+
 async def test_a_master_removes_an_offline_worker_which_leaves_on_its_return_and_can_rejoin(lab: Lab) -> None:
     install_engine(lab)
     machines = await asyncio.gather(*map(lab.add, ("node-1", "node-2", "node-3")))
@@ -125,3 +133,73 @@ async def test_removing_a_master_requires_the_operator_key_and_must_keep_the_quo
     await until_listed(second, [second], "--raw", "/stand-in/members")
     await kairos(third, "join")
     await until_healthy([second, third])
+
+
+async def test_a_blank_machine_takes_over_from_a_dead_worker_which_leaves_on_its_return(lab: Lab) -> None:
+    install_engine(lab)
+    network = Network.new(2)
+    master, dead = await by_role(await launch(await asyncio.gather(*map(lab.add, ("node-1", "node-2"))), network))
+    kubectl, address = ("k3s", "kubectl"), (await dead.status())["me"]["address"]
+    fields = {"metadata": {"labels": {"disk": "ssd"}}, "spec": {"taints": [{"key": "gpu", "effect": "NoSchedule"}]}}
+    await master.machine.run(*kubectl, "patch", "node", dead.name, "--type=merge", f"--patch={json.dumps(fields)}")
+    await kairos(dead, "vpn peer add alice --generate-key --output /run/alice.conf")
+    guest = re.search(r"Address = .*", dead.machine.path("/run/alice.conf").read_text())[0]
+    assert "is not offline" in await kairos(master, f"node replace {dead.name} --yes", 1)
+    await power_off(dead, master)
+    assert "its guests: alice" in await kairos(master, f"node remove {dead.name} --dry-run")
+    assert "--with" in await kairos(master, f"node replace {dead.name} --yes", 1)
+
+    blank = Agent(await lab.add("node-3"))
+    blank.configure(network.cloud_config())
+    await blank.start()
+    await until_listed(master, [master, dead, blank])
+    await until([blank], lambda seen: "does not answer" in seen[0]["verdict"]["message"], DEADLINE, "the loss")
+    assert "only a master" in await kairos(blank, f"node replace {dead.name} --with node-3 --yes", 1)
+    assert "alice" in await kairos(master, f"node replace {dead.name} --with node-3 --yes")
+    [node] = [
+        each
+        for each in json.loads((await master.machine.run(*kubectl, "get", "nodes", "-o", "json")).stdout)["items"]
+        if each["metadata"]["name"] != master.name
+    ]
+    assert (node["metadata"]["name"], node["metadata"]["labels"]["disk"]) == (dead.name, "ssd")
+    assert (node["spec"], node["status"]["addresses"][0]["address"]) == (fields["spec"], address)
+    assert guest in await kairos(blank, "vpn peer show alice")
+    assert "is replaced" in await kairos(master, f"node replace {dead.name}")
+
+    await dead.machine.power_on()
+    await dead.start()
+    await until_left(dead)
+    listed = {(each["name"], each["state"], each["peer"]) for each in (await master.status())["machines"]}
+    assert listed - {row for row in listed if row[0] == master.name} == {
+        (dead.name, "ready", (await blank.status())["me"]["peer"])
+    }
+    assert (await blank.status())["me"]["address"] == address
+
+
+@pytest.mark.thorough
+async def test_a_reinstalled_master_gets_its_place_back_by_a_signed_order(lab: Lab) -> None:
+    install_engine(lab)
+    *machines, last = await asyncio.gather(*map(lab.add, ("node-1", "node-2", "node-3", "laptop")))
+    laptop = Agent(last)
+    network = Network(3, 2, yaml.safe_load(await kairos(laptop, "create-config --nodes 3"))["p2p"]["network_token"])
+    laptop.configure(network.cloud_config())
+    laptop.process = await last.start("kairos", "bridge", "--config", CONFIG, env=KEY)
+    first, second, _ = agents = await by_role(await launch(machines, network))
+    for master in agents:
+        await until_listed(master, agents)
+    await power_off(first, laptop)
+    for directory in ("etc/kairos", "etc/rancher", "var/lib/kairos", "var/lib/rancher"):
+        shutil.rmtree(first.machine.directory / "disk" / directory)
+    first.machine.machine_id = "ab" * 16
+    await first.machine.power_on()
+    first.configure(network.cloud_config())
+    await first.start()
+
+    command = await until_replaceable(laptop, first.name)
+    assert "operator key" in await kairos(second, f"{command} --yes", 1)
+    assert "its place as a master" in await kairos(laptop, f"{command} --yes")
+    await until([first], lambda seen: seen[0]["me"]["role"] == "master/ha", DEADLINE, "the new master")
+    await until_listed(second, agents, "--raw", "/stand-in/members")
+    assert all(len(status["machines"]) == 4 for status in await until_healthy(agents))
+    nodes = await second.machine.run("k3s", "kubectl", "get", "nodes", "-o", "name")
+    assert nodes.stdout.split() == ["node/node-1", "node/node-2", "node/node-3"]

@@ -39,6 +39,7 @@ def _checked_hosts(_context: click.Context, _parameter: click.Parameter, hosts: 
 )
 @click.option("--bring-k3s", is_flag=True, help="Copy k3s and its images even to machines that can download them.")
 @click.option("--update", is_flag=True, help="Also replace the file and Kairos on installed machines, one at a time.")
+@click.option("--yes", "-y", is_flag=True, help="Let a blank machine replace its offline namesake, without asking.")
 @click.option(
     "--bridge",
     type=click.Choice(["service", "background", "none"]),
@@ -64,7 +65,7 @@ def deploy(hosts: list[str], path: Path | None, **given: Any) -> None:
             f"this directory has a kairos.yaml. To use it, add --config kairos.yaml; for a new cluster, add --config "
             f"{default_path()}"
         )
-    own = {name: given.pop(name) for name in ("release", "bring_k3s", "update", "bridge", "timeout")}
+    own = {name: given.pop(name) for name in ("release", "bring_k3s", "update", "bridge", "timeout", "yes")}
     options = Options(path=path or default_path(), choices=Choices(**given), **own)
     try:
         asyncio.run(_run(hosts, options))

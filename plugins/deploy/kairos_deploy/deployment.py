@@ -27,6 +27,7 @@ from kairos_deploy.new_config import Choices, new_config
 from kairos_deploy.preflight import UNCHANGED, check_machines, find_seeds
 from kairos_deploy.processes import DeployError
 from kairos_deploy.readiness import wait_for_other_machines, wait_until_ready
+from kairos_deploy.replacement import replace_namesakes
 
 SEARCH_TIME = 8.0
 """Seconds in which the bridge looks for an existing cluster of the file. Seeds and mDNS answer within one or two."""
@@ -50,6 +51,7 @@ class Options:
     update: bool
     bridge: str | None
     timeout: float
+    yes: bool = False
 
 
 class Deployment:
@@ -108,6 +110,9 @@ class Deployment:
         await bridge.start()
         if not has_cluster and len(self._machines) < config.summary.nodes_to_start:
             await wait_for_other_machines(self._machines, config.summary.nodes_to_start)
+        if has_cluster:
+            blank = [machine for machine in changing if not _is_installed(machine)]
+            await replace_namesakes(blank, bridge, yes=self._options.yes, timeout=self._options.timeout)
         await wait_until_ready(self._machines, bridge, self._options.timeout)
         await set_up_kubectl(bridge, self._cluster_id(), self._options.bridge)
 

@@ -32,7 +32,7 @@ async def wait_until_ready(machines: Sequence[Machine], bridge: Bridge, timeout:
             await machine.refresh_status()
         status, now = machine.status, time.monotonic()
         machine.say(status)
-        if status.peer and not status.cluster_id and status.peer not in admitted and await _admit(machine, bridge):
+        if status.peer and not status.cluster_id and status.peer not in admitted and await admit(machine, bridge):
             admitted.add(status.peer)
         if status.peer and "failed" not in (status.engine, status.phase):
             healthy_at[machine] = now
@@ -66,7 +66,7 @@ async def wait_for_other_machines(machines: Sequence[Machine], needed: int) -> N
         await asyncio.sleep(POLL)
 
 
-async def _admit(machine: Machine, bridge: Bridge) -> bool:
+async def admit(machine: Machine, bridge: Bridge) -> bool:
     """Run `kairos admit` for a machine if the network requires approval. Return True if the machine was approved.
 
     For example, the token alone is not enough to join after the network secret was rotated.

@@ -12,12 +12,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kairos_fleet.restore.choices import Cluster, Machine, choose_additional, choose_target
 from kairos_fleet.restore.job import RestoreJob
-from kairos_fleet.restore.old_nodes import is_node_of
 from kairos_fleet.restore.requests import PREFIX, TOPIC, Progress, Request, Task
 from kairos_fleet.restore.staging import Staging
 from kairos_fleet.restore.tasks import carry_out
 
-from kairos_core import ClusterInfo, ControlError, EngineError, Member, PeerId, SecretStr, Snapshot, seal_for
+from kairos_core import ClusterInfo, ControlError, EngineError, PeerId, SecretStr, Snapshot, seal_for
 from kairos_core.datastore.files import SPARE_SPACE
 from kairos_testing.jobs import FakeJobHost, check_job, running
 
@@ -125,12 +124,6 @@ def test_a_restore_prefers_a_machine_without_pods_unless_another_is_a_spare() ->
 def test_adding_masters_is_refused_without_enough_suitable_workers(count: int, named: list[str], reason: str) -> None:
     with pytest.raises(ControlError, match=reason):
         choose_additional(cluster(FAR, OFF, NEAR), count, named, spares=[])
-
-
-def test_a_master_with_an_overridden_node_name_is_recognised_by_its_address() -> None:
-    node = {"metadata": {"name": "renamed"}, "status": {"addresses": [{"address": "10.1.0.2"}]}}
-    assert is_node_of(node, [Member(MASTER, "edge-2", address="10.1.0.2")])
-    assert not is_node_of(node, [Member(MASTER, "edge-3", address="10.1.0.3"), Member(MASTER, "edge-4")])
 
 
 @pytest.mark.parametrize(("database", "reason"), [(None, "MiB are free"), (SecretStr("mysql://db"), "external")])

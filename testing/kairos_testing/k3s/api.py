@@ -162,8 +162,9 @@ def _node(name: str, node: Mapping[str, Any], ready: bool) -> dict[str, Any]:
         "osImage": "stand-in",
         "containerRuntimeVersion": "none (fake)",
     }
+    identity = {"uid": f"{name}-{node['created']}-{node['life']}", "resourceVersion": str(node["beats"])}
     return {
-        "metadata": {"name": name, "labels": labels, "creationTimestamp": node["created"]},
-        "spec": {"unschedulable": True} if node["unschedulable"] else {},
+        "metadata": {"name": name, "labels": labels, "creationTimestamp": node["created"], **identity},
+        "spec": {key: node[key] for key in ("unschedulable", "taints") if node[key]},
         "status": {"addresses": addresses, "conditions": [condition], "nodeInfo": information},
     }

@@ -92,9 +92,10 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
             self.api.delete_node(name)
         if self.command == "PATCH" and body == {"spec": {"unschedulable": True}}:
             self.api.store.cordon(name)
-        elif self.command == "PATCH" and "unschedulable" in body.get("spec", {}):
-            labels = body.get("metadata", {}).get("labels", {})
-            self.api.store.patch(name, is_cordoned=body["spec"]["unschedulable"] is True, labels=labels)
+        elif self.command == "PATCH":
+            spec, labels = {**found[0]["spec"], **body.get("spec", {})}, body.get("metadata", {}).get("labels", {})
+            self.api.store.patch(name, is_cordoned=spec.get("unschedulable") is True, labels=labels)
+            self.api.store.taint(name, spec.get("taints") or [])
         return json.dumps(found[0])
 
     def _members(self, body: Mapping[str, Any]) -> str:

@@ -24,11 +24,13 @@ from kairos_testing.k3s.store import Store
 
 _PATH = re.compile(
     r"/(?:api|apis/(?:discovery|rbac\.authorization)\.k8s\.io)/v1(?:/namespaces/([^/]+))?"
-    r"/(clusterrolebindings|configmaps|endpointslices|namespaces|pods|rolebindings|serviceaccounts|services)"
+    r"/(clusterrolebindings|configmaps|endpointslices|namespaces|persistentvolumes|pods|rolebindings"
+    r"|serviceaccounts|services)"
     r"(?:/([^/]+)(/token)?)?"
 )
 _NAMES = {"services": r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?", "namespaces": r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"}
 _SUBDOMAIN = r"[a-z0-9]([-.a-z0-9]{0,251}[a-z0-9])?"
+_CLUSTER_WIDE = ("namespaces", "clusterrolebindings", "persistentvolumes")
 _BUILT_IN = ("default", "kube-system")
 _MAX_TOKEN_LIFETIME = 365 * 86400
 """Seconds, as if the API server had the flag --service-account-max-token-expiration."""
@@ -77,7 +79,7 @@ class _Objects:
         key = f"{resource}/{namespace}/{name}"
         if not re.fullmatch(_NAMES.get(resource, _SUBDOMAIN), name):
             raise _failure(HTTPStatus.UNPROCESSABLE_ENTITY, f"metadata.name: {name!r} is invalid")
-        if resource not in ("namespaces", "clusterrolebindings") and not self._get(f"namespaces//{namespace}"):
+        if resource not in _CLUSTER_WIDE and not self._get(f"namespaces//{namespace}"):
             raise _failure(HTTPStatus.NOT_FOUND, f'namespaces "{namespace}" not found')
         if self._get(key):
             raise _failure(HTTPStatus.CONFLICT, f'{resource} "{name}" already exists')

@@ -123,20 +123,30 @@ class Store:
                 state["cordons"][name] = state["nodes"].get(name, {}).get("life", 0)
 
     def patch(self, name: str, *, is_cordoned: bool, labels: Mapping[str, str | None]) -> None:
-        """Cordon or uncordon a node, and set its additional labels.
+        """Cordon or uncordon a node, and change its additional labels. None deletes a label.
 
         If two servers patch the same node, the later patch wins.
         """
         with self._transaction() as state:
-            texts = [f"{key}={value}" for key, value in labels.items() if value is not None]
+            before = dict(text.split("=", 1) for text in state.get("patches", {}).get(name, (0, False, []))[2])
+            texts = [f"{key}={value}" for key, value in {**before, **labels}.items() if value is not None]
+            if not is_cordoned and name in state["cordons"]:
+                state["cordons"][name] = -1
             state.setdefault("patches", {})[name] = [time.time(), is_cordoned, texts]
 
+    def taint(self, name: str, taints: list[Any]) -> None:
+        """Replace a node's taints."""
+        with self._transaction() as state:
+            state.setdefault("taints", {})[name] = [time.time(), json.dumps(taints)]
+
     def forget(self, name: str) -> None:
-        """Delete a node and its password."""
+        """Delete a node, with its password, labels and taints."""
         with self._transaction() as state:
             node = state["nodes"].get(name, {})
             if "ip" in node:
                 state["nodes"][name] = {"life": node["life"] + 1, "beats": 0}
+                state.setdefault("patches", {})[name] = [time.time(), False, []]
+                state.setdefault("taints", {})[name] = [time.time(), "[]"]
 
     def add_member(self, name: str, url: str) -> None:
         with self._transaction() as state:
@@ -213,8 +223,9 @@ class Store:
                 for name, record in theirs.get(table, {}).items():
                     if _rank(record) > _rank(state[table].get(name, {})):
                         state[table][name] = record
-            for name, patch in theirs.get("patches", {}).items():
-                state.setdefault("patches", {})[name] = max(patch, state.get("patches", {}).get(name, patch))
+            for table in ("patches", "taints"):
+                for name, patch in theirs.get(table, {}).items():
+                    state.setdefault(table, {})[name] = max(patch, state.get(table, {}).get(name, patch))
             for name, life in theirs["cordons"].items():
                 state["cordons"][name] = max(life, state["cordons"].get(name, life))
 
@@ -302,4 +313,5 @@ def _digest(secret: str) -> str:
 def _patched(state: Mapping[str, Any], name: str) -> dict[str, Any]:
     node, (_, is_cordoned, labels) = state["nodes"][name], state.get("patches", {}).get(name, (0, False, []))
     is_drained = state["cordons"].get(name) == node["life"]
-    return {**node, "unschedulable": is_cordoned or is_drained, "labels": [*node["labels"], *labels]}
+    taints = json.loads(state.get("taints", {}).get(name, (0, "[]"))[1])
+    return {**node, "unschedulable": is_cordoned or is_drained, "labels": [*node["labels"], *labels], "taints": taints}

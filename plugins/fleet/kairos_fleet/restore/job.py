@@ -88,13 +88,11 @@ def _request_for(host: JobHost, cluster: ClusterInfo) -> Request | None:
 
 
 async def _clean_up(host: JobHost, staging: Staging, origin: str) -> None:
-    """After a restore, delete revoked accounts, the former masters' Node objects, and then the restored snapshot.
+    """After a restore, delete revoked accounts, and then the restored snapshot.
 
     The snapshot is deleted last, because its presence shows that the cleanup is not finished.
     """
     from kairos_fleet.restore.accounts import revoke_again  # noqa: PLC0415
-    from kairos_fleet.restore.old_nodes import delete_old_masters  # noqa: PLC0415
 
     await revoke_again(host)
-    await delete_old_masters(host)
     await staging.discard(origin)

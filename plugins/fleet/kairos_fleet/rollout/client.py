@@ -128,6 +128,7 @@ class RolloutClient:
         """Return the machine with this name or short peer ID."""
         machines = self.machines()
         found = [each for each in machines if name in (each.name, each.peer.short, str(each.peer))]
+        found = [each for each in found if each.is_alive] or found
         if len(found) > 1:
             raise FleetError(
                 f"several machines are called {name}. Use one of: {', '.join(m.peer.short for m in found)}"

@@ -1,0 +1,251 @@
+"""Decides which Kubernetes Nodes should exist, given the members, the administrator's orders and the Nodes. No I/O.
+
+A name does not say whose Node it is: a backup may be older than a removal or a replacement, or come from machines that
+are all lost. So the cluster itself stores a `Record` of each Node's machine, and a restore brings back both together.
+A Node is deleted only if its machine is known to be gone. That spares offline machines, and Nodes joined by hand.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from enum import Enum, auto
+from functools import cached_property
+from typing import Any
+
+from kairos_core.cluster import leave_requests, node_removal, roles, succession
+from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.view import NodeEntry, Report, View
+from kairos_core.model import EngineState, PeerId
+
+CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
+
+KEEP = "node-restriction.kubernetes.io/kairos-keep"
+"""The label of a Node that may join without Kairos after a revocation. The plugin NodeRestriction guards it."""
+
+_AUTOMATIC = (
+    *("kubernetes.io/", "beta.kubernetes.io/", "node.kubernetes.io/", "node.cloudprovider.kubernetes.io/"),
+    *(CONTROL_PLANE, "node-role.kubernetes.io/master", "node-role.kubernetes.io/etcd"),
+    *("node.k0sproject.io/", "kairos.io/cordoned-by-"),
+)
+"""Prefixes of the labels and taints that describe a machine's hardware, role or state, and so are not passed on."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Node:
+    """A Kubernetes Node. `uid` differs for each Node of one name. `is_silent`: its kubelet has stopped reporting."""
+
+    name: str
+    uid: str = ""
+    created: float = 0.0  # unix seconds
+    labels: Mapping[str, str] = field(default_factory=dict)
+    taints: Sequence[Mapping[str, str]] = ()
+    addresses: frozenset[str] = frozenset()
+    is_silent: bool = False
+    is_cordoned: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Record:
+    """The machine that a Node belongs to; None if it was joined by hand. `cluster` is the cluster's ID at that time.
+
+    A removal first saves the Node's labels, taints and cordon here, for the next Node of that machine or its successor.
+    """
+
+    uid: str
+    machine: PeerId | None
+    cluster: str = ""
+    is_saved: bool = False
+    labels: Mapping[str, str] = field(default_factory=dict)
+    taints: Sequence[Mapping[str, str]] = ()
+    was_cordoned: bool = False
+
+
+class Action(Enum):
+    """What a master does with a Node."""
+
+    KEEP = auto()
+    WAIT = auto()  # look again soon: a restored Node stays Ready for a while even if its machine is gone
+    DELETE = auto()
+    DELETE_UNKNOWN = auto()  # only if two checks agree, because a member may appear after its Node
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """What to do with one Node. The record is stored before a deletion, and after the merge patch `patch`."""
+
+    action: Action
+    record: Record | None
+    patch: Mapping[str, Any] = field(default_factory=dict, kw_only=True)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Machines:
+    """What a master knows about the machines. Without a `decision`, roles are set by hand."""
+
+    view: View
+    decision: Decision | None
+    left: Collection[PeerId] = ()  # have run `kairos leave`
+    is_just_restored: bool = False  # no master has checked all Nodes since the last restore
+    unknown_since: float | None = None  # Nodes of no member that are created from then on may use a stolen token
+    node_names: Collection[str] = ()  # of all Nodes
+
+    @cached_property
+    def cluster(self) -> str:
+        return self.decision.cluster_id if self.decision else ""
+
+    @cached_property
+    def masters(self) -> set[PeerId]:
+        return roles.masters(self.view, self.decision) if self.decision else set()
+
+    @cached_property
+    def by_name(self) -> dict[str, NodeEntry]:
+        """The members by node name. Of two with one name, a master is preferred, and then one that is online."""
+        ranked = sorted(self.view.nodes.values(), key=lambda m: (m.peer in self.masters, m.peer in self.view.alive))
+        return {machine.node.lower(): machine for machine in ranked if machine.node}
+
+    @cached_property
+    def removed(self) -> dict[PeerId, NodeEntry]:
+        """The offline machines that an administrator has removed, except those whose first removal is in progress."""
+        view, decision = self.view, self.decision
+        requested = leave_requests.requested(view, decision) if decision else {}
+        pending = {each.peer for each in node_removal.offline_removals(view, decision)} if decision else set()
+        return {peer: each for peer, each in requested.items() if peer not in view.alive and peer not in pending}
+
+    def addresses(self, machine: NodeEntry) -> set[str]:
+        lan = (address.rpartition(":")[0].strip("[]") for address in machine.addresses)
+        return {self.view.reports.get(machine.peer, Report()).address, *lan}
+
+    def is_ready(self, peer: PeerId) -> bool:
+        return peer in self.view.alive and self.view.reports.get(peer, Report()).engine == EngineState.READY
+
+    def is_staying(self, peer: PeerId) -> bool:
+        is_leaving = peer in self.view.leave_requests or (self.cluster, peer) in self.view.departures
+        return peer in self.view.alive and not is_leaving
+
+
+def is_in_step(it: Machines, node: Node, record: Record | None) -> bool:
+    """Return True if `decide` would change nothing. This needs only the Node's metadata, which is cheap to list."""
+    member = it.by_name.get(node.name)
+    return not it.is_just_restored and member is not None and record == _record(it, node, member)
+
+
+def decide(it: Machines, node: Node, record: Record | None, *, is_settled: bool) -> Verdict:
+    """Decide about one Node. `is_settled`: it was seen for so long that Ready proves a running kubelet."""
+    member, own = it.by_name.get(node.name), record if record and record.uid == node.uid else None
+    if it.is_just_restored and CONTROL_PLANE in node.labels and not _is_of_master(it, node):
+        return _delete(node, own or Record(uid=node.uid, machine=member.peer if member else None))
+    if own is None:
+        return _decide_unrecorded(it, node, record, is_settled=is_settled)
+    if member is None:
+        is_stale = _is_gone(it, own) and CONTROL_PLANE not in node.labels  # a master has an etcd member too
+        return _delete(node, own) if is_stale else Verdict(Action.KEEP, own)
+    if own.machine == member.peer or (member.peer in it.masters and CONTROL_PLANE in node.labels):
+        return _assign(it, node, own, member)
+    return _decide_contested(it, node, own, is_settled=is_settled)
+
+
+def _decide_contested(it: Machines, node: Node, record: Record, *, is_settled: bool) -> Verdict:
+    """Decide about a Node whose name another machine has now. k3s refuses that machine until the Node is deleted."""
+    member = it.by_name[node.name]
+    if node.is_silent:
+        is_stale = _is_gone(it, record) or record.machine in it.view.revoked
+        return _delete(node, record) if is_stale and CONTROL_PLANE not in node.labels else Verdict(Action.KEEP, record)
+    if not is_settled:
+        return Verdict(Action.WAIT, record)
+    return _assign(it, node, record, member) if it.is_ready(member.peer) else Verdict(Action.KEEP, record)
+
+
+def _decide_unrecorded(it: Machines, node: Node, earlier: Record | None, *, is_settled: bool) -> Verdict:
+    """Decide about a new Node, or one from a backup without records. `earlier` is about a deleted Node of its name."""
+    member = it.by_name.get(node.name)
+    is_restored = it.decision is not None and bool(it.decision.origin) and CONTROL_PLANE not in node.labels
+    if member is not None:
+        if earlier or not is_restored or not node.addresses.isdisjoint(it.addresses(member)):
+            return _assign(it, node, earlier, member)
+        if member.peer not in it.view.alive or (node.is_silent and it.is_ready(member.peer)):
+            return Verdict(Action.KEEP, None)
+        verdict = _decide_contested(it, node, Record(uid=node.uid, machine=None), is_settled=is_settled)
+        return verdict if verdict.action is Action.DELETE or is_settled else replace(verdict, record=None)
+    former = next((peer for peer, each in it.removed.items() if each.node.lower() == node.name), None)
+    if is_restored and former is not None:
+        if node.is_silent:
+            return _delete(node, Record(uid=node.uid, machine=former, cluster=it.cluster))
+        if not is_settled:
+            return Verdict(Action.WAIT, earlier)
+    by_hand = Record(uid=node.uid, machine=None, cluster=it.cluster) if former else earlier
+    return Verdict(Action.DELETE_UNKNOWN, earlier) if _is_unknown(it, node) else Verdict(Action.KEEP, by_hand)
+
+
+def _is_gone(it: Machines, record: Record) -> bool:
+    """Return True if a Node's machine was removed, has left, has another Node, or was lost with another cluster."""
+    if record.machine is None:
+        return not record.cluster
+    if machine := it.view.nodes.get(record.machine):
+        return bool(machine.node) and machine.node.lower() in it.node_names and it.is_ready(machine.peer)
+    return record.machine in it.removed or record.machine in it.left or record.cluster != it.cluster
+
+
+def _is_of_master(it: Machines, node: Node) -> bool:
+    masters = (it.view.nodes[peer] for peer in it.masters if peer in it.view.nodes)
+    return any(each.node.lower() == node.name or _is_renamed(it, each, node) for each in masters)
+
+
+def _is_renamed(it: Machines, machine: NodeEntry, node: Node) -> bool:
+    """Return True if a Node has the address of a machine that has none of its own name, as with `--node-name`."""
+    address = it.view.reports.get(machine.peer, Report()).address
+    return machine.node.lower() not in it.node_names and address in node.addresses
+
+
+def _is_unknown(it: Machines, node: Node) -> bool:
+    if it.unknown_since is None or node.created < int(it.unknown_since) or {CONTROL_PLANE, KEEP} & node.labels.keys():
+        return False
+    return not any(_is_renamed(it, machine, node) for machine in it.by_name.values())
+
+
+def _record(it: Machines, node: Node, member: NodeEntry) -> Record:
+    return Record(uid=node.uid, machine=member.peer, cluster=it.cluster)
+
+
+def _assign(it: Machines, node: Node, earlier: Record | None, member: NodeEntry) -> Verdict:
+    """Record a member's Node. Give it the saved labels and taints, and undo the cordon of an unfinished removal."""
+    record = _record(it, node, member)
+    if earlier is None or not earlier.is_saved:
+        return Verdict(Action.KEEP, record)
+    if not it.is_staying(member.peer):
+        return Verdict(Action.KEEP, earlier)
+    former = succession.predecessors(succession.inherited(it.view, it.decision), member.peer)
+    if earlier.machine not in (member.peer, *former) and earlier.cluster == it.cluster:
+        return Verdict(Action.KEEP, record)
+    present = {(taint["key"], taint["effect"]) for taint in node.taints}
+    taints = [taint for taint in earlier.taints if (taint["key"], taint["effect"]) not in present]
+    spec: dict[str, Any] = {"taints": [*node.taints, *taints]} if taints else {}
+    if node.is_cordoned and not earlier.was_cordoned and earlier.uid == node.uid:
+        spec["unschedulable"] = None
+    labels = {key: value for key, value in earlier.labels.items() if key not in node.labels}
+    patch = {"metadata": {"labels": labels}, "spec": spec} if labels or spec else {}
+    return Verdict(Action.KEEP, record, patch=patch)
+
+
+def _delete(node: Node, record: Record) -> Verdict:
+    return Verdict(Action.DELETE, saved(node, record))
+
+
+def saved(node: Node, record: Record) -> Record:
+    """Return the record of a Node that is about to be removed. A repeated removal keeps what the first one saved."""
+    if record.is_saved:
+        return record
+    return replace(
+        record,
+        is_saved=True,
+        labels={key: value for key, value in node.labels.items() if not key.startswith(_AUTOMATIC)},
+        taints=tuple(taint for taint in node.taints if not taint["key"].startswith(_AUTOMATIC)),
+        was_cordoned=node.is_cordoned,
+    )
+
+
+def is_needed(it: Machines, record: Record) -> bool:
+    """Return True if the record of a deleted Node holds something for a machine that may still come."""
+    is_replaced = record.machine in it.view.replacements
+    is_over = (record.machine in it.removed and not is_replaced) or record.machine in it.left
+    return bool(record.labels or record.taints) and not is_over

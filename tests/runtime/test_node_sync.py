@@ -1,0 +1,223 @@
+import time
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from kairos_core import ClusterObjects, EngineState, EngineStatus, PeerId, Role, SecretStr
+from kairos_core.cluster.node_removal import NodeRemoval
+from kairos_core.cluster.node_sync import Machines
+from kairos_core.cluster.paxos import Continuation, Decision
+from kairos_core.cluster.view import Departure, NodeEntry, RemovalStatus, Replacement, Report, View
+from kairos_core.crypto.identity import Identity
+from kairos_core.kubernetes import node_pods
+from kairos_core.kubernetes.local_volumes import local_volumes
+from kairos_core.kubernetes.node_records import NodeRecords
+from kairos_core.runtime import node_sync
+from kairos_core.runtime.node_sync import MAX_AGE, NodeSync, sweep_start
+from kairos_core.trust.signed_orders import REVOKE, Order, OrderBook, sign_order
+from kairos_testing.k3s.api import Api
+from kairos_testing.k3s.in_process import api_server
+from kairos_testing.k3s.store import Heartbeat, Store
+
+KEY, NETWORK = Identity(b"k" * 32), bytes(16)
+NOW, HOUR = 1_800_000_000, 3600
+
+
+@pytest.mark.parametrize(
+    ("signed", "body", "offset", "start"),
+    [
+        pytest.param(NOW - 100, {}, 0, NOW - 100, id="older order"),
+        pytest.param(NOW + HOUR, {}, 0, NOW - 10, id="older order from a fast clock"),
+        pytest.param(NOW + HOUR, {"at": NOW - 100}, 0, NOW - 100, id="fast clock"),
+        pytest.param(NOW - HOUR, {"at": NOW - 100}, 0, NOW - 100, id="slow clock"),
+        pytest.param(NOW, {"at": NOW + HOUR}, 0, NOW - 10, id="fast agent"),
+        pytest.param(NOW, {"at": NOW + HOUR - 100}, HOUR, NOW - 100, id="slow master"),
+        pytest.param(0, {"at": 0}, 0, NOW - MAX_AGE, id="long ago"),
+    ],
+)
+def test_the_revocation_time_is_corrected_for_clock_skew_when_finding_unknown_nodes(signed, body, offset, start):
+    book = OrderBook(KEY.peer_id, NETWORK)
+    book.take(sign_order(Order(REVOKE, str(KEY.peer_id), signed * 1000, body), KEY, NETWORK).raw)
+    assert sweep_start(book, 10, NOW, offset) == start
+
+
+MASTER, OLD, NEW = (PeerId(bytes([number]) * 32) for number in (1, 2, 3))
+TAINT = {"key": "gpu", "value": "yes", "effect": "NoSchedule"}
+
+
+class Cluster:
+    """A fake API server, and the view of its master. A machine's address ends with the first byte of its peer id."""
+
+    def __init__(self, kubeconfig: str, store: Store, silent: set[str]) -> None:
+        self.kubeconfig, self.store, self.silent, self.api = kubeconfig, store, silent, NodeRecords(kubeconfig)
+        self.view, self.decision = View(me=MASTER), Decision("c", MASTER, "", (), None, 1)
+        engine = SimpleNamespace(status=EngineStatus(EngineState.READY, kubeconfig=SecretStr(kubeconfig)))
+        self.sync = NodeSync(SimpleNamespace(engine=engine, look=lambda: self.view))
+        self.join(MASTER, "one", "control-plane")
+
+    def register(self, name: str, address: str, *roles: str) -> None:
+        self.store.beat(Heartbeat(name, "password", address, roles), is_first=True)
+        self.silent.discard(name)
+
+    def introduce(self, peer: PeerId, name: str, engine: str = "ready") -> None:
+        nodes = {**self.view.nodes, peer: NodeEntry(peer, name, node=name)}
+        reports = {**self.view.reports, peer: Report(engine=engine, address=f"10.1.0.{peer.public_key[0]}")}
+        self.view = replace(self.view, nodes=nodes, reports=reports, alive=self.view.alive | {peer})
+
+    def join(self, peer: PeerId, name: str, *roles: str) -> None:
+        self.introduce(peer, name)
+        self.register(name, self.view.reports[peer].address, *roles)
+
+    def forget(self, peer: PeerId) -> None:
+        """Let a machine be off for so long that the ledger does not list it."""
+        self.silent.add(self.view.nodes[peer].node)
+        nodes = {other: each for other, each in self.view.nodes.items() if other != peer}
+        self.view = replace(self.view, nodes=nodes, alive=self.view.alive - {peer})
+
+    def remove(self, peer: PeerId, name: str, successor: PeerId | None = None) -> None:
+        """Remove a machine, as if a master had already deleted its Node once."""
+        self.forget(peer)
+        self.view = replace(
+            self.view,
+            leave_requests={peer: name},
+            overrides={peer: Role.NONE},
+            farewells={("c", peer, MASTER): RemovalStatus(is_done=True)},
+            replacements={peer: Replacement(peer=peer, successor=successor, node=name)} if successor else {},
+        )
+
+    def restore(self, cluster_id: str = "c") -> None:
+        self.decision = replace(self.decision, cluster_id=cluster_id, continues=Continuation("backup"))
+
+    async def check(self, **facts) -> list[str]:
+        """Run one check, and return the names of the remaining Nodes."""
+        await self.sync.check(self.api, Machines(view=self.view, decision=self.decision, **facts))
+        return [node.name for node in await self.api.outlines()]
+
+
+@pytest.fixture
+def cluster(tmp_path, monkeypatch):
+    store, silent = Store(tmp_path / "state.json", shared=False), set()
+    listed, create = store.nodes, Api.__init__
+    monkeypatch.setattr(node_pods, "SETTLE", 0)
+    monkeypatch.setattr(store, "nodes", lambda grace: [(n, node, n not in silent) for n, node, _ in listed(grace)])
+    monkeypatch.setattr(Api, "__init__", lambda self, _, *rest, **more: create(self, store, *rest, **more))
+    with api_server(tmp_path) as kubeconfig:
+        yield Cluster(kubeconfig, store, silent)
+
+
+async def test_a_new_unknown_worker_is_deleted_only_after_two_consecutive_checks(cluster):
+    cluster.introduce(OLD, "planned-name")
+    cluster.register("renamed", "10.1.0.2")
+    cluster.register("late", "10.1.0.3")
+    cluster.register("master", "10.1.0.4", "control-plane")
+    cluster.register("unknown", "10.1.0.1")
+    objects = ClusterObjects(cluster.kubeconfig, "test")
+    for name in ("one", "unknown"):
+        await objects.apply(
+            {"kind": "Pod", "metadata": {"name": name, "namespace": "default"}, "spec": {"nodeName": name}}
+        )
+    for since in (None, None, time.time() + 60, time.time() + 60, 0):
+        assert len(await cluster.check(unknown_since=since)) == 5
+    cluster.introduce(NEW, "late")
+    assert await cluster.check(unknown_since=0) == ["late", "master", "one", "renamed"]
+    assert [pod["metadata"]["name"] for pod in await objects.list("Pod")] == ["one"]
+
+
+async def test_nodes_of_offline_machines_and_nodes_joined_by_hand_survive_a_restore(cluster):
+    cluster.join(OLD, "two")
+    cluster.register("by-hand", "192.168.0.9")
+    await cluster.check()
+    cluster.forget(OLD)
+    cluster.silent.add("by-hand")
+    cluster.introduce(NEW, "two", "starting")  # a namesake that nobody has approved
+    cluster.restore()
+    assert await cluster.check() == ["by-hand", "one", "two"]
+
+
+@pytest.mark.parametrize("has_records", [True, False])
+async def test_the_node_of_a_removed_machine_is_deleted_again_after_a_restore(cluster, has_records):
+    cluster.join(OLD, "two")
+    if has_records:
+        await cluster.check()
+    cluster.remove(OLD, "two")
+    cluster.restore()
+    assert await cluster.check() == ["one"]
+
+
+async def test_a_restore_deletes_former_masters_but_not_a_master_with_an_overridden_node_name(cluster):
+    cluster.join(OLD, "two", "control-plane")
+    cluster.introduce(MASTER, "planned-name")
+    assert await cluster.check() == ["one", "two"]
+    cluster.restore()
+    assert await cluster.check() == ["one"]
+
+
+async def test_after_all_machines_were_lost_their_nodes_go_and_a_namesake_gets_the_labels(cluster):
+    cluster.join(OLD, "two")
+    cluster.join(lost := PeerId(b"\4" * 32), "three")
+    cluster.store.patch("two", is_cordoned=False, labels={"disk": "ssd"})
+    await cluster.check()
+    cluster.forget(OLD)
+    cluster.forget(lost)
+    cluster.introduce(NEW, "two", "starting")
+    cluster.restore("another cluster")
+    assert await cluster.check() == ["one"]
+    cluster.join(NEW, "two")
+    assert await cluster.check() == ["one", "two"]
+    assert (await cluster.api.node("two")).labels["disk"] == "ssd"
+
+
+async def test_a_restored_node_that_its_new_machine_keeps_ready_is_not_deleted(cluster, monkeypatch):
+    cluster.join(OLD, "two")
+    await cluster.check()
+    cluster.remove(OLD, "two", NEW)
+    cluster.join(NEW, "two")
+    for seconds, machine in ((120, OLD), (0, NEW)):
+        monkeypatch.setattr(node_sync, "SETTLE", seconds)
+        assert await cluster.check() == ["one", "two"]
+        assert (await cluster.api.load())[0]["two"].machine == machine
+    assert not await cluster.sync.prepare(NodeRemoval("c", OLD, "two"))
+
+
+@pytest.mark.parametrize("successor", [NEW, None])
+async def test_only_a_successor_gets_the_labels_and_taints_of_a_removed_node(cluster, successor):
+    cluster.join(OLD, "two")
+    cluster.store.patch("two", is_cordoned=True, labels={"disk": "ssd", "kubernetes.io/arch": "arm"})
+    cluster.store.taint("two", [TAINT, {"key": "node.kubernetes.io/unreachable", "effect": "NoExecute"}])
+    cluster.remove(OLD, "two", successor)
+    assert await cluster.sync.prepare(NodeRemoval("c", OLD, "two"))
+    cluster.store.forget("two")
+    await cluster.check()
+    cluster.join(NEW, "two")
+    await cluster.check()
+    node = await cluster.api.node("two")
+    assert (node.labels.get("disk"), node.taints) == (("ssd", (TAINT,)) if successor else (None, ()))
+    assert not node.is_cordoned
+    assert "kubernetes.io/arch" not in node.labels
+
+
+@pytest.mark.parametrize("by_user", [False, True])
+async def test_an_unfinished_removal_leaves_only_the_users_own_cordon(cluster, by_user):
+    cluster.join(OLD, "two")
+    cluster.store.patch("two", is_cordoned=by_user, labels={})
+    staying, cluster.view = cluster.view, replace(cluster.view, departures={("c", OLD): Departure("two")})
+    for _ in range(2):  # the drain is blocked
+        await cluster.sync.prepare(NodeRemoval("c", OLD, "two"))
+        cluster.store.cordon("two")
+    await cluster.check()
+    assert (await cluster.api.node("two")).is_cordoned
+    cluster.view = staying
+    await cluster.check()
+    assert (await cluster.api.node("two")).is_cordoned is by_user
+
+
+async def test_only_volumes_that_are_bound_to_one_node_are_local(cluster):
+    objects = ClusterObjects(cluster.kubeconfig, "test")
+    for name, nodes in (("here", ["two"]), ("shared", ["one", "two"]), ("there", ["one"])):
+        rule = {"key": "kubernetes.io/hostname", "operator": "In", "values": nodes}
+        affinity = {"required": {"nodeSelectorTerms": [{"matchExpressions": [rule]}]}}
+        spec = {"nodeAffinity": affinity, "claimRef": {"namespace": "shop", "name": "db"}}
+        await objects.apply({"kind": "PersistentVolume", "metadata": {"name": name}, "spec": spec})
+    await objects.apply({"kind": "PersistentVolume", "metadata": {"name": "nfs"}, "spec": {}})
+    assert await local_volumes(cluster.kubeconfig, "two") == ["here (shop/db)"]
