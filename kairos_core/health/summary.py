@@ -7,7 +7,7 @@ summary blames no other machine and gives no advice that would create a second c
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 
@@ -47,7 +47,7 @@ class MachineState(StrEnum):
     WAITING = "waiting"
     STARTING = "starting"
     READY = "ready"
-    NO_MASTER = "no-master"  # a worker that reports ready, while no master serves the Kubernetes API
+    NO_MASTER = "no-master"  # a worker whose Kubernetes runs, while no master serves the Kubernetes API
     IDLE = "idle"  # in the network, and configured without Kubernetes
     STOPPED = "stopped"
     LEAVING = "leaving"
@@ -194,7 +194,22 @@ def machine_states(it: Situation) -> dict[PeerId, MachineState]:
     unserved = MachineState.UNKNOWN if is_cut_off else MachineState.NO_MASTER
     running = unserved if it.lacks_master else MachineState.READY
     states = {peer: absent if it.is_silent(peer) else _state(it.view, peer, running) for peer in it.view.nodes}
+    if it.lacks_master and _has_lost_master(it, states):
+        # A worker's Kubernetes reports that it is starting for as long as it cannot reach an API server.
+        starting = (peer for peer, state in states.items() if state is MachineState.STARTING)
+        states |= dict.fromkeys([peer for peer in starting if _runs_as_worker(it.view, peer)], unserved)
     return states | dict.fromkeys(it.removed & states.keys(), MachineState.REMOVED)
+
+
+def _has_lost_master(it: Situation, states: Mapping[PeerId, MachineState]) -> bool:
+    """Return True if a master is down, and not just starting."""
+    down = (MachineState.SILENT, MachineState.UNKNOWN, MachineState.STOPPED, MachineState.FAILED)
+    return any(states.get(peer, MachineState.SILENT) in down for peer in it.masters)
+
+
+def _runs_as_worker(view: View, peer: PeerId) -> bool:
+    report = view.reports.get(peer, Report())
+    return (report.role, report.engine) == (Role.WORKER, EngineState.STARTING)
 
 
 def current_engine(reported: str, state: MachineState) -> str:

@@ -142,6 +142,18 @@ def test_no_worker_counts_as_ready_while_no_master_is_available() -> None:
         assert "so the cluster has no master" in judge(it, ()).message
 
 
+def test_a_worker_is_not_starting_while_its_master_is_down() -> None:
+    starting = Report(role="worker", engine="starting", phase="starting")
+    reports = {**READY, B: starting}
+    for view, state in (
+        (replace(VIEW, reports=reports, alive=frozenset((B, C, D, E))), "no-master"),
+        (replace(VIEW, reports={**reports, A: STOPPED}), "no-master"),
+        (replace(VIEW, reports={**reports, A: replace(starting, role="master")}), "starting"),
+        (replace(VIEW, reports=reports), "starting"),
+    ):
+        assert machine_states(replace(HEALTHY, view=view))[B] == state
+
+
 def test_manually_configured_workers_need_a_live_master_only_if_a_master_is_known() -> None:
     view = replace(VIEW, alive=frozenset((B, C, D, E)))
     assert machine_states(Situation(view))[B] == "ready"

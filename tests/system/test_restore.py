@@ -107,6 +107,11 @@ async def test_a_lost_masters_backup_is_restored_on_a_worker(lab: Lab) -> None:
     cluster = await form(lab, 3)
     laptop, old, (other, target) = cluster.admin, cluster.master, cluster.workers
     assert "is running on node-1" in await refusal(laptop, "restore", "--yes")
+    for user in ("alice", "bob"):
+        await kairos(laptop, "get-kubeconfig", "--user", user)
+    await kairos(laptop, "backup", "create")
+    await kairos(laptop, "access", "revoke", "bob")
+    await kairos(laptop, "get-kubeconfig", "--user", "carol")
     await cluster.lose(old)
     assert "kairos restore" in await refusal(laptop, "doctor")
     assert "operator key" in await refusal(other.machine, "restore", "--yes")
@@ -117,7 +122,11 @@ async def test_a_lost_masters_backup_is_restored_on_a_worker(lab: Lab) -> None:
     before = await other.status()
     assert before["generation"] == 1
 
-    assert "restored on node-3" in await kairos(laptop, "restore", "--to", target.name, "--yes")
+    said = await kairos(laptop, "restore", "--to", target.name, "--yes")
+    assert "restored on node-3" in said
+    assert "The kubeconfig of alice names an old master" in said
+    assert "The kubeconfig of carol is not in the backup" in said
+    assert [each["user"] for each in json.loads(await kairos(laptop, "access", "list", "--json"))] == ["alice"]
     assert "kept" in await names(target, "namespaces")
     await until_roles({other: "worker", target: "master"})
     await until_nodes(target, other, target)
