@@ -30,6 +30,8 @@ class Upgrader(ABC):
 
     engine: str
     url: str
+    cluster_version: str = ""
+    """The masters' version, if known before the first start. An engine downloads it rather than the newest one."""
 
     @abstractmethod
     def release_name(self, version: str) -> str:

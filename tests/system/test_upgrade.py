@@ -94,7 +94,8 @@ async def test_a_kubernetes_upgrade_overrides_the_configured_version_even_on_new
             "SchedulingDisabled"
             not in (await master.machine.run("/usr/local/bin/k3s", "kubectl", "get", "nodes")).stdout
         )
-        assert "cannot be undone" in await kairos(laptop, "rollout", "undo", "--yes", code=1)
+        plan = await kairos(laptop, "rollout", "undo", "--dry-run")
+        assert f"All machines return from Kubernetes {MINOR} to {OLD}" in plan
         for agent in agents:
             await agent.stop()
             await agent.start()
@@ -116,7 +117,7 @@ async def test_the_suggested_command_downgrades_a_machine_that_joined_after_a_ro
         await kairos(laptop, "rollout", "undo", "--yes")
         late = await add_node(lab, "node-3", config.replace(OLD, PATCH))
         async with asyncio.timeout(180):
-            while f"Send them: kairos upgrade kubernetes {OLD}" not in await kairos(laptop, "rollout", "status"):  # noqa: ASYNC110
+            while f"kairos upgrade kubernetes {OLD}" not in await kairos(laptop, "cluster", "definition"):  # noqa: ASYNC110
                 await asyncio.sleep(1)
         await upgrade(laptop, OLD)
         await until_running([*agents, late], OLD)
@@ -134,12 +135,21 @@ async def test_a_broken_upgrade_is_rolled_back_automatically_only_for_a_patch_ve
         assert "The machine has gone back" in output
         await until_running(agents, OLD)
 
-        assert "from before the upgrade: kairos restore" in await upgrade(laptop, MINOR, code=1)
+        assert "the backup from before: kairos rollout undo" in await upgrade(laptop, MINOR, code=1)
         assert MINOR in (await master.machine.run("/usr/local/bin/k3s", "--version")).stdout
         assert set(starts(worker)) == {OLD}
 
-        await kairos(laptop, "rollout", "abort")
-        copy = f"cp --remove-destination /usr/local/bin/.kairos-*/{OLD}/* /usr/local/bin"
-        await master.machine.run("sh", "-c", copy)
-        await kairos(laptop, "restore", "--to", master.name, "--yes")
+        await kairos(laptop, "rollout", "undo", "--yes")
         await until_running(agents, OLD)
+
+
+@pytest.mark.thorough
+async def test_one_command_undoes_a_minor_upgrade_also_for_machines_that_join_later(forks, tmp_path):
+    publish(tmp_path, MINOR)
+    async with Lab(forks=forks, containers=True) as lab:
+        agents, laptop, config = await start_cluster(lab, tmp_path)
+        await upgrade(laptop, MINOR)
+        await kairos(laptop, "rollout", "undo", "--yes")
+        late = await add_node(lab, "node-3", config)
+        await until_running([*agents, late], OLD)
+        assert set(starts(late)) == {OLD}

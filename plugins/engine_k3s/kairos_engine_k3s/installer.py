@@ -8,7 +8,7 @@ import platform
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from kairos_core import Disk, EngineError
@@ -25,6 +25,7 @@ from kairos_engine_k3s.release import (
     asset_url,
     assets_of,
     channel_url,
+    checked_version,
     parse_sums,
     parse_version,
 )
@@ -104,7 +105,7 @@ class Installer:
             return await self._put(draft, self._install.version, str(source))
 
     async def _downloaded(self) -> str:
-        version = self._install.version or await in_thread(self._channel_version)
+        version = self._install.version or self._cluster_version() or await in_thread(self._channel_version)
         url = asset_url(self._install.url or RELEASES, version, self._assets.program)
         draft = self._disk.path(PROGRAM).with_name(f".k3s.{version}.part")
         with self._with_backoff(url):
@@ -115,6 +116,12 @@ class Installer:
             finally:
                 self.progress = None
             return await self._put(draft, version, url)
+
+    def _cluster_version(self) -> str:
+        """Return the masters' version if it names a release. The channel may have moved on, past the masters."""
+        with suppress(ValueError):
+            return checked_version(self.upgrader.cluster_version)
+        return ""
 
     def _channel_version(self, stopped: threading.Event) -> str:
         from kairos_engine_k3s.download import Downloader  # noqa: PLC0415 - the HTTP client is rarely needed

@@ -82,6 +82,15 @@ async def test_the_release_channel_selects_the_k3s_version_to_download(
     assert Path(installed).read_bytes() == script(NEW)
 
 
+@pytest.mark.parametrize(("of_masters", "expected"), [(OLD, OLD), ("../../other", NEW)])
+async def test_a_machine_that_joins_downloads_the_version_of_its_masters_instead_of_the_channels(
+    of_masters: str, expected: str, disk: Disk, releases: Releases
+) -> None:
+    installer = made(disk, releases, channel="stable")
+    installer.upgrader.cluster_version = of_masters
+    assert Path(await installer.provide_program()).read_bytes() == script(expected)
+
+
 async def test_setting_a_release_channel_never_upgrades_an_installed_k3s(disk: Disk, releases: Releases) -> None:
     there(disk, OLD)
     await made(disk, releases, channel="stable").provide_program()

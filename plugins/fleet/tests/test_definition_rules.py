@@ -121,6 +121,11 @@ def test_a_master_cannot_send_settings_or_programs_that_the_operator_has_not_sig
     assert rules.authorized(replace(START, targets=forged), orders).targets == {"settings": OLD, "kubernetes": signed}
 
 
+def test_the_applied_settings_return_when_a_master_receives_their_order():
+    complete = rules.with_outcomes(START, view(order(), DONE))
+    assert rules.authorized(rules.authorized(complete, {}), {"settings": order()}) == complete
+
+
 def test_versions_and_shared_settings_change_only_when_all_masters_agree():
     old, new = (
         Report(engine="k3s", kubernetes="v1.34.9", shared={}),

@@ -1,5 +1,6 @@
 """How one machine gets the ordered Kubernetes version, with the real k3s upgrader and scripts as its binaries."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -7,12 +8,13 @@ from kairos_engine_k3s.engine import K3sEngine
 from kairos_fleet.errors import FleetError
 from kairos_fleet.kubernetes.action import KubernetesUpgrade
 from kairos_fleet.kubernetes.target import Target
-from kairos_fleet.rollout.order import Order
+from kairos_fleet.rollout.order import Order, key_of
 from kairos_fleet.rollout.rules import Need
 
-from kairos_core import EngineError, Identity, Member
+from kairos_core import Identity, Member
 
 OLD = "v1.33.4+k3s1"
+ME = Identity(b"n" * 32).peer_id
 UNDO = Order(kind="kubernetes", id="1", title="Undo", time=1, batches=(), target=Target("k3s", OLD).to_json())
 NO_FILES = r"no upgrade has sent the files of that version .* Send them: kairos upgrade kubernetes v1\.33\.4\+k3s1"
 
@@ -24,26 +26,42 @@ def write_k3s(program, version):
     return program
 
 
-def new_machine(root, installed=None):
+def new_machine(root, installed=None, order=UNDO):
     if installed:
         write_k3s(root / "usr/local/bin/k3s", installed)
-    engine = K3sEngine(root=root)
-    host = SimpleNamespace(engine=engine, cluster=None, me=Member(Identity(b"n" * 32).peer_id))
-    return engine, KubernetesUpgrade(
-        SimpleNamespace(host=host, directory=root, inventory=SimpleNamespace(machines=dict))
+    engine, orders = K3sEngine(root=root), {"kubernetes": order} if order else {}
+    fleet = SimpleNamespace(
+        host=SimpleNamespace(engine=engine, cluster=None, me=Member(ME)),
+        directory=root,
+        inventory=SimpleNamespace(machines=dict),
+        rollouts=SimpleNamespace(orders=lambda: orders, view=lambda: SimpleNamespace(orders=orders)),
+        definitions=SimpleNamespace(observer=SimpleNamespace()),
     )
+    return engine, KubernetesUpgrade(fleet)
 
 
-async def test_a_new_machine_installs_kubernetes_itself_if_a_rollback_lacks_release_files(tmp_path):
+async def test_a_new_machine_installs_the_clusters_version_itself_if_no_upgrade_has_sent_files(tmp_path):
     engine, action = new_machine(tmp_path)
-    await action.before_first_start(UNDO)
-    assert engine.upgrader().ordered == ""
+    await action.install_before_start(Target("k3s", OLD))
+    assert (engine.upgrader().ordered, engine.upgrader().cluster_version) == ("", OLD)
 
 
-async def test_a_new_machine_that_needs_a_downgrade_reports_the_missing_release_files(tmp_path):
-    _, action = new_machine(tmp_path, "v1.34.3+k3s1")
-    with pytest.raises(EngineError, match=NO_FILES):
-        await action.before_first_start(UNDO)
+@pytest.mark.parametrize("order", [UNDO, None])
+async def test_a_new_machine_with_a_newer_minor_version_than_the_masters_does_not_start(tmp_path, order):
+    _, action = new_machine(tmp_path, "v1.34.3+k3s1", order)
+    with pytest.raises(FleetError, match=r"has Kubernetes v1\.34\.3.* kairos upgrade kubernetes v1\.33\.4"):
+        await action.install_before_start(Target("k3s", OLD))
+
+
+@pytest.mark.parametrize("is_asked", [False, True])
+async def test_a_machine_goes_to_an_older_version_only_if_the_order_names_it(tmp_path, is_asked):
+    order = replace(UNDO, is_lasting=True, batches=(key_of(ME),) * is_asked)
+    engine, action = new_machine(tmp_path, "v1.33.9+k3s1", order)
+    await engine.upgrader().stage(OLD, {"k3s": write_k3s(tmp_path / "download/k3s", OLD)})
+    await action.install_before_start(Target("k3s", OLD))
+    engine.service = engine.installed
+    assert await action.prepare(order) is Need.NOTHING
+    assert await engine.upgrader().installed() == (OLD if is_asked else "v1.33.9+k3s1")
 
 
 async def test_a_running_machine_reports_that_a_rollback_lacks_the_release_files(tmp_path):
@@ -57,4 +75,4 @@ async def test_a_worker_can_skip_a_minor_version_after_missing_two_upgrades(tmp_
     engine, action = new_machine(tmp_path, "v1.31.9+k3s1")
     engine.service = engine.installed
     await engine.upgrader().stage(OLD, {"k3s": write_k3s(tmp_path / "download/k3s", OLD)})
-    assert await action.prepare(UNDO) is Need.TURN
+    assert await action.prepare(UNDO) is Need.DRAIN

@@ -20,6 +20,7 @@ from kairos_core import (
     Role,
     Stream,
     TrialStep,
+    complete_program,
     sync_to_disk,
 )
 from kairos_fleet.apply.layers import Layer, Selector, format_file, is_protected, merge
@@ -42,6 +43,8 @@ logger = logging.getLogger(__name__)
 
 TRIES, PAUSE = 10, 3.0
 """How often a machine asks its peers for a file or a key, and the seconds in between. It may have just started."""
+
+VALIDATION_TIMEOUT = 120.0
 
 
 class ApplySettings(TrialAction):
@@ -210,21 +213,11 @@ class ApplySettings(TrialAction):
 
     async def _validate(self) -> None:
         """Validate the new settings, merged over this machine's files. A child process does it, to save memory."""
-        command = (
-            "-P",
-            "-m",
-            "kairos_core.cli",
-            "config",
-            "--json",
-            "--",
-            *self._host.config_paths,
-            str(self._prepared),
-        )
-        pipe = asyncio.subprocess.PIPE
-        child = await asyncio.create_subprocess_exec(sys.executable, *command, stdout=pipe, stderr=pipe)
-        output, errors = await child.communicate()
-        if child.returncode:
-            reason = errors.decode(errors="replace").strip().removeprefix("Error: ").partition("\n")[0]
+        command = (sys.executable, "-P", "-m", "kairos_core.cli", "config", "--json", "--")
+        files = (*self._host.config_paths, str(self._prepared))
+        code, output, errors = await complete_program(*command, *files, timeout=VALIDATION_TIMEOUT)
+        if code:
+            reason = errors.strip().removeprefix("Error: ").partition("\n")[0]
             raise FleetError(
                 f"the machine's settings would be invalid: {reason.replace(str(self._prepared), 'kairos apply')}"
             )

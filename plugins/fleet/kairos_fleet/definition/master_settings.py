@@ -11,12 +11,11 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from kairos_core import ClusterSetting, Engine, SecretStr, SettingScope
+from kairos_core import Engine, SecretStr, SettingScope
 from kairos_fleet.definition.record import INVALID, MAX_NAME, MAX_SHARED, MAX_SHOWN, Shared
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.text import clean
-
 
 MAX_KEPT, MAX_TEXT = 1000, 4096
 """Settings that a master inherits, and characters in the name of one or in a path."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from kairos_fleet.definition.differences import REPAIR
 from kairos_fleet.definition.record import KUBERNETES
+from kairos_fleet.kubernetes.target import minor_of
 from kairos_fleet.rollout.client import Options, Proposal, RolloutClient
 from kairos_fleet.rollout.planning import Machine
 
@@ -28,6 +29,7 @@ def repair_versions(client: RolloutClient, options: Options) -> None:
         target=target,
         previous=last.previous if last.target == target else None,
         details=[f"{each.name}: {problem}" for each, problem in machines.items()],
+        drained=[each for each in machines if minor_of(each.kubernetes) not in (None, minor_of(target["version"]))],
         is_lasting=True,
         masters_first=True,
     )

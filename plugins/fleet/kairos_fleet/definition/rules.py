@@ -67,7 +67,7 @@ def with_restore(definition: Definition, orders: Mapping[str, Order], origin: st
 
 def with_masters(definition: Definition, masters: Sequence[Report]) -> Definition:
     """Take over each version and shared setting that all masters agree on. The first in `masters` fills any gap."""
-    first, release = masters[0], definition.kubernetes
+    first, release = next(iter(masters), Report()), definition.kubernetes
     versions = [each.kubernetes for each in masters if minor_of(each.kubernetes)]
     version = _agreed(versions, release.version if release else "")
     if version and first.engine and (release is None or release.version != version):
@@ -76,7 +76,7 @@ def with_masters(definition: Definition, masters: Sequence[Report]) -> Definitio
     if definition.shared is None:
         return replace(definition, agent=agent, shared=first.shared)
     shared = dict(definition.shared)
-    if all(each.shared is not None for each in masters):
+    if masters and all(each.shared is not None for each in masters):
         tables = [each.shared or {} for each in masters]
         for name in {*shared, *tables[0]}:
             if all(name not in table for table in tables):
@@ -93,8 +93,12 @@ def authorized(definition: Definition, orders: Mapping[str, Order]) -> Definitio
         fallback = Target(release.engine, release.version).to_json()
         definition = _with_target(definition, KUBERNETES, max((fallback, *named), key=lambda each: len(each["files"])))
     order = orders.get(SETTINGS)
+    if order is None:
+        return _with_target(definition, SETTINGS, {})
+    if outcome := _outcome_of(definition, order):
+        return _with_target(definition, SETTINGS, order.target if outcome.is_adopted else order.previous or {})
     if definition.settings and definition.settings not in _named(order):
-        definition = _with_target(definition, SETTINGS, order.previous or {} if order else {})
+        return _with_target(definition, SETTINGS, order.previous or {})
     return definition
 
 

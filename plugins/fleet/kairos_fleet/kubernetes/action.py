@@ -73,10 +73,15 @@ class KubernetesUpgrade(Action):
             raise FleetError(problem)
         if installed == target.version:
             await self._keep_files(order, target)
+        else:
+            await self._stage(order, target)
+        running, me = installed, self._fleet.inventory.machines().get(self._host.me.peer)
+        if installed == target.version and me and me.kubernetes and self._host.engine_state is EngineState.READY:
+            running = me.kubernetes  # someone may have replaced the binaries since Kubernetes has started
+        if running == target.version:
             has_failed = order.attempt > 1 and self._host.engine_state is not EngineState.READY
             return Need.TURN if has_failed else Need.NOTHING
-        await self._stage(order, target)
-        return Need.DRAIN if minor_of(installed) != minor_of(target.version) else Need.TURN
+        return Need.DRAIN if minor_of(running) != minor_of(target.version) else Need.TURN
 
     async def apply(self, order: Order) -> None:
         target = Target.from_json(order.target)
@@ -110,7 +115,7 @@ class KubernetesUpgrade(Action):
         """
         upgrader, observer = self._upgrader(target), self._fleet.definitions.observer
         order, observer.refused_version = self._fleet.rollouts.view().orders.get(KIND), ""
-        installed = await upgrader.installed()
+        installed, upgrader.cluster_version = await upgrader.installed(), target.version
         if not target.files and (installed is None or (installed == target.version and order is None)):
             return
         advice = "kairos apply" if target.files else f"kairos upgrade kubernetes {target.version}"

@@ -17,9 +17,10 @@ from kairos_fleet.apply.files import SettingsFile, open_layers
 from kairos_fleet.apply.layers import with_successors
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.errors import FleetError
-from kairos_fleet.kubernetes.target import Target
+from kairos_fleet.kubernetes.target import Target, minor_of
 from kairos_fleet.restore.session import Session, Source
 from kairos_fleet.rollout.client import POLL, Proposal, RolloutClient, order_for
+from kairos_fleet.rollout.drain_losses import general_warning
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.planning import plan_batches
 
@@ -57,6 +58,8 @@ class Rollback:
         lines, running = [], self.current.kubernetes
         if self._release and running and running.version != self._release.version:
             lines.append(f"- All machines return from Kubernetes {running.version} to {self._release.version}.")
+            if minor_of(running.version) != minor_of(self._release.version) and len(self._client.machines()) > 1:
+                lines.append(f"- {general_warning('each worker')}")
         if self._settings not in (None, self.current.settings):
             lines.append("- The settings from `kairos apply` return to those in the backup.")
         return lines
@@ -64,17 +67,19 @@ class Rollback:
     def order(self, origin: str, master: PeerId) -> None:
         """Sign the orders for a restore that its new master has prepared."""
         running, release, version = self.current.kubernetes, self._release, self._session.staged_version
-        if release and version != release.version and (self._needs_version or (running and version)):
+        if release and version == release.version:
+            if self._needs_version or (running and running.version != version):
+                title, previous = f"Return to Kubernetes {version}", running.to_json() if running else None
+                target = release.to_json()
+                proposal = Proposal(kind=KUBERNETES, title=title, machines=(), target=target, previous=previous)
+                self._sign(replace(proposal, masters_first=True), origin, master)
+        elif release:
             problem = f"the new master has no copy of Kubernetes {release.version}"
             if self._needs_version:
                 self._session.withdraw()
                 raise ControlError(f"nothing was changed, because {problem}. Install that version there")
-            self._session.say(f"The cluster will run {version}, because {problem}.")
-        elif release and (self._needs_version or (running and running.version != release.version)):
-            previous = running.to_json() if running else None
-            title = f"Return to Kubernetes {release.version}"
-            proposal = Proposal(kind=KUBERNETES, title=title, machines=(), target=release.to_json(), previous=previous)
-            self._sign(replace(proposal, masters_first=True), origin, master)
+            if version:
+                self._session.say(f"The cluster will run {version}, because {problem}.")
         if self._settings is not None:
             try:
                 self._order_settings(self._settings, origin, master)
