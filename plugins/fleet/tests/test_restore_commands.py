@@ -23,7 +23,9 @@ class FakeApi:
     def __init__(self) -> None:
         self.request = None
 
-    def get(self, *_):
+    def get(self, *route):
+        if route == ("rollouts",):
+            return {"cluster": "kairos", "machines": [], "rollouts": []}
         progress = Progress(request=self.request["id"], state="done") if self.request else Progress()
         worker = {"peer": str(WORKER), "name": "one", "role": "worker", "progress": asdict(progress)}
         return {"id": "c", "generation": 1, "master_peers": [str(MASTER)], "machines": [worker]}

@@ -22,7 +22,7 @@ async def test_a_machine_that_recovers_too_late_reports_the_time_limit(tmp_path,
         return answer
 
     host = SimpleNamespace(state_directory=tmp_path, is_member=lambda _: True, is_alive=is_alive)
-    action = ApplySettings(SimpleNamespace(host=host, directory=tmp_path))
+    action = ApplySettings(SimpleNamespace(host=host, directory=tmp_path, loaded_settings=b""))
     monkeypatch.setattr(action, "is_switched", lambda _: True)
     trial.begin([], {"order": "a/1", "peers": [peer], "witnesses": {}, "was_ready": False})
     with pytest.raises(FleetError, match=r"not healthy in time .* Last problem: it lost its peers"):
@@ -34,7 +34,7 @@ async def test_a_change_is_not_confirmed_while_kubernetes_runs_with_its_previous
         SimpleNamespace(state_directory=tmp_path, arguments_error="unknown flag", is_alive=bool),
         Trial(tmp_path),
     )
-    action = ApplySettings(SimpleNamespace(host=host, directory=tmp_path))
+    action = ApplySettings(SimpleNamespace(host=host, directory=tmp_path, loaded_settings=b""))
     monkeypatch.setattr(action, "is_switched", lambda _: True)
     trial.begin([], {"order": "a/1", "peers": [], "witnesses": {}, "was_ready": False, "arguments_error": ""})
     with pytest.raises(FleetError, match="did not start with its new arguments: unknown flag"):
