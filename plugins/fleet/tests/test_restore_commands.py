@@ -79,7 +79,7 @@ def test_a_restore_warns_if_a_file_may_belong_to_another_cluster(api, monkeypatc
 @pytest.mark.parametrize(("master", "needs_kubeconfig"), [(MASTER, True), (WORKER, False)])
 def test_a_restore_asks_for_a_new_kubeconfig_only_if_the_master_changes(api, monkeypatch, master, needs_kubeconfig):
     get = api.get
-    monkeypatch.setattr(api, "get", lambda *_: get() | {"master_peers": [str(master)]})
+    monkeypatch.setattr(api, "get", lambda *route: get(*route) | {"master_peers": [str(master)]})
     monkeypatch.setattr(commands.Session, "order", lambda *_, **__: None)
 
     def take_over(session) -> None:
