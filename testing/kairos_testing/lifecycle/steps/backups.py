@@ -104,12 +104,12 @@ async def _any_backup(world: World) -> Backup:
 
 
 async def _clear_away(world: World, lost: list[Host]) -> None:
-    """Replace or remove the lost machines that the status still waits for."""
-    silent = {each["name"] for each in await world.members() if not each["alive"] and each["state"] != "removed"}
+    """Let reinstalled machines take over, and remove the lost ones that the status still waits for."""
+    dead = {each["name"]: each["state"] for each in await world.members() if not each["alive"]}
     for host in lost:
-        if host.is_on and host.name in silent:
+        if host.is_on and host.name in dead:
             await membership.take_over(world, host)
-        elif host.name in silent:
+        elif dead.get(host.name, "removed") != "removed":
             await membership.remove(world, host)
         elif not host.is_on:
             await membership.forget(world, host)
