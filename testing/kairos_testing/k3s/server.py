@@ -96,6 +96,8 @@ class Server:
 
     def _enter_cluster(self) -> str:
         """Create a cluster, resume the one saved on disk, or join one. Return the server password."""
+        if self._store.kind == "sqlite" and self._kind == "etcd":  # a conversion starts a new etcd, on any machine
+            self._store.reset_members(self._me.name, self._url)
         self._end_if_removed()
         token = join_token(self._options) or _saved_token(self._directory)
         if self._store.is_new and self._options.value("server") and self._kind == "etcd":
