@@ -236,6 +236,17 @@ def test_a_restart_keeps_the_ca_token_and_nodes(server: Node) -> None:
     assert "etcd" in server.run("kubectl", "get", "nodes").stdout
 
 
+def test_the_sqlite_data_of_another_server_becomes_an_etcd_with_one_member(make: Callable[[str], Node]) -> None:
+    old, new = make("old"), make("new")
+    old.start("server")
+    old.wait("k3s is up and running")
+    old.kill()
+    shutil.copytree(old.root / "var", new.root / "var", symlinks=True)
+    new.start("server", "--cluster-init")
+    new.wait("k3s is up and running")
+    assert json.loads(new.run("kubectl", "get", "--raw", "/stand-in/members").stdout) == {"new": new.url}
+
+
 def test_servers_form_a_cluster_through_an_external_datastore(make: Callable[[str], Node], tmp_path: Path) -> None:
     database = {"K3S_DATASTORE_ENDPOINT": f"sqlite://{tmp_path}/shared/state.db", "K3S_TOKEN": "secret-token"}
     one, two, other = make("one"), make("two"), make("other")
