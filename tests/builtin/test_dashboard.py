@@ -6,10 +6,13 @@ import re
 from dataclasses import replace
 from pathlib import Path
 
+import click
 import pytest
 
 import kairos_core.builtin.dashboard.routes
+from kairos_core import Finding, Role, Severity, machine_document
 from kairos_core.builtin.dashboard.overview import overview
+from kairos_core.cli.status_text import format_machines
 from kairos_core.health.summary import MachineState
 from kairos_testing.control import FakeControl, fake_machine
 from kairos_testing.jobs import FakeJobHost
@@ -64,6 +67,51 @@ def test_the_dashboards_ready_count_omits_removed_machines_and_workers_without_a
     control.node = replace(control.node, machines=machines)
     counts = overview(control)["counts"]
     assert [counts[name] for name in ("engines", "ready", "no_master", "silent")] == [2, 0, 1, 1]
+
+
+@pytest.mark.parametrize("role", [Role.CLUSTER_INIT, Role.HA, Role.WORKER])
+@pytest.mark.parametrize("state", MachineState)
+def test_the_dashboard_and_the_command_line_use_the_same_words(state: MachineState, role: Role) -> None:
+    control, machine = FakeControl(), replace(fake_machine(1, role), state=state)
+    control.node = replace(control.node, machines=(machine,))
+    shown, document = overview(control)["machines"][str(machine.peer)], machine_document(machine)
+    row = click.unstyle(format_machines({"me": document, "machines": [document]})).splitlines()[1].split()
+    assert row[1:3] == [shown["words"]["role"], shown["words"]["state"]]
+    assert not {"silent", "idle", "master/clusterinit", "master/ha"} & set(row)
+    assert (shown["role"], shown["state"]) == (role.value, state.value), "JSON keeps its values"
+
+
+@pytest.mark.parametrize(
+    ("states", "remedy", "check", "offered"),
+    [
+        (["ready"], "", "network", {"backup", "upgrade"}),
+        (["starting"], "", "network", set()),
+        (["silent"], "restart it; if it is permanently lost: kairos restore", "network", {"restore"}),
+        (
+            ["silent", "ready"],
+            "restart it; if it is permanently lost: kairos restore",
+            "network",
+            {"backup", "upgrade"},
+        ),
+        (["unknown"], "restart it; if it is permanently lost: kairos restore", "cable", set()),
+    ],
+    ids=["healthy", "starting", "master lost", "another master serves", "this machine is cut off"],
+)
+def test_the_dashboard_offers_a_restore_only_without_a_master(states, remedy, check, offered) -> None:
+    control = FakeControl()
+    masters = [replace(fake_machine(n, Role.HA), state=MachineState(state)) for n, state in enumerate(states, 1)]
+    control.node = replace(control.node, machines=tuple(masters), verdict=Finding(check, Severity.WRONG, "a problem"))
+    control.doctor = lambda: [Finding("first master", Severity.WRONG, "node-1 does not answer", remedy)]
+    assert {name for name, is_offered in overview(control)["offers"].items() if is_offered} == offered
+
+
+@pytest.mark.parametrize(("namesakes", "is_offered"), [(0, False), (1, True), (2, False)])
+def test_a_replacement_is_offered_for_an_offline_machine_with_one_online_namesake(namesakes, is_offered) -> None:
+    control, dead = FakeControl(), replace(fake_machine(1, alive=False), state=MachineState.SILENT)
+    online = [fake_machine(2 + number, name=dead.name) for number in range(namesakes)]
+    control.node = replace(control.node, machines=(dead, *online, fake_machine(9)))
+    found = {peer: each["successor"] for peer, each in overview(control)["machines"].items() if "successor" in each}
+    assert found == ({str(dead.peer): str(online[0].peer)} if is_offered else {})
 
 
 def test_the_forming_dashboard_counts_the_machines_that_the_election_needs() -> None:

@@ -24,6 +24,15 @@ URL, TOKEN = "http://127.0.0.1:8080/", "/run/kairos/api.token"
 DESKTOP, PHONE = {"width": 1280, "height": 900}, {"width": 390, "height": 844}
 FAILURE = "#dialog .status[data-tone=wrong]"
 
+OVERLAPPING_LABELS = """async () => {
+  await new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)));
+  for (const each of document.getAnimations()) if (each instanceof CSSTransition) each.finish();
+  const labels = [...document.querySelectorAll("#diagram .marker text")].filter((each) => each.textContent);
+  const overlap = (a, b) => a.left < b.right && b.left < a.right && a.top < b.bottom && b.top < a.bottom;
+  return labels.filter((a) => [...labels, ...document.querySelectorAll("#diagram > text")].some(
+    (b) => a !== b && overlap(a.getBoundingClientRect(), b.getBoundingClientRect()))).map((each) => each.textContent);
+}"""
+
 
 @dataclass
 class Operator:
@@ -63,7 +72,7 @@ class Operator:
         return (await (await started.value).path()).read_text()
 
     async def inspect(self, name: str, scheme: str = "light", size: dict[str, int] = DESKTOP) -> Path:
-        """Take a screenshot, and check that axe-core finds no violation and nothing overflows horizontally."""
+        """Take a screenshot, and check that axe-core finds no violation and nothing overflows or overlaps."""
         from axe_playwright_python.async_playwright import Axe
 
         await self.page.emulate_media(color_scheme=scheme)
@@ -73,6 +82,7 @@ class Operator:
         found = await Axe().run(self.page)
         assert found.violations_count == 0, found.generate_report()
         assert await self.page.evaluate("document.documentElement.scrollWidth") <= size["width"]
+        assert await self.page.evaluate(OVERLAPPING_LABELS) == []
         print(f"{name}: axe-core {found.response['testEngine']['version']} finds no violation")
         return shot
 

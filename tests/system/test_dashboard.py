@@ -8,17 +8,23 @@ import re
 import signal
 import sys
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from kairos_core import Role
+from kairos_core.builtin.dashboard.overview import overview
+from kairos_core.health.summary import MachineState
 from kairos_testing.agents import CONFIG, Agent, Network, install_engine, launch
+from kairos_testing.control import FakeControl, fake_machine
 from kairos_testing.lab import Lab, Machine
 from kairos_testing.lab.process import Process
 from tests.system.browser import DEADLINE, PHONE, TOKEN, URL, Operator, open_browser
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(600)]
 
+LONG_NAME = "warehouse-hamburg-rack-b-worker-{}"
 AS_NOBODY = ("unshare", "--mount", "sh", str(Path(__file__).with_name("as_nobody.sh")), "true", sys.base_prefix)
 
 
@@ -125,7 +131,7 @@ async def cut_the_power(operator: Operator, machine: Machine) -> None:
     await machine.power_off()
     await operator.sees(f"^{machine.name} does not answer$")
     await operator.sees(f"kairos node remove {machine.name}", "#todo")
-    await operator.sees(f"^{machine.name}.*unreachable since", "#rows tr:first-child")
+    await operator.sees(f"^{machine.name}.*offlinesince", "#rows tr:first-child")
     assert await operator.page.title() == f"! {machine.name} does not answer · kairos"
     await operator.inspect("08-silent", "dark")
     await operator.page.locator("#todo button").first.click()
@@ -141,7 +147,7 @@ async def take_out(operator: Operator, idle: Machine, leaver: Machine) -> None:
     await operator.page.get_by_role("combobox").select_option("none")
     await operator.inspect("09-machine")
     await operator.click("Continue", "Change the role")
-    await operator.sees(f"^{idle.name}noneidle", "#rows tr")
+    await operator.sees(f"^{idle.name}noneonline", "#rows tr")
     await operator.click(leaver.name, "Remove…", "Remove the machine")
     await operator.sees(f"{leaver.name} has left", "#events")
     await leaver.run("sh", "-c", "until [ -e /var/lib/kairos/left ]; do sleep 0.2; done")
@@ -323,6 +329,30 @@ async def test_with_kernel_wireguard_the_dashboard_says_to_manage_phones_on_anot
     await operator.click("Add a phone")
     await operator.sees("start a bridge as root", "#dialog")
     assert await page.locator("#dialog .command").count() == 0
+
+
+async def test_no_name_in_the_diagram_covers_another(operator: Operator) -> None:
+    page, control = operator.page, FakeControl()
+    await operator.start("kairos", "bridge", "--dht=false", KAIROS_TOKEN=Network.new(1).token)
+    for count, pattern in ((5, LONG_NAME), (8, "node-{}"), (12, LONG_NAME), (24, "node-{}"), (60, LONG_NAME)):
+        machines = [
+            replace(
+                fake_machine(number),
+                name=pattern.format(number),
+                role=Role.HA if number <= 3 else Role.WORKER,
+                alive=number % 10 not in (4, 5),
+                state=MachineState.SILENT if number % 10 in (4, 5) else MachineState.READY,
+            )
+            for number in range(1, count + 1)
+        ]
+        control.node = replace(control.node, machines=tuple(machines))
+        await page.add_init_script(f"{{{ONE_EVENT.replace('OVERVIEW', json.dumps(overview(control)))}}}")
+        await page.goto(URL)
+        await operator.sees(f"of {count} ready", "#diagram")
+        await operator.inspect(f"19-labels-{count}-phone", size=PHONE)
+        await operator.inspect(f"19-labels-{count}")
+        names = set(await page.locator("#diagram .marker text").all_text_contents()) - {""}
+        assert len(names) == count if count <= 12 else len(names) > 3
 
 
 @pytest.mark.parametrize("file", ["table.js", "style.css"])

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kairos_testing.agents import CONFIG, Agent, Network, install_engine, launch
+from kairos_testing.agents import CONFIG, Agent, Network, install_engine, launch, until
 from kairos_testing.lab import Lab
 from tests.system.browser import DEADLINE, FAILURE, PHONE, URL, Operator, open_browser
 
@@ -62,6 +62,62 @@ async def test_an_administrator_reads_logs_backs_up_restarts_and_removes_a_machi
     await operator.follow_restart(worker)
     await operator.remove(worker)
     await operator.sees("^All 2 machines are ready$")
+
+
+@pytest.mark.thorough
+async def test_with_the_master_dead_the_dashboard_uses_the_words_of_kairos_status_and_restores(
+    lab: Lab, network: Network, operator: Operator
+) -> None:
+    nodes = {f"node-{number}": await lab.add(f"node-{number}") for number in (1, 2, 3)}
+    await launch(list(nodes.values()), network)
+    await operator.sees("^All 3 machines are ready$")
+    await operator.take_backup()
+    offered = operator.page.locator(":is(#do-restore, #do-upgrade, #do-backup):visible")
+    await operator.page.locator("#do-upgrade").wait_for()
+    assert await offered.all_inner_texts() == ["Upgrade…", "Back up now"]
+
+    master = (await roles(operator))["master"]
+    await nodes[master].power_off()
+    await operator.sees(f"^{master}masteroffline", "#rows tr")
+    await until([Agent(operator.laptop)], workers_have_noticed, DEADLINE, "the workers notice the loss")
+    table = (await operator.laptop.run("kairos", "status", check=False)).stdout
+    for name in nodes:
+        role, state = ("master", "offline") if name == master else ("worker", "no-master")
+        await operator.sees(f"^{name}{role}{state}", "#rows tr")
+        assert re.search(rf"^{name} +{role} +{state} ", table, re.MULTILINE)
+    assert await offered.all_inner_texts() == ["Restore…"]
+    await operator.inspect("master-dead-phone", "dark", PHONE)
+    await operator.inspect("master-dead")
+
+    await operator.click("Restore…")
+    await operator.sees("This restores the backup", "[aria-label=Plan]")
+    assert (await operator.ask("status"))["generation"] == 1
+    assert "The cluster is restored" in await operator.confirm("Restore the cluster", "restore")
+    await operator.page.locator("#do-backup").wait_for()
+    assert not await operator.page.locator("#do-restore").is_visible()
+
+
+@pytest.mark.thorough
+async def test_an_administrator_replaces_a_machine_with_its_namesake(
+    lab: Lab, network: Network, operator: Operator
+) -> None:
+    nodes = {f"node-{number}": await lab.add(f"node-{number}") for number in (1, 2, 3)}
+    await launch(list(nodes.values()), network)
+    await operator.sees("^All 3 machines are ready$")
+    worker, blank = (await roles(operator))["worker"], Agent(await lab.add("blank"))
+    await nodes[worker].power_off()
+    blank.configure(f"{network.cloud_config()}\nhostname: {worker}\n")
+    await blank.start()
+    await operator.sees(f"kairos node replace {worker}", "#todo")
+    await operator.page.locator("#rows tr").filter(has_text="offline").get_by_role("button", name=worker).click()
+    await operator.inspect("namesake")
+    await operator.click("Replace…")
+    assert "is replaced" in await operator.confirm("Replace the machine", "replace")
+    await operator.sees("^All 3 machines are ready$")
+
+
+def workers_have_noticed(seen: list[dict]) -> bool:
+    return all(each["engine"] == "starting" for each in seen[0]["machines"] if each["role"] == "worker")
 
 
 @pytest.mark.thorough
@@ -118,7 +174,7 @@ async def abort_a_halted_rollout(operator: Operator, worker: str) -> None:
     await operator.page.get_by_role("combobox").select_option("none")
     await operator.click("Continue")
     await operator.confirm("Change the role", "role")
-    await operator.sees(f"^{worker}noneidle", "#rows tr")
+    await operator.sees(f"^{worker}noneonline", "#rows tr")
     await start_restart(operator, worker)
     await operator.sees("Kubernetes is not installed on the machine", "#rollout-message")
     await operator.inspect("halted")

@@ -8,12 +8,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
 from typing import Any
 
-from kairos_core import Control, Finding, MachineStatus, NodeStatus, Severity, machine_document
+from kairos_core import Control, Finding, MachineStatus, NodeStatus, Severity, machine_document, machine_words
 
 Document = dict[str, Any]
 
 CABLE = "cable"  # the check that fails when this machine reaches no other
-WATCH = "kairos status --watch"
+WATCH, RESTORE = "kairos status --watch", "kairos restore"
 
 _MOODS = {Severity.OK: "well", Severity.NOTE: "forming", Severity.WRONG: "wrong"}
 
@@ -23,17 +23,20 @@ _COMMAND = re.compile(r"(?:^|(?<=: ))(?:kairos|kubectl|timedatectl|journalctl|sy
 
 def overview(control: Control) -> Document:
     """Return everything that the dashboard shows, as JSON types."""
-    status = control.status()
+    status, findings = control.status(), control.doctor()
     lists = (control.network(name).get("members") for name in status.networks)
     members = [member for each in lists if isinstance(each, list) for member in each if isinstance(member, Mapping)]
     tunnels = {str(member.get("peer")): member for member in members}
     nodes = [machine for machine in status.machines if machine.kind == "node"]
     names = Counter(node.name for node in nodes)
     machines = {str(node.peer): _machine(node, names, tunnels.get(str(node.peer))) for node in nodes}
+    for dead, successor in _successors(nodes):
+        machines[str(dead.peer)]["successor"] = str(successor.peer)
     return {
         "me": {"peer": str(status.me.peer), "name": status.me.name, "kind": status.me.kind},
         "verdict": _verdict(status.verdict),
-        "todo": _todo(status.verdict, control.doctor()),
+        "todo": _todo(status.verdict, findings),
+        "offers": _offers(status, nodes, findings),
         "counts": _counts(status, nodes, [each["tunnel"] for each in machines.values() if each["tunnel"]]),
         "machines": machines,
         "guests": list(_guests(members)),
@@ -82,6 +85,13 @@ def _todo(verdict: Finding, findings: Sequence[Finding]) -> list[Document]:
     return [*([] if is_covered else [_step(verdict, "")]), *(_step(each, each.message) for each in others)]
 
 
+def _offers(status: NodeStatus, nodes: Sequence[MachineStatus], findings: Sequence[Finding]) -> Document:
+    """Return which actions on the whole cluster make sense now. A restore does if `kairos doctor` advises it."""
+    has_master = any(node.role and node.role.is_master and node.state == "ready" for node in nodes)
+    is_advised = any(each.remedy.endswith(RESTORE) for each in findings) and status.verdict.check != CABLE
+    return {"backup": has_master, "upgrade": has_master, "restore": is_advised and not has_master}
+
+
 def _step(finding: Finding, message: str) -> Document:
     remedy = "" if finding.remedy == WATCH else finding.remedy  # the dashboard already updates live
     command = found[0] if (found := _COMMAND.search(remedy)) else ""
@@ -97,7 +107,15 @@ def _machine(node: MachineStatus, names: Mapping[str, int], member: Mapping[str,
         relay = str(member["path"]).removeprefix("relay ") if way == "relayed" else None
         tunnel = {"way": way, "relay": relay, "mtu": member.get("path_mtu")}
     label = node.name if is_clear else f"{node.name} ({node.peer.short})".strip()
-    return {**machine_document(node), "label": label, "tunnel": tunnel}
+    document = machine_document(node)
+    return {**document, "label": label, "tunnel": tunnel, "words": machine_words(document)._asdict()}
+
+
+def _successors(nodes: Sequence[MachineStatus]) -> Iterator[tuple[MachineStatus, MachineStatus]]:
+    """Yield each offline machine with the online machine that has its name, if there is exactly one."""
+    online = [node for node in nodes if node.alive]
+    counts, named = Counter(node.name for node in online), {node.name: node for node in online}
+    return ((node, named[node.name]) for node in nodes if node.state == "silent" and counts[node.name] == 1)
 
 
 def _counts(status: NodeStatus, nodes: Sequence[MachineStatus], tunnels: Sequence[Document]) -> Document:

@@ -1,6 +1,6 @@
 """The fleet plugin's commands that the dashboard may run.
 
-These commands do not wait for a rollout to end, because the dashboard shows the rollout's progress itself.
+The commands do not wait for a rollout to end, because the dashboard shows the rollout's progress itself.
 """
 
 from functools import partial
@@ -20,6 +20,7 @@ _RELEASE = (ActionParameter("version", r"[\w.+-]+"), _optional("from", _PLACE, "
 
 ACTIONS = (
     DashboardAction("backup", "backup create"),
+    DashboardAction("restore", "restore", has_plan=True),
     _action("logs", "logs", (_NODE, *_LOG), is_read_only=True),
     _action("restart", "restart --no-wait", (_NODE, _optional("target", "engine|reboot", "--{}")), has_plan=True),
     _action("upgrade-kubernetes", "upgrade kubernetes --no-wait", _RELEASE, has_plan=True),

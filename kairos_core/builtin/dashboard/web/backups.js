@@ -1,4 +1,4 @@
-// Shows the cluster's backups, and takes a new one. A plugin provides the route, so it may not exist.
+// Shows the cluster's backups, takes a new one, and restores one. A plugin provides the route, so it may not exist.
 import { perform } from "./actions.js";
 import { getOptional, throttle } from "./api.js";
 import { $, h, render, setText } from "./dom.js";
@@ -15,7 +15,9 @@ const refresh = throttle(INTERVAL, async () => {
 });
 
 /** Shows the agent's summary of the backups. Fetches the list if it is old, or if the summary reports other copies. */
-export function showBackups({ job_facts }) {
+export function showBackups({ job_facts, offers }) {
+  $("do-backup").hidden = !offers.backup;
+  $("do-restore").hidden = !offers.restore;
   const summary = job_facts.find(([label]) => label === BACKUP_FACT)?.[1];
   $("backup-box").hidden = !summary;
   if (!summary) return;
@@ -37,6 +39,10 @@ $("more-backups").addEventListener("click", () => {
   showsAll = !showsAll;
   showList();
 });
+$("do-restore").addEventListener("click", () => perform({
+  name: "restore", title: "Restore the cluster", label: "Restore the cluster", command: "kairos restore", isDangerous: true,
+  effect: "Do this only if the master is permanently lost. If it returns by itself, the cluster continues and nothing is lost.",
+}));
 $("do-backup").addEventListener("click", () => perform({
   name: "backup", title: "Back up the cluster", label: "Take the backup", command: "kairos backup create", onSuccess: () => refresh(true),
   effect: "A master takes an encrypted snapshot of the datastore, while Kubernetes keeps running. Volumes are not included.",

@@ -1,18 +1,19 @@
 // The diagram: machines around their cluster. Each has a line towards the center, which grows by a quarter for each
 // completed step: discovered, address, role, Kubernetes. Votes are animated as sparks.
 import { render, s, setText } from "./dom.js";
-import { byName, describeState, formingProgress, isMaster, joinNames, shorten, toneOf } from "./format.js";
+import { byName, describeState, formingProgress, isMaster, joinNames, toneOf } from "./format.js";
+import { abbreviate, placeLabels } from "./labels.js";
 
 const HUB = 74; // where lines end
 const MASTERS = 158; // the ring of masters
 const RIM = 256; // the outermost ring where names are shown
-const MAX_LABELS = 24; // up to this many machines, all names are shown
-const LABEL_DISTANCE = 24; // in a large cluster, minimum degrees between two labelled unhealthy machines
+const MAX_LABELS = 24; // up to this many machines, each gets its name if there is room; beyond, only masters and unhealthy ones do
 const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
 
 export class Diagram {
   constructor(svg, caption, open) {
-    Object.assign(this, { svg, caption, open, byPeer: new Map() });
+    Object.assign(this, { svg, caption, open, byPeer: new Map(), labels: [], circles: [] });
+    new ResizeObserver(() => this.#names()).observe(svg); // the font depends on the window's width
     this.placeholders = s("g", { class: "placeholders" });
     this.relays = s("g", { class: "relays" });
     this.markers = s("g");
@@ -33,11 +34,13 @@ export class Diagram {
       if (!places.has(peer)) { marker.group.remove(); this.byPeer.delete(peer); }
     }
     for (const node of nodes) this.#marker(node, places.get(node.peer));
+    this.#chooseNames(nodes, places);
+    this.#names();
     this.#missing(nodes.length, total, places);
     this.#relayed(nodes, places);
     this.#center(counts, forming);
-    const silent = nodes.filter((node) => node.state === "silent").map((node) => shorten(node.label, 30));
-    setText(this.caption, `As seen from ${me.name}${silent.length ? `; ${joinNames(silent)} unreachable` : ""}`);
+    const silent = nodes.filter((node) => node.state === "silent").map((node) => abbreviate(node.label, 30));
+    setText(this.caption, `As seen from ${me.name}${silent.length ? `; ${joinNames(silent)} offline` : ""}`);
   }
 
   /** Animates a vote as a spark from the voter to the center. */
@@ -70,7 +73,7 @@ export class Diagram {
       this.byPeer.set(node.peer, marker);
       this.markers.append(marker.group);
     }
-    const { angle, radius, size, hasName } = place;
+    const { angle, radius, size } = place;
     const steps = node.alive ? [true, node.address, node.role && node.role !== "none", node.state === "ready"].filter(Boolean).length : 0;
     marker.radius = radius;
     marker.group.dataset.tone = toneOf(node);
@@ -85,12 +88,32 @@ export class Diagram {
     marker.line.style.strokeDasharray = `${steps * 25} 200`;
     marker.dot.setAttribute("r", size);
     marker.outline.setAttribute("r", size + 5);
-    setText(marker.name, hasName ? shorten(node.label, 16) : "");
-    if (hasName && marker.group.parentNode !== this.front) this.front.append(marker.group); // no dot covers a name
-    // Above the dot in the upper half, below it in the lower: names never meet lines.
-    const y = Math.sin((angle * Math.PI) / 180);
-    marker.name.setAttribute("y", y < -0.2 ? -(size + 12) : size + 26);
-    setText(marker.title, `${node.label}: ${node.state}, ${describeState(node)}`);
+    setText(marker.title, `${node.label}: ${[node.words.state, describeState(node)].filter(Boolean).join(", ")}`);
+  }
+
+  /** Lists the machines that should be named, the most important first, and the circles that no name may cover. */
+  #chooseNames(nodes, places) {
+    const dots = nodes.map((node) => {
+      const place = places.get(node.peer), rank = isMaster(node) ? 0 : toneOf(node) === "wrong" ? 1 : 2;
+      return { ...at(place), radius: place.size + (isMaster(node) ? 7 : 3), name: node.label, peer: node.peer, rank };
+    });
+    this.labels = dots.filter(({ rank }) => rank < 2 || nodes.length <= MAX_LABELS).sort((a, b) => a.rank - b.rank).slice(0, 2 * MAX_LABELS);
+    this.circles = [{ x: 0, y: 0, radius: HUB + 10 }, ...dots.map((dot) => ({ ...dot, radius: dot.radius - 1 }))];
+  }
+
+  #names() {
+    const [sample] = this.byPeer.values();
+    if (!sample) return;
+    const placed = placeLabels(this.labels, this.circles, this.svg.viewBox.baseVal, getComputedStyle(sample.name));
+    const byPeer = new Map([...placed].map(([label, place]) => [label.peer, place]));
+    for (const [peer, marker] of this.byPeer) {
+      const place = byPeer.get(peer);
+      setText(marker.name, place?.text ?? "");
+      if (!place) continue;
+      marker.name.setAttribute("x", place.x);
+      marker.name.setAttribute("y", place.y);
+      if (marker.group.parentNode !== this.front) this.front.append(marker.group); // above the lines of the others
+    }
   }
 
   #missing(present, total, places) {
@@ -136,15 +159,13 @@ function arrange(nodes, total) {
   const rings = Math.max(1, Math.ceil(slots / perRing));
   const place = (index) => ({ angle: -90 + (index * 360) / slots, radius: rim - (index % rings) * size * 3.4, size });
   const places = new Map(), names = new Map(), masters = nodes.filter(isMaster);
-  const unhealthy = nodes.flatMap((node, index) => (toneOf(node) === "wrong" ? [index] : []));
-  const isApart = (index) => unhealthy.every((other) => other === index || (Math.abs(other - index) * 360) / slots >= LABEL_DISTANCE);
   nodes.forEach((node, index) => {
-    const found = { ...place(index), hasName: slots <= MAX_LABELS };
+    const found = place(index);
     if (isMaster(node)) {
-      Object.assign(found, { radius: MASTERS, size: Math.max(size, 9), hasName: true });
+      Object.assign(found, { radius: MASTERS, size: Math.max(size, 9) });
       if (slots > MAX_LABELS) found.angle = -90 + (masters.indexOf(node) * 360) / masters.length; // neighbours by name would overlap
     } else if (slots > MAX_LABELS && toneOf(node) === "wrong") { // make an unhealthy machine stand out
-      Object.assign(found, { radius: found.radius + rings * size * 3.4, hasName: isApart(index) });
+      found.radius += rings * size * 3.4;
     }
     places.set(node.peer, found);
     names.set(node.name, found);

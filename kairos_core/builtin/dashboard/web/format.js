@@ -20,11 +20,8 @@ export function sentence(text, machines = []) {
   return (isName ? text : text[0].toUpperCase() + text.slice(1)).replace(/([^.?!:\s])$/, "$1.");
 }
 
-export function describeState({ alive, state, message, silent_since }) {
-  if (state === "removed") return "removed from the cluster";
-  if (alive) return state === "no-master" ? "no master serves the cluster" : message;
-  return state === "arriving" ? "no contact yet" : `unreachable${silent_since ? ` since ${clock(silent_since)}` : ""}`;
-}
+/** Returns the text beside a machine's state. The agent chooses the words (health/words.py), as for `kairos status`. */
+export const describeState = ({ words, silent_since }) => words.message || (silent_since ? `since ${clock(silent_since)}` : "");
 
 /** Describes the VPN tunnel to a machine, or the gossip path if this machine has no tunnel to it. */
 export function describePath({ tunnel, peer, path, relayed_by }, me) {

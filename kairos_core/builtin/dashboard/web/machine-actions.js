@@ -1,4 +1,4 @@
-// The actions on machines: add, approve, restart, set role, remove and revoke.
+// The actions on machines: add, approve, restart, set role, replace, remove and revoke.
 // Commands identify a machine by its peer ID, because its name is untrusted text and may not be unique.
 import { perform } from "./actions.js";
 import { getOptional, send } from "./api.js";
@@ -54,7 +54,7 @@ export function openRole(machine) {
 
 function setRole(machine, role) {
   const { label, peer } = machine, isDemoted = isMaster(machine) && ["none", "worker"].includes(role);
-  const title = `Set the role of ${label} to ${role}`;
+  const title = `Set the role of ${label} to “${ROLES[role]}”`;
   const effect = isDemoted ? "This machine is a master. The cluster needs another master that is ready."
     : role === "none" ? "A master drains the machine first. The machine stays in the VPN." : "If the role changes, Kubernetes restarts on the machine.";
   return perform({
@@ -63,6 +63,12 @@ function setRole(machine, role) {
     unsigned: () => confirm(`${title}?`, effect, "Change the role", () => send("PUT", `roles/${peer}`, { role }).then(close)),
   });
 }
+
+export const openReplace = ({ label, peer, successor }) => perform({
+  name: "replace-machine", values: { node: peer, successor }, title: `Replace ${label}`, label: "Replace the machine", isDangerous: true,
+  command: shellCommand("kairos", "node", "replace", peer, "--with", successor),
+  effect: "An online machine has the same name. Do this only if that is the reinstalled or the new machine: it takes over from the offline one.",
+});
 
 export function openRemove({ label, peer, alive }) {
   const title = `Remove ${label}`, effect = alive

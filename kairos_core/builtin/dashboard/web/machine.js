@@ -3,7 +3,7 @@ import { button, buttons, open } from "./dialog.js";
 import { definitions, h, meter, render } from "./dom.js";
 import { bytes, describeState, describePath, duration, joinNames, percent, plural, toneOf } from "./format.js";
 import { openLogs } from "./logs.js";
-import { openRemove, openRestart, openRevoke, openRole } from "./machine-actions.js";
+import { openRemove, openReplace, openRestart, openRevoke, openRole } from "./machine-actions.js";
 import { usageOf } from "./usage.js";
 
 let shown = null; // the open dialog's machine and elements
@@ -13,9 +13,10 @@ export const openPeer = () => (shown?.signal.aborted ? undefined : shown?.machin
 export function openMachine(overview, peer) {
   const machine = overview.machines.get(peer), body = h("div", { class: "machine" });
   const action = (label, start, kind) => button(label, () => start(shown.machine), kind);
-  const signal = open(machine.label, body, buttons(action("Logs", openLogs), action("Restart…", openRestart), action("Set role…", openRole),
+  const replace = action("Replace…", openReplace, "main");
+  const signal = open(machine.label, body, buttons(replace, action("Logs", openLogs), action("Restart…", openRestart), action("Set role…", openRole),
     action("Remove…", openRemove, "danger"), action("Revoke…", openRevoke, "danger")));
-  shown = { machine, body, signal, parts: ["p", "div", "dl", "div"].map((tag) => body.appendChild(h(tag))) };
+  shown = { machine, body, signal, replace, parts: ["p", "div", "dl", "div"].map((tag) => body.appendChild(h(tag))) };
   updateMachine(overview);
 }
 
@@ -24,8 +25,9 @@ export function updateMachine(overview) {
   if (!openPeer()) return;
   const machine = shown.machine = overview.machines.get(openPeer()) ?? shown.machine;
   const usage = usageOf(machine), [state, resources, details, conditions] = shown.parts, pairs = facts(machine, overview);
+  shown.replace.hidden = !machine.successor;
   Object.assign(state, { className: "state" }).dataset.tone = toneOf(machine);
-  render(state, [machine.state, describeState(machine)], () => [h("b", null, machine.state), h("span", null, describeState(machine))]);
+  render(state, [machine.words.state, describeState(machine)], () => [h("b", null, machine.words.state), h("span", null, describeState(machine))]);
   render(resources, usage ?? null, () => [usage?.error ? h("p", { class: "hint" }, `No usage data: ${usage.error}`) : usage && tiles(usage)]);
   render(details, pairs, () => definitions(pairs));
   render(conditions, usage?.conditions ?? [], () => (usage?.conditions?.length ? conditionList(usage.conditions) : []));
@@ -43,7 +45,7 @@ function tiles({ cpu, memory_used, memory_total, disk_used, disk_total, receive_
 }
 
 function facts(machine, { me, machines }) {
-  const { role, address, underlay, tunnel, reach, os, arch, version, peer, details = {} } = machine;
+  const { words: { role }, address, underlay, tunnel, reach, os, arch, version, peer, details = {} } = machine;
   const names = (peers = []) => joinNames(peers.map((each) => machines.get(each)?.label ?? each));
   const join = (...parts) => parts.filter(Boolean).join(", ");
   return [

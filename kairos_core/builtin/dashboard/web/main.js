@@ -11,7 +11,7 @@ import { openAddMachine } from "./machine-actions.js";
 import { openMachine, openPeer, updateMachine } from "./machine.js";
 import { showNetwork } from "./network.js";
 import { openGuest, openPhone } from "./phone.js";
-import { openUpgrade, refreshRollout } from "./rollout.js";
+import { openUpgrade, showRollout } from "./rollout.js";
 import { showLayers, showSummary } from "./summary.js";
 import { nearestPeers, showMachines } from "./table.js";
 import { fetchUsage } from "./usage.js";
@@ -36,7 +36,7 @@ function selectMachine(peer) {
 function onEvent(changed, isFirst) {
   updatedAt = Date.now() / 1000;
   if (Object.keys(changed).length) applyChanges(changed, isFirst);
-  refreshRollout();
+  showRollout(overview);
   refreshUsage();
   showBackups(overview);
   showNetwork(overview);
@@ -77,7 +77,7 @@ function onError(error) {
 function setConnection(state, isLocked = false) {
   document.documentElement.dataset.link = state;
   $("do-token").hidden = !isLocked;
-  for (const button of document.querySelectorAll(".bar button, #do-upgrade, #do-backup, #rollout button")) button.disabled = state !== "live";
+  for (const button of document.querySelectorAll(".bar button, #do-upgrade, #do-backup, #do-restore, #rollout button")) button.disabled = state !== "live";
 }
 
 $("do-kubeconfig").addEventListener("click", openKubeconfig);

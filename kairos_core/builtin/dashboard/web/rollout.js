@@ -15,17 +15,26 @@ const EFFECTS = {
   resume: "The rollout continues with the remaining machines, and retries those that failed.",
   abort: "The current turn finishes. Then the rollout ends. Machines that are done keep the change.",
 };
-let current = null;
+let current = null, hasVersions = false, mayUpgrade = false;
 let dismissed = null; // IDs of the rollouts that had ended when the page was opened, or that the user has dismissed
 
 const hasEnded = ({ status }) => status === "complete" || status === "aborted";
 
-export const refreshRollout = throttle(INTERVAL, async () => {
+const showUpgrade = () => { $("do-upgrade").hidden = !(hasVersions && mayUpgrade); };
+
+export function showRollout({ offers }) {
+  mayUpgrade = offers.upgrade;
+  showUpgrade();
+  refresh();
+}
+
+const refresh = throttle(INTERVAL, async () => {
   const answer = await getOptional("rollouts");
   if (answer === undefined) return;
   const rollouts = answer?.rollouts ?? [];
   dismissed ??= new Set(rollouts.filter(hasEnded).map((each) => each.id));
-  $("do-upgrade").hidden = !answer?.machines?.some((machine) => machine.kubernetes);
+  hasVersions = Boolean(answer?.machines?.some((machine) => machine.kubernetes));
+  showUpgrade();
   show(rollouts.findLast((each) => each.status === "running") ?? rollouts.findLast((each) => !hasEnded(each)) ?? rollouts.findLast((each) => !dismissed.has(each.id)));
 });
 

@@ -34,7 +34,7 @@ export function showLayers(overview) {
   const { machines, here, silent, tunnels, tunnels_up, relayed, engines, ready, failed, no_master } = overview.counts;
   const forming = formingProgress(overview), isElected = Boolean(overview.facts.cluster_id);
   const layers = [
-    { name: "Machines", done: here, total: machines, note: silent ? `${silent} unreachable` : "online", tone: silent && "wrong", ...forming },
+    { name: "Machines", done: here, total: machines, note: silent ? `${silent} offline` : "online", tone: silent && "wrong", ...forming },
     { name: "Election", done: Number(isElected), total: Number(isElected || Boolean(forming)), figure: isElected ? "✓" : "…", note: isElected ? "decided" : "waiting" },
     tunnels > 0 && { name: "Tunnels", done: tunnels_up, total: tunnels, figure: forming && String(tunnels_up),
       note: relayed ? `${relayed} relayed` : tunnels_up < tunnels ? "connecting" : "encrypted", tone: relayed && "note" },

@@ -30,7 +30,7 @@ export function nearestPeers(count) {
   return rows.sort(([a], [b]) => a - b).slice(0, count).map(([, peer]) => peer);
 }
 
-function matches({ label, role, address, state, message, peer, version, details }, words) {
+function matches({ label, address, peer, version, details, words: { role, state, message } }, words) {
   const text = [label, role, address, state, message, peer.slice(-8), version, details?.kubernetes, details?.os].join(" ").toLowerCase();
   return words.every((word) => text.includes(word));
 }
@@ -51,7 +51,7 @@ function placeRows(machines, update) {
 }
 
 function renderRow(row, machine, me, open) {
-  const { peer, label, role, state, address, tunnel, version, details } = machine, usage = usageOf(machine) ?? {};
+  const { peer, label, address, tunnel, version, details, words: { role, state } } = machine, usage = usageOf(machine) ?? {};
   const [nameCell, stateCell, addressCell, ...textCells] = row.cells, message = state === "ready" ? "" : describeState(machine);
   const format = (value, formatter) => (Number.isFinite(value) ? formatter(value) : "–");
   row.dataset.tone = toneOf(machine);
