@@ -36,7 +36,12 @@ class EngineAdapter(ABC):
     """The version of Kubernetes on new machines, as `kairos status` shows it."""
 
     patience = 90.0
-    """Seconds that the cluster may take to settle. A command may take five times as long."""
+    """Seconds for which an unsettled cluster may show no progress."""
+
+    @property
+    def longest_wait(self) -> float:
+        """Seconds for a command to end, or for the cluster to settle."""
+        return 5 * self.patience
 
     @abstractmethod
     async def install(self, machine: Machine, version: str) -> None:

@@ -7,6 +7,7 @@ import re
 import time
 from collections.abc import Iterator, Sequence
 
+from kairos_testing.agents import REST
 from kairos_testing.lifecycle.invariants import problems_of
 from kairos_testing.lifecycle.model import Violation
 from kairos_testing.lifecycle.world import POLL, World
@@ -23,13 +24,18 @@ _NO_REPAIRS = ("status", "doctor", "logs", "rollout status", "rollout resume", "
 
 
 async def check(world: World) -> None:
-    """Wait until all invariants hold. Raises Violation."""
-    model, deadline = world.model, time.monotonic() + world.engine.patience
+    """Wait until all invariants hold. Raises Violation if the cluster makes no progress, or takes too long."""
+    model, patience = world.model, world.engine.patience
+    began = progressed = time.monotonic()
     history: list[list[str]] = []
     repairs = MAX_REPAIRS if model.may_need_repair else 0
     while True:
+        asked = time.monotonic()
         seen = await world.observe()
         problems = problems_of(model, seen)
+        now = time.monotonic()
+        if problems not in history:
+            progressed = now
         history.append(problems)
         is_steady = history[-STEADY:] == [problems] * STEADY
         if is_steady and not problems:
@@ -37,10 +43,10 @@ async def check(world: World) -> None:
         is_idle = all(each["status"] != "running" for each in seen.rollouts)
         if repairs and is_steady and is_idle and (advice := next(advised_commands(seen.complaints), None)):
             await _follow(world, advice)
-            repairs, history, deadline = repairs - 1, [], time.monotonic() + world.engine.patience
-        elif problems and time.monotonic() > deadline:
+            repairs, history, began = repairs - 1, [], time.monotonic()
+        elif problems and (now - progressed > patience or now - began > world.engine.longest_wait):
             raise Violation("\n".join(problems))
-        await asyncio.sleep(POLL)
+        await asyncio.sleep(min(max(POLL, REST * (now - asked)), 5 * POLL))  # less often on a busy host
     model.may_need_repair = False
     model.recent.clear()
     for host in world.live:

@@ -12,7 +12,12 @@ from kairos_testing.lifecycle.adapter import EngineAdapter, KubernetesProcess, S
 
 _SHARED = ("--secrets-encryption", "--service-cidr=10.99.0.0/16")
 _STARTS = "/var/log/starts"
-_RECORD = f'case $1 in server | agent) echo "$$ $KAIROS_FAKE_VERSION $*" >>{_STARTS} ;; esac\n'
+_RECORD = f"""case $1 in
+server | agent) echo "$$ $KAIROS_FAKE_VERSION $*" >>{_STARTS} ;;
+--version) echo "k3s version $KAIROS_FAKE_VERSION" && exit ;;
+esac
+"""
+"""Records a start. It also answers the frequent `--version`, which saves starting Python."""
 
 
 class FakeK3s(EngineAdapter):

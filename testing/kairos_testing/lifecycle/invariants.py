@@ -17,7 +17,7 @@ Invariant = Callable[[Model, Observation], Iterator[str]]
 def data_is_kept(model: Model, seen: Observation) -> Iterator[str]:
     """The cluster has its UID, and exactly the acknowledged objects, except those after a restored backup."""
     if isinstance(seen.api, str):
-        yield f"the API does not answer: {seen.api}"
+        yield f"the API was not read: {seen.api}"
         return
     if seen.api.uid != model.uid:
         yield f"the cluster's UID has changed from {model.uid} to {seen.api.uid}"

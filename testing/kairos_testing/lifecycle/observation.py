@@ -42,7 +42,7 @@ class ApiView:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Observation:
-    """The machines, the laptop's status and rollouts, and Kubernetes. `api` is a text if the API does not answer."""
+    """The machines, the laptop's status and rollouts, and Kubernetes. `api` may be why it was not read."""
 
     machines: Mapping[str, MachineView]
     api: ApiView | str

@@ -45,7 +45,7 @@ class World:
     def __init__(self, lab: Lab, laptop: Host, engine: EngineAdapter, report: Callable[[str], None]) -> None:
         self.lab, self.laptop, self.engine = lab, laptop, engine
         self.network = Network.new(1, operator=True)
-        self.terminal = Terminal(laptop, 5 * engine.patience, report)
+        self.terminal = Terminal(laptop, engine.longest_wait, report)
         self.api = KubernetesApi(laptop, self.terminal)
         self.model = Model(
             contents=Contents(definition=Definition(version=engine.first_version)), has_shared_settings=False
@@ -130,11 +130,12 @@ class World:
         status = await self.laptop.get("status")
         rollouts = await self.laptop.get("rollouts") or {"rollouts": [], "machines": []}
         members = members_of(status)
-        # Fetching a kubeconfig starts a process, which is wasted while there is no master.
+        # Requests cost the machines CPU time, and are wasted while one of them is still on its way.
         is_served = any(each["state"] == "ready" for each in members)
+        is_settled = is_served and all(each["state"] != "starting" for each in members)
         return Observation(
             machines={name: self._view(host) for name, host in self.hosts.items()},
-            api=await self._read_api() if is_served else "no machine is ready",
+            api=await self._read_api() if is_settled else "the machines are not ready",
             members=members,
             complaints=complaints_of(status),
             rollouts=rollouts["rollouts"],

@@ -38,7 +38,7 @@ def test_a_sound_cluster_has_no_problems(model):
 @pytest.mark.parametrize(
     ("damage", "problem"),
     [
-        ({"api": "refused"}, "the API does not answer"),
+        ({"api": "refused"}, "the API was not read"),
         ({"api": replace(API, uid="theirs")}, "UID has changed"),
         ({"api": replace(API, objects=frozenset())}, "objects are missing: item-1"),
         ({"api": replace(API, colleagues=frozenset({"eve"}))}, "colleagues should be gone: eve"),
