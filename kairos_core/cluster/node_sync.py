@@ -23,10 +23,11 @@ CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 KEEP = "node-restriction.kubernetes.io/kairos-keep"
 """The label of a Node that may join without Kairos after a revocation. The plugin NodeRestriction guards it."""
 
+_CORDONED_BY = "kairos.io/cordoned-by-"
 _AUTOMATIC = (
     *("kubernetes.io/", "beta.kubernetes.io/", "node.kubernetes.io/", "node.cloudprovider.kubernetes.io/"),
     *(CONTROL_PLANE, "node-role.kubernetes.io/master", "node-role.kubernetes.io/etcd"),
-    *("node.k0sproject.io/", "kairos.io/cordoned-by-"),
+    *("node.k0sproject.io/", _CORDONED_BY),
 )
 """Prefixes of the labels and taints that describe a machine's hardware, role or state, and so are not passed on."""
 
@@ -222,6 +223,8 @@ def _assign(it: Machines, node: Node, earlier: Record | None, member: NodeEntry)
     spec: dict[str, Any] = {"taints": [*node.taints, *taints]} if taints else {}
     if node.is_cordoned and not earlier.was_cordoned and earlier.uid == node.uid:
         spec["unschedulable"] = None
+    elif earlier.was_cordoned and earlier.uid != node.uid and earlier.machine == member.peer:
+        spec["unschedulable"] = True  # a former master, which has registered again as a worker
     labels = {key: value for key, value in earlier.labels.items() if key not in node.labels}
     patch = {"metadata": {"labels": labels}, "spec": spec} if labels or spec else {}
     return Verdict(Action.KEEP, record, patch=patch)
@@ -240,7 +243,7 @@ def saved(node: Node, record: Record) -> Record:
         is_saved=True,
         labels={key: value for key, value in node.labels.items() if not key.startswith(_AUTOMATIC)},
         taints=tuple(taint for taint in node.taints if not taint["key"].startswith(_AUTOMATIC)),
-        was_cordoned=node.is_cordoned,
+        was_cordoned=node.is_cordoned and not any(key.startswith(_CORDONED_BY) for key in node.labels),
     )
 
 
@@ -248,4 +251,4 @@ def is_needed(it: Machines, record: Record) -> bool:
     """Return True if the record of a deleted Node holds something for a machine that may still come."""
     is_replaced = record.machine in it.view.replacements
     is_over = (record.machine in it.removed and not is_replaced) or record.machine in it.left
-    return bool(record.labels or record.taints) and not is_over
+    return bool(record.labels or record.taints or record.was_cordoned) and not is_over

@@ -153,6 +153,19 @@ async def test_a_restore_deletes_former_masters_but_not_a_master_with_an_overrid
     assert await cluster.check() == ["one"]
 
 
+@pytest.mark.parametrize("labels", [{}, {"kairos.io/cordoned-by-rollout": "1"}])
+async def test_a_former_master_keeps_the_users_cordon_but_not_that_of_a_rollout(cluster, labels):
+    cluster.join(OLD, "two", "control-plane")
+    cluster.store.patch("two", is_cordoned=True, labels=labels)
+    await cluster.check()
+    cluster.restore()
+    for _ in range(2):
+        assert await cluster.check() == ["one"]
+    cluster.join(OLD, "two")
+    await cluster.check()
+    assert (await cluster.api.node("two")).is_cordoned is (not labels)
+
+
 async def test_after_all_machines_were_lost_their_nodes_go_and_a_namesake_gets_the_labels(cluster):
     cluster.join(OLD, "two")
     cluster.join(lost := PeerId(b"\4" * 32), "three")
