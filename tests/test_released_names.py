@@ -1,4 +1,4 @@
-"""Code written against the released version keeps working: its names and signatures are read from git."""
+"""Code written against a released version keeps working: its names and signatures are read from git."""
 
 import ast
 import io
@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parent.parent
-RELEASE = "a69363a0"
+RELEASES = ("a69363a0", "d64500a3")
 DISTRIBUTIONS = ["kairos_core", "kairos_testing", *sorted(path.name for path in ROOT.glob("plugins/*/kairos_*"))]
 
 SIGNATURES = ROOT / "tests/released_signatures.py"
@@ -31,15 +31,15 @@ REMOVED, CHANGED = listed("removed_names.txt"), listed("changed_signatures.txt")
 
 
 @cache
-def released_archive():
-    return subprocess.run(["git", "archive", RELEASE], cwd=ROOT, capture_output=True, check=True).stdout
+def released_archive(release):
+    return subprocess.run(["git", "archive", release], cwd=ROOT, capture_output=True, check=True).stdout
 
 
 @cache
-def released_modules():
+def released_modules(release):
     """Return the syntax tree of each released module, by name."""
     modules = {}
-    with tarfile.open(fileobj=io.BytesIO(released_archive())) as tar:
+    with tarfile.open(fileobj=io.BytesIO(released_archive(release))) as tar:
         for member in tar:
             parts = Path(member.name).with_suffix("").parts
             start = next((at for at, part in enumerate(parts) if part in DISTRIBUTIONS), None)
@@ -52,8 +52,17 @@ def released_modules():
 def exported(tree):
     for node in tree.body:
         if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "__all__":
-            return set(ast.literal_eval(node.value))
+            # Since 0.2.0 the core computes its list: see `released_api`.
+            return set(ast.literal_eval(node.value)) if isinstance(node.value, ast.List | ast.Tuple) else set()
     return set()
+
+
+def released_api():
+    """Return the names that `kairos_core` has exported in any release."""
+    with tarfile.open(fileobj=io.BytesIO(released_archive(RELEASES[-1]))) as tar:
+        stub = ast.parse(tar.extractfile("kairos_core/__init__.pyi").read())
+    names = {each.asname for node in stub.body if isinstance(node, ast.ImportFrom) for each in node.names}
+    return (names - {None}) | exported(released_modules(RELEASES[0])["kairos_core"])
 
 
 def defined(tree):
@@ -65,7 +74,7 @@ def defined(tree):
 @pytest.mark.parametrize("distribution", DISTRIBUTIONS)
 def test_every_released_module_class_and_function_can_be_imported(distribution):
     missing = set()
-    for name, tree in released_modules().items():
+    for name, tree in (each for release in RELEASES for each in released_modules(release).items()):
         if name.partition(".")[0] == distribution and name != "kairos_core.testing":
             module = import_module(name)
             assert [each for each in exported(tree) if not hasattr(module, each)] == [], name
@@ -88,15 +97,20 @@ def accepts_the_same_calls(old, new):
     return after[: len(before)] == before and needed <= required and keywords <= {name for name, _, _ in new}
 
 
+def released_signatures(release, directory):
+    directory.mkdir()
+    subprocess.run(["tar", "-x", "-C", directory], input=released_archive(release), check=True)
+    path = os.pathsep.join(map(str, (directory, directory / "testing", *directory.glob("plugins/*"))))
+    argv = [sys.executable, SIGNATURES, *(name for name in DISTRIBUTIONS if name in released_modules(release))]
+    return json.loads(subprocess.check_output(argv, env={**os.environ, "PYTHONPATH": path}))
+
+
 @pytest.mark.filterwarnings("ignore:kairos_.* is deprecated:DeprecationWarning")
 def test_every_released_function_class_and_method_accepts_the_same_arguments(tmp_path):
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=released_archive(), check=True)
-    path = os.pathsep.join(map(str, (tmp_path, tmp_path / "testing", *tmp_path.glob("plugins/*"))))
-    argv = [sys.executable, SIGNATURES, *(name for name in DISTRIBUTIONS if name in released_modules())]
-    released = json.loads(subprocess.check_output(argv, env={**os.environ, "PYTHONPATH": path}))
-    assert "kairos_core.node.gate:Gate" in released
+    released = [each for release in RELEASES for each in released_signatures(release, tmp_path / release).items()]
+    assert {"kairos_core.node.gate:Gate", "kairos_fleet.fleet:Fleet"} <= {name for name, _ in released}
     parameters, changed = runpy.run_path(str(SIGNATURES))["parameters"], set()
-    for name, old in released.items():
+    for name, old in released:
         module, attributes = name.split(":")
         if f"{module}:{attributes.partition('.')[0]}" not in REMOVED:
             value = reduce(lambda parent, key: getattr(parent, key, None), attributes.split("."), import_module(module))
@@ -105,9 +119,11 @@ def test_every_released_function_class_and_method_accepts_the_same_arguments(tmp
 
 
 def test_no_name_of_the_stable_api_is_listed_as_removed_or_changed():
-    stable = exported(released_modules()["kairos_core"])
+    stable = released_api()
     for module, _, name in (each.partition(":") for each in REMOVED | CHANGED):
-        assert name.partition(".")[0] not in exported(released_modules()[module])
+        trees = [modules[module] for modules in map(released_modules, RELEASES) if module in modules]
+        assert trees, module
+        assert all(name.partition(".")[0] not in exported(tree) for tree in trees)
         assert not (module.startswith("kairos_core.") and name.partition(".")[0] in stable), name
 
 
@@ -116,8 +132,8 @@ def run_python(code):
 
 
 def test_the_released_plugin_api_gives_no_warning():
-    names = exported(released_modules()["kairos_core"])
-    assert len(names) > 80
+    names = released_api()
+    assert len(names) > 200
     assert run_python(f"from kairos_core import {', '.join(names)}") == ""
 
 
