@@ -14,7 +14,7 @@ from typing import Any
 from kairos_core.cluster import roles, succession
 from kairos_core.cluster.continuation import has_current_data
 from kairos_core.cluster.fencing import is_disputed
-from kairos_core.cluster.view import Replacement
+from kairos_core.cluster.view import Replacement, View
 from kairos_core.cluster.view_builder import MAX_NAME
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import Keyring
@@ -23,7 +23,7 @@ from kairos_core.health.summary import Situation
 from kairos_core.interfaces import Engine, Stream
 from kairos_core.interfaces.datastore import Snapshot
 from kairos_core.interfaces.job import ClusterInfo, Job, JobHost, Member
-from kairos_core.ledger.buckets import LEASES, PEERS, REPORTS, VALUES
+from kairos_core.ledger.buckets import LEASES, MASTER_REPORTS, PEERS, REPORTS, VALUES
 from kairos_core.model import Attachment, EngineState, NodePlan, PeerId, Role
 from kairos_core.node.reconciler import RESTS
 from kairos_core.runtime.gossip_driver import GossipDriver
@@ -68,6 +68,7 @@ class NodeJobHost(JobHost):
         self._leases, self._sessions = leases or Leases(driver), sessions
         self.state_directory, self._book = state, book
         self.is_in_maintenance = False
+        self._known_removed: tuple[View, object, frozenset[PeerId]] | None = None
         self.introduce: Callable[[], None] = lambda: None  # publishes this node's `peers` entry again
         self.secrets: Callable[[], Collection[str]] = frozenset
         self._driver, self._reconciler, self._kubernetes_keeps_running = driver, reconciler, goes_on
@@ -189,8 +190,13 @@ class NodeJobHost(JobHost):
         view, decision = self._reconciler.view, self._reconciler.actions.decision
         if view.nodes.keys() <= view.alive:
             return frozenset()
-        deleted = read_master_reports(self._driver, Situation(view, decision)).deleted
-        return Situation(view, decision, deleted=deleted).removed
+        # `is_member` asks for each offline machine, so the result is kept until one of its inputs changes.
+        reports = [entry.content for entry in self._driver.entries(MASTER_REPORTS)]
+        known = self._known_removed
+        if known is None or known[0] is not view or known[1] != (decision, reports):
+            deleted = read_master_reports(self._driver, Situation(view, decision)).deleted
+            known = self._known_removed = view, (decision, reports), Situation(view, decision, deleted=deleted).removed
+        return known[2]
 
     def publish(self, topic: str, value: Mapping[str, Any] | None) -> None:
         publish_topic(self._driver, topic, value)

@@ -100,8 +100,8 @@ class Definitions:
 
     def _is_kept(self, cluster: ClusterInfo) -> bool:
         """Return False if all masters are known to run agents that keep no definition."""
-        machines = self._fleet.inventory.machines()
-        return any(peer not in machines or "definition" in machines[peer].accepts for peer in cluster.masters)
+        accepts = map(self._fleet.inventory.accepts_of, cluster.masters)
+        return any(each is None or "definition" in each for each in accepts)
 
     def _next(self, definition: Definition | None, cluster: ClusterInfo) -> Definition:
         """Return the definition with the results of the rollouts, and with what the masters run."""
