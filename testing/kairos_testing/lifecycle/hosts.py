@@ -37,6 +37,7 @@ class Host:
     def __init__(self, machine: Machine, command: str = "start") -> None:
         self.machine, self.name, self._command = machine, machine.name, command
         self.is_on = False
+        self.installed_with = ""  # a version of Kubernetes, whose files stay on the disk
         self.checked_starts = 0  # of Kubernetes, from this disk
         self._agent = Agent(machine)
         self._service: asyncio.Task[None] | None = None

@@ -46,8 +46,12 @@ async def new_host(world: World) -> Host:
 
 
 async def install(world: World, host: Host, *, version: str = "", is_first: bool = False) -> None:
-    """Install a blank machine, and wait until it is a member. Approve it if it asks for that."""
-    engine, version = world.engine, version or world.engine.first_version
+    """Install a blank machine, and wait until it is a member. Approve it if it asks for that.
+
+    By default it gets the first version of Kubernetes, unless the cluster has no files to upgrade it with.
+    """
+    engine, current = world.engine, world.model.definition.version
+    host.installed_with = version = version or (engine.first_version if current in world.model.sent else current)
     sections = engine.own_settings(with_shared=is_first and world.model.has_shared_settings and not world.model.uid)
     role = {"role": "master"} if is_first else {}
     shared = " and shared settings" if sections != engine.own_settings(with_shared=False) else ""

@@ -58,6 +58,7 @@ class Model:
     has_shared_settings: bool
     uid: str = ""
     build: str = ""  # of Kairos, if the agents are services that run an archive
+    sent: set[str] = field(default_factory=set)  # the versions of Kubernetes whose files an upgrade has sent
     backups: list[Backup] = field(default_factory=list)
     undoable: dict[str, Contents] = field(default_factory=dict)  # by kind of rollout: the contents before the last one
     recent: set[Definition] = field(default_factory=set)  # those that were in force since the last check

@@ -69,6 +69,11 @@ class World:
     def release(self, version: str) -> str:
         return str(self.engine.release(version, self.lab.directory / version))
 
+    def can_return_to(self, version: str) -> bool:
+        """Return True if every machine can get this version of Kubernetes without a download."""
+        is_everywhere = all(host.installed_with == version for host in self.hosts.values())
+        return is_everywhere or version in (self.model.definition.version, *self.model.sent)
+
     @property
     def live(self) -> list[Host]:
         return [host for host in self.hosts.values() if host.is_on]

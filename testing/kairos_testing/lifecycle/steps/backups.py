@@ -54,6 +54,7 @@ async def restore_on_new_machines(world: World) -> None:
     backup, lost = await _any_backup(world), list(world.hosts.values())
     await membership.switch_off(world, *lost, loses_disk=True)
     world.absent.clear()
+    world.model.sent.clear()
     if is_laptop_lost := world.random.random() < 0.5:
         world.terminal.note("  the laptop is lost too")
         await membership.set_up_laptop(world)
@@ -95,12 +96,14 @@ async def require_masters(world: World, expected: list[Host]) -> None:
 
 
 async def _any_backup(world: World) -> Backup:
-    if not world.model.backups:
-        fault, world.fault = world.fault, None
-        await back_up(world)
-        await create_object(world)
-        world.fault = fault
-    return world.random.choice(world.model.backups)
+    """Return a backup whose version of Kubernetes the machines can get. Take one if there is none."""
+    if usable := [each for each in world.model.backups if world.can_return_to(each.contents.definition.version)]:
+        return world.random.choice(usable)
+    fault, world.fault = world.fault, None
+    await back_up(world)
+    await create_object(world)
+    world.fault = fault
+    return world.model.backups[-1]
 
 
 async def _clear_away(world: World, lost: list[Host]) -> None:

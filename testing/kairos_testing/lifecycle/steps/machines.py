@@ -15,7 +15,7 @@ async def add(world: World) -> None:
         await membership.remove(world, world.random.choice(workers))
     current = world.model.definition.version
     newer = world.engine.next_version(current, is_minor=False)
-    version = world.random.choice([world.engine.first_version, world.engine.first_version, current, newer])
+    version = world.random.choice(["", "", current, newer])
     host = await membership.new_host(world)
     await membership.install(world, host, version=version)
     if version == newer != current:

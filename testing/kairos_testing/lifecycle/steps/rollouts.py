@@ -122,12 +122,16 @@ async def interrupt(world: World) -> None:
 async def undo(world: World) -> None:
     """The last upgrade or change of settings is undone. For a minor version, that restores the backup before it."""
     model = world.model
-    if not model.undoable:
-        fault, world.fault = world.fault, None
+    fault, world.fault = world.fault, None
+    while True:
+        if (before := model.undoable.get("kubernetes")) and not world.can_return_to(before.definition.version):
+            del model.undoable["kubernetes"]
+        if model.undoable:
+            break
         upgrade = _upgrade(world, is_minor=world.random.random() < 0.6)
         await _complete(world, await _settings(world) if upgrade.result == model.definition else upgrade)
         await check(world)
-        world.fault = fault
+    world.fault = fault
     kind = world.random.choice(sorted(model.undoable))
     before = model.undoable.pop(kind)
     await roll_out(world, kind, "rollout", "undo", kind, "--yes", seconds=_TURN[kind] * len(world.live))
@@ -179,6 +183,8 @@ def _record(world: World, change: _Change) -> None:
         model.undoable.pop(change.kind, None)
     else:
         model.undoable[change.kind] = model.contents
+    if change.kind == "kubernetes":
+        model.sent.add(change.result.version)
     model.define(change.result)
 
 
