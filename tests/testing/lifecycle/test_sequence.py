@@ -36,7 +36,7 @@ def test_a_fault_that_is_left_out_strikes_neither_between_nor_during_steps():
 
 @pytest.mark.parametrize("text", ["dance", "add+long-absence"])
 def test_an_unknown_move_is_refused_with_the_known_ones(text):
-    with pytest.raises(ValueError, match="Use one of: .*power-cut"):
+    with pytest.raises(ValueError, match=r"Use one of: .*power-cut"):
         Move.parse(text)
 
 
