@@ -19,7 +19,7 @@ JOURNAL = LogParser(
     hopeless={
         "unknown flag": "remove the unknown flag from kubeadm.kubelet_args",
         "failed to merge kubelet configs": "correct the value in kubeadm.kubelet",
-        "failed to validate kubelet configuration": "correct the value in kubeadm.kubelet",
+        "failed to validate kubelet configuration": "correct the value in kubeadm.kubelet or kubeadm.kubelet_args",
         "running with swap on is not supported": "turn swap off: swapoff -a",
     },
     join_token=SECRETS,

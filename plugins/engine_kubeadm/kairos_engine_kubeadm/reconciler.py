@@ -78,7 +78,7 @@ class Reconciler:
         self._is_member = asyncio.Event()
         self._wakers: list[asyncio.Event] = []
         self._attempts = 0
-        self._addons: tuple[NodePlan | None, float] = (None, 0.0)  # the applied plan, and when it is due again
+        self._addons: tuple[object, float] = (None, 0.0)  # the applied plan and settings, and when they are due again
 
     @property
     def _bootstrap(self) -> Bootstrap:
@@ -241,8 +241,8 @@ class Reconciler:
             await self.pod_network.converge(self.plan, self._nodes.subnets)
 
     async def _keep_addons(self) -> None:
-        plan, record = replace(self.plan, rejoin=None), self._bootstrap.record()
-        is_current = self._addons[0] == plan and time.monotonic() < self._addons[1]
+        plan, settings, record = replace(self.plan, rejoin=None), self.settings, self._bootstrap.record()
+        is_current = self._addons[0] == (plan, settings) and time.monotonic() < self._addons[1]
         if is_current or not self._is_member.is_set() or record is None or not record.is_master:
             return
         # A master that has just started may not know of every revocation yet.
@@ -252,5 +252,5 @@ class Reconciler:
             self._bootstrap.save(replace(record, revocations=revocations))
         if plan.role is not Role.MASTER:
             await self._bootstrap.upload_certificates(plan, self.secrets)
-        await reset_kubelet_keys(self._disk, KubeletConfig(self._disk, self.settings))
-        self._addons = plan, time.monotonic() + ADDONS_INTERVAL
+        await reset_kubelet_keys(self._disk, KubeletConfig(self._disk, settings))
+        self._addons = (plan, settings), time.monotonic() + ADDONS_INTERVAL
