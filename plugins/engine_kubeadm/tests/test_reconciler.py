@@ -1,0 +1,55 @@
+"""The engine's background work, with scripts in place of kubeadm and kubectl."""
+
+from dataclasses import replace
+
+import pytest
+from kairos_engine_kubeadm import KubeadmSettings, paths, reconciler
+from kairos_engine_kubeadm.bootstrap import Bootstrap
+from kairos_engine_kubeadm.membership import Action, Membership
+from kairos_engine_kubeadm.tokens import JoinSecrets
+
+from kairos_core import Disk, EngineError, File, Role
+from kairos_testing.plans import NETWORKS, plan_of
+from kairos_testing.supervisors import FakeSupervisor
+
+MASTER = plan_of(Role.MASTER, NETWORKS["vpn"])
+NAME_IN_USE = 'kubeadm join failed: a Node with name "a" and status "Ready" already exists in the cluster'
+KUBECTL = """#!/bin/sh
+case "$2" in
+get) printf 'maxPods: 150\\nport: 10250' ;;
+patch) cp "${{5#*=}}" {root}/patch ;;
+esac
+"""
+
+
+@pytest.fixture
+def work(tmp_path):
+    disk, settings = Disk(paths.HOME, tmp_path), KubeadmSettings(kubelet={"maxPods": 150})
+    for name, script in (("kubectl", KUBECTL.format(root=tmp_path)), ("kubelet", "#!/bin/sh")):
+        disk.write(File(f"/usr/bin/{name}", script, 0o755))
+    Bootstrap(disk, settings).save(Membership(is_master=True, address="10.1.0.7", is_complete=True))
+    return reconciler.Reconciler(MASTER, JoinSecrets.of_plan(MASTER), settings, disk, FakeSupervisor())
+
+
+async def test_a_master_resets_a_removed_kubelet_key_for_new_nodes_at_once(work, tmp_path):
+    work._is_member.set()
+    await work.converge_kubelet()
+    await work._keep_addons()
+    assert not (tmp_path / "patch").exists()
+    work.settings = replace(work.settings, kubelet={})
+    await work._keep_addons()
+    assert "10250" in (tmp_path / "patch").read_text()
+    assert "maxPods" not in (tmp_path / "patch").read_text()
+
+
+async def test_a_join_waits_for_its_old_node_but_reports_other_failures(work, monkeypatch):
+    errors = [NAME_IN_USE, NAME_IN_USE, "kubeadm join failed: no leader"]
+
+    async def run_kubeadm(action):
+        raise EngineError(errors.pop(0))
+
+    monkeypatch.setattr(reconciler, "INTERVAL", 0)
+    monkeypatch.setattr(work, "_run_kubeadm", run_kubeadm)
+    with pytest.raises(EngineError, match="no leader"):
+        await work._run_kubeadm_patiently(Action.JOIN)
+    assert "previous kubelet" in work.activity
