@@ -1,7 +1,7 @@
 // Places the names in the diagram, so that none covers another name, a machine or the center.
 import { shorten } from "./format.js";
 
-const LENGTHS = [16, 12, 9]; // characters of a name; the longest that has room is used
+const LENGTHS = [18, 12, 9]; // characters of a name; the longest that has room is used
 const GAP = 3;
 const ruler = document.createElement("canvas").getContext("2d");
 
