@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core import Role
+from kairos_core import Finding, Role, Severity
 from kairos_core.builtin.dashboard.overview import overview
 from kairos_core.health.summary import MachineState
 from kairos_testing.agents import CONFIG, Agent, Network, install_engine, launch
@@ -345,7 +345,8 @@ async def test_no_name_in_the_diagram_covers_another(operator: Operator) -> None
             )
             for number in range(1, count + 1)
         ]
-        control.node = replace(control.node, machines=tuple(machines))
+        verdict = Finding("network", Severity.WRONG, "some machines do not answer")
+        control.node = replace(control.node, machines=tuple(machines), verdict=verdict)
         await page.add_init_script(f"{{{ONE_EVENT.replace('OVERVIEW', json.dumps(overview(control)))}}}")
         await page.goto(URL)
         await operator.sees(f"of {count} ready", "#diagram")
