@@ -50,6 +50,8 @@ class BinaryUpgrader(Upgrader):
     """
 
     programs: tuple[str, ...]
+    clients: tuple[str, ...] = ()
+    """The `programs` that work with other versions too. If a version has no copy of one, the installed one stays."""
 
     def __init__(self, disk: Disk, home: Home) -> None:
         self.disk, self._file = disk, f"{home.state}/upgrade.json"
@@ -82,10 +84,7 @@ class BinaryUpgrader(Upgrader):
     async def stage(self, version: str, files: Mapping[str, Path]) -> None:
         with datastore_errors(f"store {self.engine} {version}"):
             await finish_in_thread(self._copy, version, files)
-        for name in self.programs:
-            path = self.staged(version, name)
-            if not path.exists():
-                raise EngineError(f"this machine has no copy of {name} {version}.")
+        for name, path in self._sources(version).items():
             try:
                 found = await self.version_of(name, str(path))
             except EngineError as error:
@@ -158,16 +157,20 @@ class BinaryUpgrader(Upgrader):
             await finish_in_thread(_copy_whole, Path(path), copy, 0o755)
         return version
 
-    def _install(self, version: str, replaced: str) -> None:
-        sources = {name: self.staged(version, name) for name in self.programs}
-        if missing := [name for name, source in sources.items() if not source.exists()]:
+    def _sources(self, version: str) -> dict[str, Path]:
+        sources = {name: path for name in self.programs if (path := self.staged(version, name)).exists()}
+        if missing := [name for name in self.programs if name not in (*sources, *self.clients)]:
             raise EngineError(f"this machine has no copy of {missing[0]} {version}.")
-        record, own = self._record(), self.disk.state().program
-        for name in set(self.programs) - set(record.programs):
+        return sources
+
+    def _install(self, version: str, replaced: str) -> None:
+        sources, record, own = self._sources(version), self._record(), self.disk.state().program
+        for name in set(sources) - set(record.programs):
             path = f"{BINARIES}/{name}"
             if self.disk.path(path).exists() and own not in (path, str(self.disk.path(path))):
                 self.disk.keep_aside(path)
-        names = tuple(name for name in self.programs if not own.endswith(f"{BINARIES}/{name}"))
+        installed = dict.fromkeys((*record.programs, *sources))
+        names = tuple(name for name in installed if not own.endswith(f"{BINARIES}/{name}"))
         record = replace(record, version=version, previous=replaced or record.previous, programs=names)
         self.disk.write(File(self._file, json.dumps(asdict(record))))
         for name, source in sources.items():

@@ -55,6 +55,7 @@ class KubeadmUpgrader(BinaryUpgrader):
     """Upgrades Kubernetes on this node with kubeadm. The callback `node_name` returns the Kubernetes node name."""
 
     engine, url, programs = "kubeadm", "https://dl.k8s.io/release", tuple(_VERSION_ARGUMENTS)
+    clients = ("kubectl",)
 
     def __init__(self, disk: Disk, settings: KubeadmSettings, node_name: Callable[[], str]) -> None:
         super().__init__(disk, paths.HOME)

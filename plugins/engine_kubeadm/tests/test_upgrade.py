@@ -52,3 +52,17 @@ async def test_going_back_a_minor_version_removes_what_the_older_kubelet_cannot_
     assert disk.read(KUBELET_FLAGS) == f'KUBELET_KUBEADM_ARGS="{socket}--v=2"'
     assert disk.path(checkpoint).exists() != is_older
     assert await upgrader.installed() == version
+
+
+async def test_a_machine_whose_kubectl_had_another_version_can_go_back(tmp_path):
+    disk = Disk(HOME, tmp_path)
+    upgrader = upgrade.KubeadmUpgrader(disk, KubeadmSettings(), lambda: "node-1")
+    for name in upgrader.programs:
+        disk.write(File(f"/usr/bin/{name}", f"#!/bin/sh\necho v1.33.{9 if name == 'kubectl' else 4}", 0o755))
+        disk.write(File(f"/release/{name}", "#!/bin/sh\necho v1.34.3", 0o755))
+    for version, names in (("v1.34.3", upgrader.programs), ("v1.33.4", ())):
+        await upgrader.stage(version, {name: disk.path(f"/release/{name}") for name in names})
+        await upgrader.switch(version)
+        assert await upgrader.installed() == version
+    upgrader.remove()
+    assert list(disk.path("/usr/local/bin").iterdir()) == []
