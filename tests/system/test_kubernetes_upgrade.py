@@ -123,3 +123,22 @@ async def test_a_disruption_budget_that_blocks_a_drain_halts_the_upgrade_and_nam
         assert pod["metadata"]["name"] in output
         assert "disruption budget" in output
         assert set((await versions(cluster)).values()) == {f"v{OLDER}"}
+
+
+async def test_one_command_undoes_an_upgrade_to_the_next_minor_version(forks):
+    distribution = await asyncio.to_thread(fetch_older_kubernetes)
+    async with cluster_of(forks, 2, distribution=distribution) as cluster:
+        [master], uid = cluster.masters, await cluster.uid()
+        await cluster.kubectl.run("create", "configmap", "before-the-upgrade")
+        code, output = await upgrade(cluster, distribution)
+        assert code == 0, output
+        assert set((await versions(cluster)).values()) == {f"v{VERSION}"}
+
+        undo = await cluster.laptop.start("kairos", "rollout", "undo", "--yes", env=KEY, log="undo")
+        assert await undo.wait(1200) == 0, undo.log.read_text()
+        print(undo.log.read_text())
+        assert f"v{OLDER}" in await api_version(master)
+        assert await versions(cluster) == {agent.name: f"v{OLDER}" for agent in cluster.agents}
+        assert await cluster.uid() == uid
+        await cluster.kubectl.get("configmap", "before-the-upgrade")
+        await cluster.until_working()
