@@ -18,6 +18,7 @@ STEADY = 2
 MAX_REPAIRS = 3
 """Commands that the status may ask for, one after the other."""
 
+_ADVICE = re.compile(" -> |To fix it: ")
 _COMMAND = re.compile(r"kairos [a-z](?:[\w+=/ -]|\.(?=\w))*")
 _NO_REPAIRS = ("status", "doctor", "logs", "rollout status", "rollout resume", "node remove")
 """Commands that only show something, need a fixed cause, or give up a machine that is only off."""
@@ -56,7 +57,7 @@ async def check(world: World) -> None:
 def advised_commands(complaints: Sequence[str]) -> Iterator[list[str]]:
     """Yield the arguments of each command in a status that could repair something."""
     for complaint in complaints:
-        for found in _COMMAND.findall(complaint):
+        for found in _COMMAND.findall(_ADVICE.split(complaint, maxsplit=1)[-1]):
             if not found.removeprefix("kairos ").startswith(_NO_REPAIRS):
                 yield found.split()[1:]
 
