@@ -17,7 +17,8 @@ pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1500
 async def reinstall(site, machine, distribution) -> None:
     """Destroy a machine's disk, and prepare the blank machine for a deployment."""
     await machine.power_off()
-    await asyncio.to_thread(shutil.rmtree, machine.directory / "disk")
+    for part in ("disk", "overlays"):
+        await asyncio.to_thread(shutil.rmtree, machine.directory / part)
     (machine.directory / "disk").mkdir()
     machine.machine_id, machine.on_boot = "ab" * 16, []
     await machine.power_on()
