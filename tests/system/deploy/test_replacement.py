@@ -57,8 +57,10 @@ async def test_one_deploy_gives_a_reinstalled_worker_its_old_node_and_leaves_no_
     await eventually(lambda: site.sh("kairos status | grep 'all 2 machines are ready'"), 60)
     await eventually(lambda: site.sh(f"kairos logs {name} && kairos restart {name} --dry-run"), 60)
     curl = "curl --silent --fail --max-time 3 --unix-socket $XDG_RUNTIME_DIR/kairos/api.sock http://localhost/api/v1"
-    # The dashboard's data is an endless stream.
-    for command in ("kairos status --json", f"{curl}/overview || true", f"{curl}/rollouts"):
-        shown = (await site.sh(command)).stdout
+    stream = (await site.sh(f"{curl}/overview", check=False)).stdout  # endless, so curl times out
+    dashboard = json.loads(stream.partition("data: ")[2].partition("\n")[0])
+    del dashboard["history"]  # it records that the dead machine has left
+    for document in (await read("kairos status --json"), dashboard, await read(f"{curl}/rollouts")):
+        shown = json.dumps(document).lower()
         assert name in shown
-        assert dead["peer"][-8:].lower() not in shown.lower(), command
+        assert dead["peer"][-8:].lower() not in shown
