@@ -40,6 +40,8 @@ CLEARED_BY = {
     **dict.fromkeys(("kairos cluster move-master", "kairos restore"), _RESTORE),
     **dict.fromkeys(("kairos rollout abort", "kairos rollout resume"), _ROLLOUT),
     "kairos backup create": _BACKUPS,
+    "kairos apply": "test_definition.py::test_apply_repairs_an_edited_file_and_a_restore_brings_back_the_settings_of_the_backup",  # noqa: E501
+    "kairos upgrade": "test_upgrade.py::test_the_suggested_command_downgrades_a_machine_that_joined_after_a_rollback",
     "kairos rollout undo": "test_apply.py::test_applied_settings_can_be_combined_removed_and_undone",
     "kairos engine stop": "test_local_changes.py::test_the_suggested_command_restarts_a_master_that_waits_for_other_masters",  # noqa: E501
     "kairos cluster confirm": "test_remedies_cluster.py::test_doctor_advice_merges_two_competing_clusters_into_one",
@@ -64,7 +66,7 @@ WORKAROUNDS = {"kairos backup download": _BACKUPS, "kairos forward": _SHARES}
 
 ONLY_SHOW = {
     *("kairos doctor", "kairos status", "kairos engine logs", "kairos plugins list", "kairos vpn peers", "journalctl"),
-    *("kairos ledger get", "kairos create-config", "kairos generate-token", "ip address"),
+    *("kairos ledger get", "kairos create-config", "kairos generate-token", "kairos backup list", "ip address"),
 }
 """Commands that print something and change nothing, so they cannot clear a finding."""
 

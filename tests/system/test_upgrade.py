@@ -10,6 +10,7 @@ import pytest
 from kairos_testing.agents import CONFIG, Agent, Network, until
 from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.lab import Lab
+from tests.system.test_doctor_advice import advice, cleared
 from tests.system.test_rollouts import KEY_FILE, dry_run, kairos
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
@@ -116,11 +117,11 @@ async def test_the_suggested_command_downgrades_a_machine_that_joined_after_a_ro
         await upgrade(laptop, PATCH)
         await kairos(laptop, "rollout", "undo", "--yes")
         late = await add_node(lab, "node-3", config.replace(OLD, PATCH))
-        async with asyncio.timeout(180):
-            while f"kairos upgrade kubernetes {OLD}" not in await kairos(laptop, "cluster", "definition"):  # noqa: ASYNC110
-                await asyncio.sleep(1)
+        await advice(laptop.machine, "definition", f"kairos upgrade kubernetes {OLD}")
+        assert set(starts(late)) == {PATCH}
         await upgrade(laptop, OLD)
         await until_running([*agents, late], OLD)
+        await cleared(laptop.machine, "definition")
 
 
 @pytest.mark.thorough

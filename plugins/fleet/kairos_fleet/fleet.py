@@ -15,8 +15,9 @@ from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.blobs.store import BlobStore
 from kairos_fleet.blobs.transfer import Blobs
 from kairos_fleet.certificates.renewal import Renewal
+from kairos_fleet.definition.backups import BackupDefinition
+from kairos_fleet.definition.inheritance import serve_master_settings
 from kairos_fleet.definition.keeper import Definitions
-from kairos_fleet.definition.start import serve_master_settings
 from kairos_fleet.errors import FleetError
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.messages import Message
@@ -52,7 +53,8 @@ class Fleet:
         self.blobs = Blobs(host, BlobStore(self.directory / "blobs", settings.quota_mb * 1_000_000))
         self.backups = Backups(Holdings(host, self.blobs, self.directory), self.inventory, backup)
         self.rollouts = Rollouts(host, self.directory, self.blobs, self.backups, Actions(self, settings.accepts))
-        self.definitions = self.backups.holdings.definitions = Definitions(self)
+        self.definitions = Definitions(host, self.directory, self.rollouts, self.inventory)
+        self.backups.holdings.definition = BackupDefinition(self.definitions, self.blobs.store)
         self.rollouts.in_force = self.definitions.in_force
         self.turns = LocalTurns(host, self.rollouts, self.inventory)
         renews = "certificates" in settings.accepts
@@ -61,7 +63,7 @@ class Fleet:
             "blob": self.blobs.serve,
             "ping": partial(answer_ping, host),
             "settings-key": lambda *call: cast("Any", self.rollouts.actions.of("settings")).serve_key(*call),
-            "master-settings": partial(serve_master_settings, self),
+            "master-settings": partial(serve_master_settings, host, self.definitions),
             "remote": lambda stream, _: self.remote.answers.serve(stream),
             "usage": lambda *_: self.usage.of(host.me.peer),
             "drain-losses": lambda _, request: self.drain_losses.answer(request),

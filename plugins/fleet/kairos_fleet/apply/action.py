@@ -26,9 +26,9 @@ from kairos_core import (
 from kairos_fleet.apply.layers import Layer, Selector, format_file, is_protected, merge
 from kairos_fleet.apply.sealing import KIND, SealedLayer, blob_of, read_layers
 from kairos_fleet.blobs.store import Blob
+from kairos_fleet.definition.inheritance import ask_masters
 from kairos_fleet.definition.master_settings import public
 from kairos_fleet.definition.observer import served_uid
-from kairos_fleet.definition.start import ask_masters
 from kairos_fleet.errors import FleetError
 from kairos_fleet.files import write_file
 from kairos_fleet.messages import Message, ask, number
@@ -101,7 +101,7 @@ class ApplySettings(TrialAction):
         if shared is None or cluster is None or not cluster.masters > {self._host.me.peer}:
             return False
         before = public(await on_disk(own.effective))
-        if before != shared and (theirs := await ask_masters(self._fleet)) is not None:
+        if before != shared and (theirs := await ask_masters(self._host, definitions)) is not None:
             await on_disk(own.take_over, theirs)
         return public(await on_disk(own.effective)) != before
 

@@ -6,7 +6,7 @@ import logging
 import shutil
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import Any, Protocol
 
 from kairos_core import Identity, JobHost, PeerId
 from kairos_fleet.backup.announcements import TOPIC, Announcements
@@ -16,10 +16,12 @@ from kairos_fleet.backup.record import Record
 from kairos_fleet.blobs.transfer import Blobs
 from kairos_fleet.errors import FleetError
 
-if TYPE_CHECKING:
-    from kairos_fleet.definition.keeper import Definitions
-
 logger = logging.getLogger(__name__)
+
+
+class _Definition(Protocol):
+    def targets(self) -> Mapping[str, Any]: ...
+    async def add_to(self, directory: Path) -> Mapping[str, Any]: ...
 
 
 class Holdings:
@@ -38,8 +40,8 @@ class Holdings:
         self.announcements.update()
         self.master_report: Mapping[str, object] = {}
         """The fields that this machine adds to its announcement while it is a master."""
-        self.definitions: Definitions | None = None
-        """Provides the cluster's definition, which every backup contains."""
+        self.definition: _Definition | None = None
+        """The cluster's definition, which every backup contains. See `BackupDefinition`."""
 
     @property
     def network_seed(self) -> bytes:

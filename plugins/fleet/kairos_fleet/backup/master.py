@@ -16,7 +16,6 @@ from kairos_fleet.backup.copying import Copier
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.backup.record import KEY_CONTEXT, Record
 from kairos_fleet.blobs.store import spare_space
-from kairos_fleet.definition.backups import add_to_snapshot, targets_for_backup
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import make_directory
 from kairos_fleet.inventory.publisher import Inventory
@@ -158,7 +157,7 @@ class MasterDuties:
             if (spare := spare_space(work)) < 0:
                 raise FleetError(f"the disk of {work.parent} is almost full. Free more than {format_size(-spare)}")
         snapshot = await (datastore.final_snapshot(files) if final else datastore.snapshot(files))
-        targets = await add_to_snapshot(holdings, files)
+        targets = await holdings.definition.add_to(files) if holdings.definition else {}
         blob, key = await packing.pack(files, snapshot, now, recipient, packed, targets=targets)
         await asyncio.to_thread(shutil.rmtree, files, ignore_errors=True)
         record = Record(
@@ -216,8 +215,8 @@ class MasterDuties:
             return True
         if newest.master == me and newest.recipient != self._holdings.recipient:  # the operator key has changed
             return True
-        definitions = self._holdings.definitions
-        if newest.master == me and definitions and newest.targets != targets_for_backup(definitions.current()):
+        definition = self._holdings.definition
+        if newest.master == me and definition and newest.targets != definition.targets():
             return True  # a restore of the newest backup must not undo an upgrade or applied settings
         is_lost = not any(map(seen.is_reachable, seen.holders(newest)))
         # Masters whose clocks differ would otherwise find each other's backups old, and take turns without a pause.

@@ -18,7 +18,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import ClusterInfo, Finding, PeerId, Role
+from kairos_core import ClusterInfo, Finding, JobHost, PeerId, Role
 from kairos_fleet.definition import rules
 from kairos_fleet.definition.differences import Difference, Report, differences, findings
 from kairos_fleet.definition.observer import Observer
@@ -29,7 +29,10 @@ from kairos_fleet.rollout.view import View
 from kairos_fleet.text import clean
 
 if TYPE_CHECKING:
-    from kairos_fleet.fleet import Fleet
+    from pathlib import Path
+
+    from kairos_fleet.inventory.publisher import Inventory
+    from kairos_fleet.rollout.driver import Rollouts
 
 logger = logging.getLogger(__name__)
 
@@ -39,17 +42,17 @@ TOPIC = "fleet-definition"
 class Definitions:
     """The cluster's definition, as far as this node knows it. `observer` knows what this machine really runs."""
 
-    def __init__(self, fleet: Fleet) -> None:
-        self._fleet, self._host = fleet, fleet.host
-        self._file = fleet.directory / "definition.json"
+    def __init__(self, host: JobHost, directory: Path, rollouts: Rollouts, inventory: Inventory) -> None:
+        self._host, self._rollouts, self._inventory = host, rollouts, inventory
+        self._file = directory / "definition.json"
         self._saved = self._newest = self._load()
         self._read_from: object = None
-        self.observer = Observer(fleet, self.current, self._publish)
+        self.observer = Observer(host, directory, rollouts, self.current)
 
     async def run(self) -> None:
         """Follow the definition until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self.observer.run())
+            tasks.create_task(self.observer.run(self._publish))
             async for _ in self._host.changes():
                 self._publish()
                 if self._newest is not self._saved:
@@ -57,7 +60,7 @@ class Definitions:
 
     def current(self) -> Definition:
         """Return the definition in force. If no master keeps one, as with older agents, derive it from the orders."""
-        definition, cluster, orders = self._recorded(), self._host.cluster, self._fleet.rollouts.orders()
+        definition, cluster, orders = self._recorded(), self._host.cluster, self._rollouts.orders()
         if cluster is None:
             return Definition()
         if definition is None or not self._is_kept(cluster):
@@ -76,14 +79,14 @@ class Definitions:
 
     def differences(self) -> list[Difference]:
         """Return where the online machines differ from the definition."""
-        view = self._fleet.rollouts.view()
+        view = self._rollouts.view()
         running = {each.peer for each in self._host.members() if each.role not in (None, Role.NONE)}
         return differences(self.current(), view, self._reports(view.alive & running))
 
     def examine(self) -> Sequence[Finding]:
         """Return a finding for each difference."""
         found = self.differences()
-        return findings(found, self._fleet.rollouts.view()) if found else ()
+        return findings(found, self._rollouts.view()) if found else ()
 
     def _recorded(self) -> Definition | None:
         """Return the newest definition that a master of this cluster has published, or None."""
@@ -100,12 +103,12 @@ class Definitions:
 
     def _is_kept(self, cluster: ClusterInfo) -> bool:
         """Return False if all masters are known to run agents that keep no definition."""
-        accepts = map(self._fleet.inventory.accepts_of, cluster.masters)
+        accepts = map(self._inventory.accepts_of, cluster.masters)
         return any(each is None or "definition" in each for each in accepts)
 
     def _next(self, definition: Definition | None, cluster: ClusterInfo) -> Definition:
         """Return the definition with the results of the rollouts, and with what the masters run."""
-        view = self._fleet.rollouts.full_view()
+        view = self._rollouts.full_view()
         definition = rules.with_outcomes(definition or rules.first_definition(view, cluster.id), view)
         reports, me = self._reports(cluster.masters), self._host.me.peer
         if me in cluster.masters and self.observer.is_current:
@@ -139,7 +142,7 @@ class Definitions:
         return min((peer for peer in able if peer == me or self._host.is_alive(peer)), default=me)
 
     def _advance(self, definition: Definition | None, cluster: ClusterInfo) -> Definition | None:
-        if definition is None and not self.observer.is_current and not self._fleet.rollouts.orders():
+        if definition is None and not self.observer.is_current and not self._rollouts.orders():
             return None
         following = self._next(definition, cluster)
         if following != definition:
@@ -148,7 +151,7 @@ class Definitions:
         return following
 
     def _reports(self, peers: frozenset[PeerId]) -> dict[PeerId, Report]:
-        machines, cluster = self._fleet.inventory.machines(), self._host.cluster
+        machines, cluster = self._inventory.machines(), self._host.cluster
         entries = {**self._host.published(TOPIC), self._host.me.peer: self.observer.entry()}
         reports = {}
         for peer in peers:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from kairos_core import APPLIED_SETTINGS, ClusterObjects, EngineError, EngineState, JobHost, KairosError, Trial
 from kairos_fleet.definition.master_settings import MasterSettings, public
@@ -14,8 +14,9 @@ from kairos_fleet.definition.record import SETTINGS, Definition
 from kairos_fleet.rollout.state import MAX_REASON
 
 if TYPE_CHECKING:
-    from kairos_fleet.apply.action import ApplySettings
-    from kairos_fleet.fleet import Fleet
+    from pathlib import Path
+
+    from kairos_fleet.rollout.driver import Rollouts
 
 logger = logging.getLogger(__name__)
 
@@ -26,12 +27,18 @@ FILE_CHECK = 20.0
 """Seconds between two comparisons of the applied settings with their file. Only a cluster that has some makes any."""
 
 
+class _SettingsAction(Protocol):
+    async def difference(self, target: Mapping[str, Any]) -> str: ...
+
+
 class Observer:
     """Watches this machine's applied settings and, on a master, its version, shared settings and data."""
 
-    def __init__(self, fleet: Fleet, definition: Callable[[], Definition], changed: Callable[[], None]) -> None:
-        self._fleet, self._host, self._definition, self._changed = fleet, fleet.host, definition, changed
-        self.master_settings = MasterSettings(fleet.host.engine, fleet.directory / "master-settings.json")
+    def __init__(
+        self, host: JobHost, directory: Path, rollouts: Rollouts, definition: Callable[[], Definition]
+    ) -> None:
+        self._host, self._rollouts, self._definition = host, rollouts, definition
+        self.master_settings = MasterSettings(host.engine, directory / "master-settings.json")
         self.refused_version = ""
         """The installed version of Kubernetes, while it is the reason why this machine does not start."""
         self._master: dict[str, Any] = {}
@@ -54,12 +61,12 @@ class Observer:
         refused = {"kubernetes": self.refused_version} if self.refused_version else {}
         return {**(self._master if self.is_current else {}), **self._settings, **refused}
 
-    async def run(self) -> None:
-        """Observe this machine until cancelled."""
+    async def run(self, changed: Callable[[], None]) -> None:
+        """Observe this machine until cancelled. Call `changed` after each observation."""
         if self._host.engine is not None:
-            await asyncio.gather(self._watch_master(), self._watch_settings())
+            await asyncio.gather(self._watch_master(changed), self._watch_settings(changed))
 
-    async def _watch_master(self) -> None:
+    async def _watch_master(self, changed: Callable[[], None]) -> None:
         """Observe a master each time it has become ready with settings that it keeps."""
         host, seen, trial = self._host, None, Trial(self._host.state_directory)
         async for _ in host.changes():
@@ -69,7 +76,7 @@ class Observer:
                 try:
                     self._master = await self._observe_master()
                     self._origin = seen = cluster.origin
-                    self._changed()
+                    changed()
                 except KairosError as error:
                     logger.info("cannot compare this master with the cluster's definition yet: %s", error)
                     await asyncio.sleep(RETRY)
@@ -92,22 +99,22 @@ class Observer:
             "own": sorted(shared.keys() & public({name: each for name, each in table.items() if each.is_own})),
         }
 
-    async def _watch_settings(self) -> None:
+    async def _watch_settings(self, changed: Callable[[], None]) -> None:
         """Compare the applied settings with the definition, as soon as the cluster or this machine has any."""
         host = self._host
-        if SETTINGS not in self._fleet.settings.accepts:
+        if SETTINGS not in self._rollouts.actions.accepts:
             return
         if not (host.state_directory / APPLIED_SETTINGS).exists():
             async for _ in host.changes():
-                if self._fleet.rollouts.orders().get(SETTINGS):
+                if self._rollouts.orders().get(SETTINGS):
                     break
-        action = cast("ApplySettings", await self._fleet.rollouts.actions.load(SETTINGS))
+        action = cast("_SettingsAction", await self._rollouts.actions.load(SETTINGS))
         while True:
             key, target = self._settings_key(), self._definition().settings
             if host.cluster is not None:
                 problem = (await action.difference(target))[:MAX_REASON]
                 self._settings = {"settings": target.get("sha256", ""), "settings_problem": problem} if problem else {}
-                self._changed()
+                changed()
             with suppress(TimeoutError):
                 async with asyncio.timeout(FILE_CHECK):
                     async for _ in host.changes():

@@ -7,13 +7,12 @@ import logging
 from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
-from kairos_core import APPLIED_SETTINGS, ClusterInfo, EngineError, EngineState, KairosError, NodePlan, Stream
-from kairos_fleet.definition.backups import read_staged
-from kairos_fleet.definition.master_settings import Table, decode, encode, public
+from kairos_core import APPLIED_SETTINGS, ClusterInfo, EngineError, KairosError, NodePlan
+from kairos_fleet.definition.inheritance import ask_masters
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
-from kairos_fleet.messages import Message, ask
+from kairos_fleet.restore.preparation import read_staged
 from kairos_fleet.rollout.state import Step
 
 if TYPE_CHECKING:
@@ -21,9 +20,6 @@ if TYPE_CHECKING:
     from kairos_fleet.kubernetes.action import KubernetesUpgrade
 
 logger = logging.getLogger(__name__)
-
-TRIES, PAUSE = 20, 0.5
-"""How often a new master asks the others for their settings, and the seconds in between. They may not know it yet."""
 
 
 async def before_kubernetes(fleet: Fleet, plan: NodePlan) -> None:
@@ -62,7 +58,9 @@ async def _adopt(fleet: Fleet, cluster: ClusterInfo, plan: NodePlan) -> None:
                 raise FleetError(f"{str(error).rstrip('.')}. To send the settings again: kairos apply") from None
             logger.error("starting without the applied settings, because only a master can change them: %s", error)
     if staged or (is_master and (plan.join or plan.rejoin)):
-        if (theirs := staged.master_settings if staged else await ask_masters(fleet)) is not None:
+        if (
+            theirs := staged.master_settings if staged else await ask_masters(fleet.host, fleet.definitions)
+        ) is not None:
             await asyncio.to_thread(masters.take_over, theirs)
     elif not (is_master and definition.number):  # a worker, or the master that creates a cluster
         await asyncio.to_thread(masters.forget)
@@ -83,34 +81,3 @@ async def _install_settings(fleet: Fleet, definition: Definition) -> None:
         from kairos_fleet.apply.first_start import FirstSettings  # noqa: PLC0415 - most clusters have none
 
         await FirstSettings(fleet).install(target)
-
-
-async def ask_masters(fleet: Fleet) -> Table | None:
-    """Fetch the shared settings from the other masters. Return None if none of them keeps any. Raises FleetError."""
-    host = fleet.host
-    for _ in range(TRIES):
-        others = sorted((host.cluster.masters if host.cluster else frozenset()) - {host.me.peer})
-        answers = await asyncio.gather(
-            *(ask(host, peer, {"request": "master-settings"}) for peer in others if host.is_alive(peer)),
-            return_exceptions=True,
-        )
-        tables = [decode(each.get("settings")) for each in answers if not isinstance(each, BaseException)]
-        shared, known = fleet.definitions.current().shared, [each for each in tables if each is not None]
-        if known:
-            return next((each for each in known if public(each) == shared), known[0])
-        if not others or not (tables or shared):
-            return None
-        await asyncio.sleep(PAUSE)
-    if not shared:
-        return None
-    raise FleetError("no other master has sent the settings that all masters share. See: kairos status")
-
-
-async def serve_master_settings(fleet: Fleet, stream: Stream, request: Message) -> Message:
-    """Give another master the shared settings, with their secrets. The answer is empty for any other machine."""
-    host, observer = fleet.host, fleet.definitions.observer
-    if host.cluster is None or not {stream.peer, host.me.peer} <= host.cluster.masters:
-        return {}
-    if not (observer.is_current or (host.cluster.has_data and host.engine_state is EngineState.READY)):
-        return {}
-    return {"settings": encode(await asyncio.to_thread(observer.master_settings.effective))}

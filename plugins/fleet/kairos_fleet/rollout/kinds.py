@@ -23,7 +23,7 @@ class Actions:
     """Creates the handler for each kind of rollout on first use. `accepts` lists the kinds that this machine allows."""
 
     def __init__(self, fleet: object, accepts: tuple[str, ...]) -> None:
-        self._fleet, self._accepts = fleet, accepts
+        self._fleet, self.accepts = fleet, accepts
         self._created: dict[str, Action] = {}
 
     async def load(self, kind: str) -> Action:
@@ -38,7 +38,7 @@ class Actions:
             raise FleetError(
                 f"the machine's Kairos version does not know rollouts of the kind {kind}. Upgrade its agent"
             )
-        if kind not in self._accepts:
+        if kind not in self.accepts:
             raise FleetError(f"the machine refuses this rollout: its p2p.fleet.refuse lists {kind}")
         if kind not in self._created:
             module, _, name = ACTIONS[kind].partition(":")
@@ -47,5 +47,5 @@ class Actions:
 
     def files(self, orders: Iterable[Order]) -> list[str]:
         """Return the hashes of the downloaded files that this machine must keep for these rollouts."""
-        followed = (order for order in orders if order.kind in ACTIONS and order.kind in self._accepts)
+        followed = (order for order in orders if order.kind in ACTIONS and order.kind in self.accepts)
         return [digest for order in followed for digest in self.of(order.kind).files(order)]
