@@ -33,6 +33,7 @@ class NodeRemovalDriver:
         self.prepare: Callable[[NodeRemoval], Awaitable[bool]] | None = None
         """Awaited before a removal, unless the node is revoked. If it returns False, the Node is left alone."""
         self._wanted: tuple[NodeRemoval, ...] = ()
+        self._current: NodeRemoval | None = None
         self._changed = asyncio.Event()
         self._round: asyncio.Task[None] | None = None
         self._reported: dict[NodeRemoval, RemovalStatus] = {}  # the last report on each revoked node
@@ -40,10 +41,13 @@ class NodeRemovalDriver:
     def want(self, wanted: tuple[NodeRemoval, ...]) -> None:
         """Set the list of Kubernetes nodes to remove. The list must omit nodes whose removal is complete.
 
-        A new revocation interrupts other work, such as a drain that a disruption budget blocks for minutes.
+        A new revocation interrupts other work, such as a drain that a disruption budget blocks for minutes. The
+        removal of a stopped node ends when it is no longer wanted, because that machine may register its Node again.
         """
         if wanted != self._wanted:
-            if self._round is not None and any(each.is_revoked and each not in self._wanted for each in wanted):
+            is_outdated = self._current is not None and self._current.stopped and self._current not in wanted
+            is_urgent = any(each.is_revoked and each not in self._wanted for each in wanted)
+            if self._round is not None and (is_outdated or is_urgent):
                 self._round.cancel()
             self._wanted = wanted
             self._changed.set()
@@ -62,7 +66,13 @@ class NodeRemovalDriver:
     async def _remove_all(self) -> None:
         failed = False
         for each in sorted(self._wanted, key=lambda each: not each.is_revoked or each in self._reported):
-            status = await (self._remove_revoked(each) if each.is_revoked else self._remove(each))
+            if each not in self._wanted:
+                continue
+            self._current = each
+            try:
+                status = await (self._remove_revoked(each) if each.is_revoked else self._remove(each))
+            finally:
+                self._current = None
             failed |= not status.is_done
             self._report(each, status)
         if failed:

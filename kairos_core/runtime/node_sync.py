@@ -65,8 +65,10 @@ class NodeSync:
         """Check the Nodes after every relevant change, until cancelled."""
         checked, reported = None, ""
         async for _ in driver.changes():
-            while (state := self._state()) not in (None, checked) and (api := self._api()) is not None:
+            while (state := self._state()) not in (None, checked):
                 try:
+                    if (api := self._api()) is None:
+                        break
                     is_done = await self.check(api, self._machines(driver, book), driver)
                 except EngineError as error:
                     if str(error) != reported:

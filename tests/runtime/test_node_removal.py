@@ -177,3 +177,24 @@ async def test_removal_of_a_revoked_node_stays_incomplete_if_its_pods_cannot_be_
     _, status = await reported.get()
     assert (status.is_done, status.secrets, engine.asked[0]) == (False, None, "node-1")
     assert "cannot list the pods of node-1" in status.message
+
+
+async def test_the_node_of_a_machine_that_has_rejoined_meanwhile_is_not_removed(
+    remover: NodeRemovalDriver,
+    engine: RemovingEngine,
+    reported: asyncio.Queue[tuple[NodeRemoval, RemovalStatus]],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    draining, expel = asyncio.Event(), engine.expel
+
+    async def slow_expel(node_name: str) -> None:
+        if node_name == FIRST.node_name:
+            draining.set()
+            await asyncio.Event().wait()
+        await expel(node_name)
+
+    monkeypatch.setattr(engine, "expel", slow_expel)
+    remover.want((replace(FIRST, stopped=True), SECOND))
+    await draining.wait()
+    remover.want((SECOND,))
+    assert ((await reported.get())[0], engine.asked) == (SECOND, [SECOND.node_name])
