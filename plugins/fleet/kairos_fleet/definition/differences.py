@@ -8,6 +8,7 @@ from itertools import groupby
 
 from kairos_core import Finding, PeerId, Severity
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition, Shared
+from kairos_fleet.kubernetes.target import minor_of
 from kairos_fleet.rollout.order import Mode
 from kairos_fleet.rollout.state import Step
 from kairos_fleet.rollout.view import View
@@ -75,12 +76,10 @@ def findings(found: Sequence[Difference], view: View) -> list[Finding]:
 
 def _compare(definition: Definition, peer: str, report: Report) -> Iterator[Difference]:
     release = definition.kubernetes
-    if release and report.kubernetes not in ("", release.version):
+    if release and minor_of(report.kubernetes) and report.kubernetes != release.version:
         problem = f"Kubernetes is {report.kubernetes}, not {release.version}"
-        if release.files:
-            yield Difference(peer, KUBERNETES, problem)
-        else:  # no upgrade has asked for this version, so the difference may be intended
-            yield Difference(peer, KUBERNETES, problem, f"kairos upgrade kubernetes {release.version}", Severity.NOTE)
+        remedy = REPAIR if release.files else f"kairos upgrade kubernetes {release.version}"
+        yield Difference(peer, KUBERNETES, problem, remedy)
     if definition.agent and report.agent not in ("", definition.agent):
         problem, remedy = f"Kairos is {report.agent}, not {definition.agent}", "kairos upgrade agent ARCHIVE"
         yield Difference(peer, AGENT, problem, remedy, Severity.NOTE)

@@ -18,9 +18,9 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import ClusterInfo, Finding, JobHost, PeerId, Role
+from kairos_core import ClusterInfo, Finding, JobHost, PeerId, Role, Severity
 from kairos_fleet.definition import rules
-from kairos_fleet.definition.differences import Difference, Report, differences, findings
+from kairos_fleet.definition.differences import DATA, Difference, Report, differences, findings
 from kairos_fleet.definition.observer import Observer
 from kairos_fleet.definition.record import INVALID, MAX_SHARED, Definition, read_shared
 from kairos_fleet.files import write_file
@@ -81,7 +81,10 @@ class Definitions:
         """Return where the online machines differ from the definition."""
         view = self._rollouts.view()
         running = {each.peer for each in self._host.members() if each.role not in (None, Role.NONE)}
-        return differences(self.current(), view, self._reports(view.alive & running))
+        found = differences(self.current(), view, self._reports(view.alive & running))
+        if self._host.operator is None:  # no rollout can repair them
+            return [each if each.kind == DATA else replace(each, severity=Severity.NOTE) for each in found]
+        return found
 
     def examine(self) -> Sequence[Finding]:
         """Return a finding for each difference."""
