@@ -60,7 +60,9 @@ async def test_one_deploy_gives_a_reinstalled_worker_its_old_node_and_leaves_no_
     stream = (await site.sh(f"{curl}/overview", check=False)).stdout  # endless, so curl times out
     dashboard = json.loads(stream.partition("data: ")[2].partition("\n")[0])
     del dashboard["history"]  # it records that the dead machine has left
-    for document in (await read("kairos status --json"), dashboard, await read(f"{curl}/rollouts")):
+    rollouts = await read(f"{curl}/rollouts")
+    assert list(rollouts.pop("successors")) == [dead["peer"]]  # so that settings for that machine follow its name
+    for document in (await read("kairos status --json"), dashboard, rollouts):
         shown = json.dumps(document).lower()
         assert name in shown
         assert dead["peer"][-8:].lower() not in shown
