@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from kairos_core import Disk, EngineError
+from kairos_core import Disk, EngineError, version_numbers
 from kairos_engine_k3s.airgap import copy_images, copy_verified, images_in, program_in
 from kairos_engine_k3s.binary import MISSING, PROGRAM, InvalidReleaseError, find_program, program_version, put_program
 from kairos_engine_k3s.blocking import in_thread
@@ -63,6 +63,12 @@ class Installer:
             if found is None:
                 await self.upgrader.switch(ordered)
             return found or str(self._disk.path(PROGRAM))
+        pinned, of_masters = version_numbers(install.version), version_numbers(self.upgrader.cluster_version)
+        if pinned and of_masters and pinned[:2] > of_masters[:2]:
+            raise EngineError(
+                f"k3s.install.version is {install.version}, which is newer than the masters' version. Change it to "
+                f"{self.upgrader.cluster_version}, and restart the agent."
+            )
         if found is not None and (not install.version or await self._is_wanted(found)):
             return found
         if found is None and install.source is None and not install.is_download:

@@ -91,6 +91,16 @@ async def test_a_machine_that_joins_downloads_the_version_of_its_masters_instead
     assert Path(await installer.provide_program()).read_bytes() == script(expected)
 
 
+async def test_a_machine_that_joins_does_not_install_a_newer_minor_version_than_its_masters(
+    disk: Disk, releases: Releases
+) -> None:
+    installer = made(disk, releases, version=NEW)
+    installer.upgrader.cluster_version = OLD
+    with pytest.raises(EngineError, match="newer than the masters' version"):
+        await installer.provide_program()
+    assert releases.asked == []
+
+
 async def test_setting_a_release_channel_never_upgrades_an_installed_k3s(disk: Disk, releases: Releases) -> None:
     there(disk, OLD)
     await made(disk, releases, channel="stable").provide_program()
