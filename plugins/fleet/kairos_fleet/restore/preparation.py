@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import platform
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -22,6 +23,8 @@ from kairos_fleet.restore.staging import data_directory
 
 if TYPE_CHECKING:
     from kairos_fleet.fleet import Fleet
+
+logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,9 +53,11 @@ async def prepare_restore(fleet: Fleet, directory: Path, snapshot: Snapshot, rel
     version = installed = (await upgrader.installed() if upgrader else None) or ""
     if upgrader and release and release.version != installed and KUBERNETES in fleet.settings.accepts:
         check_restorable(snapshot, upgrader.engine, release.version)
-        with suppress(KairosError):
+        try:
             await upgrader.stage(release.version, await _fetch(fleet, release))
             version = release.version
+        except KairosError as error:
+            logger.warning("cannot get Kubernetes %s for the restore: %s", release.version, error)
     if version != installed:  # the engine compares the backup with the version that is still installed
         snapshot = replace(snapshot, version=installed or version)
     await datastore.check(snapshot, host.master_plan, await asyncio.to_thread(_size, directory))

@@ -15,6 +15,7 @@ from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, Seve
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_padded
 from kairos_fleet.rollout import cordons, lock, rules
+from kairos_fleet.rollout.health import wait_until_ready
 from kairos_fleet.rollout.kinds import Actions
 from kairos_fleet.rollout.order import Order, prefix, read_orders
 from kairos_fleet.rollout.rules import Need, Task, Work
@@ -278,6 +279,8 @@ class Rollouts:
             self._has_cordons = False
             await cordons.cordon_only(self._host, view, task.machines)
         elif task.work is Work.BACKUP:
+            if self._host.engine_state is not EngineState.READY:  # a busy master may miss a health check
+                await wait_until_ready(self._host)
             await self._backups.create()
         elif task.work is Work.WAIT:
             await asyncio.sleep(TURN_TIMEOUT)
