@@ -33,7 +33,8 @@ def test_every_python_package_has_the_same_version_as_kairos_core(project: Path)
 
 
 def test_the_changelog_starts_with_the_current_version() -> None:
-    assert (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1].startswith(f"{__version__}\n")
+    titles = [each.partition("\n")[0] for each in (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1:]]
+    assert titles[0] == __version__ or titles[:2] == ["Unreleased", __version__]
 
 
 def test_the_version_command_prints_the_commit_of_the_clone() -> None:
