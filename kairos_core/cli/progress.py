@@ -16,6 +16,9 @@ from kairos_core.cli.output import printable
 QUIET_TIME = 1.0
 """Seconds before the first progress message, so that a fast command prints only its result."""
 
+REMINDER = 15.0
+"""Seconds after which a command that still waits repeats its last message."""
+
 POLL_INTERVAL = 0.2
 """Seconds between two checks of the condition that a command waits for."""
 
@@ -59,7 +62,7 @@ class Progress:
         """Start a wait of at most `seconds`. With None, the wait has no limit."""
         self._started = time.monotonic()
         self._limit = inf if seconds is None else seconds
-        self._printed = ""
+        self._printed, self._printed_at = "", self._started
 
     @property
     def is_over(self) -> bool:
@@ -69,9 +72,12 @@ class Progress:
     def report(self, message: str) -> None:
         """Print a progress message, unless it repeats the last message or the wait is shorter than QUIET_TIME."""
         if message != self._printed and time.monotonic() - self._started >= QUIET_TIME:
-            self._printed = message
+            self._printed, self._printed_at = message, time.monotonic()
             click.echo(printable(message), err=True)
 
     def pause(self) -> None:
-        """Sleep until the next check is due."""
+        """Sleep until the next check is due. During a long wait, repeat the last message with the time so far."""
+        if self._printed and (now := time.monotonic()) - self._printed_at >= REMINDER:
+            self._printed_at = now
+            click.echo(f"{printable(self._printed)} ({now - self._started:.0f} s)", err=True)
         time.sleep(POLL_INTERVAL)

@@ -1,5 +1,7 @@
 """Durations on the command line, and the progress messages of commands that wait."""
 
+from types import SimpleNamespace
+
 import click
 import pytest
 from click.testing import CliRunner
@@ -47,3 +49,14 @@ def test_progress_prints_each_new_message_once_after_the_first_second(monkeypatc
     assert not waiting.is_over
     now = 5.0
     assert waiting.is_over
+
+
+def test_a_long_wait_repeats_its_message(monkeypatch, capsys) -> None:
+    clock = SimpleNamespace(now=0.0, sleep=lambda _: None, monotonic=lambda: clock.now)
+    monkeypatch.setattr("kairos_core.cli.progress.time", clock)
+    waiting = Progress()
+    for second in range(40):
+        clock.now = second
+        waiting.report("draining")
+        waiting.pause()
+    assert capsys.readouterr().err == "draining\ndraining (16 s)\ndraining (31 s)\n"

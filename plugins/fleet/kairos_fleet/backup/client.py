@@ -183,6 +183,7 @@ class BackupClient:
         body, progress = {**body, "operation": secrets.token_hex(8)}, Progress()
         while not (answer := self._client.post(body, *segments))["done"]:
             progress.report(f"Waiting for the machines to {doing}")  # the agent waits some seconds before it answers
+            progress.pause()
         return answer["result"]
 
 
