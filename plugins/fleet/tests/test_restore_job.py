@@ -6,6 +6,7 @@ import shutil
 from base64 import b64encode
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
@@ -16,7 +17,7 @@ from kairos_fleet.restore.requests import PREFIX, TOPIC, Progress, Request, Task
 from kairos_fleet.restore.staging import Staging
 from kairos_fleet.restore.tasks import carry_out
 
-from kairos_core import ClusterInfo, ControlError, EngineError, PeerId, SecretStr, Snapshot, seal_for
+from kairos_core import ClusterInfo, ControlError, EngineError, EngineState, PeerId, Role, SecretStr, Snapshot, seal_for
 from kairos_core.datastore.files import SPARE_SPACE
 from kairos_testing.jobs import FakeJobHost, check_job, running
 
@@ -84,6 +85,25 @@ async def test_after_a_reboot_only_the_complete_snapshot_of_the_ordered_restore_
         assert await host.offered == "ordered"
     assert [path.parent.name for path in tmp_path.glob("fleet/restore/*/snapshot.json")] == ["ordered"]
     assert not (tmp_path / "fleet/restore/incomplete").exists()
+
+
+async def test_a_failed_worker_restarts_kubernetes_only_after_a_restore(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("kairos_fleet.restore.rejoin.CHECK", 0)
+    host, started = Host(tmp_path), asyncio.Event()
+
+    async def start() -> None:
+        started.set()
+
+    service = SimpleNamespace(stop=lambda: asyncio.sleep(0), start=start)
+    host.engine = SimpleNamespace(service=lambda: asyncio.sleep(0, service), datastore=lambda: None)
+    host.me, host.engine_state = replace(host.me, role=Role.WORKER), EngineState.FAILED
+    async with running(RestoreJob(), host), asyncio.timeout(30):
+        host.signed["c"] = request("first")
+        await host.answer()
+        assert not started.is_set()
+        host.cluster = replace(host.cluster, generation=2, origin="restored")
+        host.wake()
+        await started.wait()
 
 
 @given(st.sampled_from(sorted(request("x"))), st.none() | st.integers() | st.text() | st.lists(st.integers()))

@@ -7,6 +7,7 @@ import logging
 from dataclasses import asdict, replace
 
 from kairos_core import ClusterInfo, EngineState, Job, JobHost, KairosError
+from kairos_fleet.restore.rejoin import rejoin_after_restore
 from kairos_fleet.restore.requests import MAX_MESSAGE, PREFIX, TOPIC, Progress, Request, State, Task
 from kairos_fleet.restore.staging import Staging
 
@@ -28,9 +29,16 @@ class RestoreJob(Job):
         async with asyncio.TaskGroup() as tasks:
             work: asyncio.Task[None] | None = None
             cleaning: asyncio.Task[None] | None = None
+            rejoining: asyncio.Task[None] | None = None
+            origin: str | None = None
             async for _ in host.changes():
                 if (cluster := host.cluster) is None:
                     continue
+                if origin not in (None, cluster.origin):
+                    if rejoining is not None:
+                        rejoining.cancel()
+                    rejoining = tasks.create_task(rejoin_after_restore(host))
+                origin = cluster.origin
                 if (request := _request_for(host, cluster)) != self._request:
                     if work is not None and self._request is not None and self._request.task is Task.STAGE:
                         work.cancel()  # other tasks change the datastore, and must run to their end
