@@ -53,7 +53,7 @@ def examine_namesakes(it: Situation) -> Iterator[Finding]:
     for peer in sorted(it.removed)[:_SHOWN]:
         if command := it.replacement_command(peer):
             message = f"a new machine is named {it.name_of(peer)}, but has not taken over from the old one"
-            yield Finding("names", Severity.NOTE, message, command)
+            yield Finding("namesake", Severity.NOTE, message, command)
 
 
 def _listed(names: Sequence[str]) -> str:
