@@ -33,6 +33,11 @@ async def start_master(lab: Lab) -> tuple[LabFleet, Agent]:
     return fleet, master
 
 
+async def back_up(fleet: LabFleet) -> str:
+    await fleet.kairos("backup", "create")
+    return json.loads(await fleet.kairos("backup", "list", "--json"))[0]["id"]
+
+
 async def test_a_machine_has_the_definition_when_it_first_starts_and_when_it_becomes_the_master(lab: Lab) -> None:
     fleet, _ = await start_master(lab)
     assert "only when a cluster is created" in await fleet.apply("k3s: {args: [--service-cidr=10.5.0.0/16]}", code=1)
@@ -52,16 +57,20 @@ async def test_a_machine_has_the_definition_when_it_first_starts_and_when_it_bec
 @pytest.mark.thorough
 async def test_apply_repairs_an_edited_file_and_a_restore_brings_back_the_settings_of_the_backup(lab: Lab) -> None:
     fleet, master = await start_master(lab)
+    without_settings = await back_up(fleet)
     await fleet.apply("k3s: {args: [--kubelet-arg=max-pods=200]}")
     file = master.machine.path(APPLIED)
     file.write_text(file.read_text().replace("200", "50"))
     await advice(master.machine, "definition", "kairos apply")
     await fleet.kairos("apply", "--yes")
     await cleared(master.machine, "definition")
-    await fleet.kairos("backup", "create")
-    backup = json.loads(await fleet.kairos("backup", "list", "--json"))[0]["id"]
+    backup = await back_up(fleet)
 
     await fleet.apply("k3s: {args: [--kubelet-arg=max-pods=300]}")
     assert "return to those in the backup" in await fleet.kairos("restore", backup, "--yes")
     assert {*FLAGS, "--kubelet-arg=max-pods=200"} <= set(await command_line(master))
     assert "max-pods=200" in await fleet.kairos("apply")
+
+    assert "The rollout is complete" in await fleet.kairos("restore", without_settings, "--yes")
+    assert not [each for each in await command_line(master) if "max-pods" in each]
+    assert not master.machine.path("/var/lib/kairos/trial").exists()

@@ -7,7 +7,7 @@ import logging
 from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
-from kairos_core import APPLIED_SETTINGS, ClusterInfo, EngineError, KairosError, NodePlan
+from kairos_core import APPLIED_SETTINGS, ClusterInfo, EngineError, KairosError, NodePlan, Trial
 from kairos_fleet.definition.inheritance import ask_masters
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.errors import FleetError, disk_errors
@@ -77,7 +77,8 @@ async def _install_settings(fleet: Fleet, definition: Definition) -> None:
     view, target = fleet.rollouts.view(), definition.settings
     if (order := view.orders.get(SETTINGS)) and view.step(view.me, order) is Step.DONE and not order.has_completed:
         target = order.target  # this machine has had its turn in a rollout that has not ended
-    if target or (fleet.host.state_directory / APPLIED_SETTINGS).exists():
+    state = fleet.host.state_directory
+    if target or (state / APPLIED_SETTINGS).exists() or Trial(state).is_open:  # a trial may have removed the file
         from kairos_fleet.apply.first_start import FirstSettings  # noqa: PLC0415 - most clusters have none
 
         await FirstSettings(fleet).install(target)

@@ -68,7 +68,7 @@ class Rollback:
         """Sign the orders for a restore that its new master has prepared."""
         running, release, version = self.current.kubernetes, self._release, self._session.staged_version
         if release and version == release.version:
-            if self._needs_version or (running and running.version != version):
+            if self._needs_version or self._is_unfinished(KUBERNETES) or (running and running.version != version):
                 title, previous = f"Return to Kubernetes {version}", running.to_json() if running else None
                 target = release.to_json()
                 proposal = Proposal(kind=KUBERNETES, title=title, machines=(), target=target, previous=previous)
@@ -99,13 +99,18 @@ class Rollback:
             click.echo(order.title)
             self._client.watch(order)
 
+    def _is_unfinished(self, kind: str) -> bool:
+        """Return True if an earlier restore has signed an order that has not begun. This restore supersedes it."""
+        order = self._client.orders().get(kind)
+        return bool(order and order.origin) and all(each.kind != kind for each in self._client.summaries())
+
     def _order_settings(self, target: Mapping[str, Any], origin: str, master: PeerId) -> None:
         """Order the backup's settings if they differ, or if only lost machines can give them to the remaining ones."""
         machines = [replace(each, is_master=each.peer == master) for each in self._client.machines()]
         signer = self._session.signer
         assert signer is not None
         layers, is_readable = open_layers(signer, target, [each for each in machines if each.is_alive])
-        if target == self.current.settings and is_readable:
+        if target == self.current.settings and is_readable and not self._is_unfinished(SETTINGS):
             return
         file = SettingsFile(signer, with_successors(layers, self._client.successors), machines)
         title, previous = "Return to the settings of the backup", self.current.settings
