@@ -38,9 +38,12 @@ async def remove(world: World) -> None:
     host, masters = await _dispensable(world), await world.masters()
     if len(masters) == 1 and world.random.random() < 0.3:
         await world.refuse("node", "remove", masters[0].name, "--yes")
+    if host in masters:
+        await membership.ensure_workers(world, 1)
     if world.random.random() < 0.4:
         await membership.switch_off(world, host)
     await membership.remove(world, host)
+    world.model.may_need_repair |= host in masters  # etcd has two members now, so the status asks for a third
 
 
 async def revoke(world: World) -> None:
