@@ -173,6 +173,15 @@ def test_a_difference_is_not_reported_while_a_rollout_is_changing_the_machine(ch
     assert len(differences(START, view(order(**changes), {WORKER: step}), reports)) == count
 
 
+@pytest.mark.parametrize(
+    ("version", "remedies"), [("v1.35.0", ["kairos upgrade kubernetes v1.35.0"]), ("v1.35.0; reboot", [])]
+)
+def test_the_advice_for_a_master_that_is_ahead_finishes_the_upgrade(version, remedies):
+    definition = replace(START, targets={"kubernetes": release("v1.34.3")})
+    found = differences(definition, view(order("restart")), {MASTER: Report(kubernetes=version)})
+    assert [each.remedy for each in found] == remedies
+
+
 def test_the_largest_definition_and_report_fit_into_a_ledger_entry():
     shared = {str(at).ljust(MAX_NAME): Shared(SettingScope.PERMANENT, "x" * MAX_SHOWN) for at in range(MAX_SHARED)}
     outcome = Outcome(id="1" * 12, time=1 << 35, halt="x" * rules.MAX_HALT)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 
 from kairos_core import Finding, PeerId, Severity
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition, Shared
-from kairos_fleet.kubernetes.target import minor_of
+from kairos_fleet.kubernetes.target import sort_key
 from kairos_fleet.rollout.order import Mode
 from kairos_fleet.rollout.state import Step
 from kairos_fleet.rollout.view import View
@@ -19,6 +20,9 @@ REPAIR = "kairos apply"
 
 SHOWN = 5
 """Findings in a status, and machines that one finding names."""
+
+_RELEASE = re.compile(r"v?\d+\.\d+\.\d+[\w.+-]*", re.ASCII)
+"""A version that is safe in a command that the status suggests. Machines report their own."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,7 +58,7 @@ def differences(definition: Definition, view: View, reports: Mapping[PeerId, Rep
     """Return the differences of these machines, except those that a rollout is about to repair or has to explain."""
     found = []
     for peer, report in reports.items():
-        compared = _compare(definition, str(peer), report)
+        compared = _compare(definition, str(peer), report, is_master=peer in view.masters)
         found += [each for each in compared if not _is_changing(view, peer, each.kind)]
     return found
 
@@ -74,11 +78,17 @@ def findings(found: Sequence[Difference], view: View) -> list[Finding]:
     return result[:SHOWN]
 
 
-def _compare(definition: Definition, peer: str, report: Report) -> Iterator[Difference]:
+def _compare(definition: Definition, peer: str, report: Report, *, is_master: bool) -> Iterator[Difference]:
     release = definition.kubernetes
-    if release and minor_of(report.kubernetes) and report.kubernetes != release.version:
+    if (
+        release
+        and report.kubernetes != release.version
+        and all(map(_RELEASE.fullmatch, (report.kubernetes, release.version)))
+    ):
         problem = f"Kubernetes is {report.kubernetes}, not {release.version}"
         remedy = REPAIR if release.files else f"kairos upgrade kubernetes {release.version}"
+        if is_master and sort_key(report.kubernetes) > sort_key(release.version):  # an upgrade has not been finished
+            remedy = f"kairos upgrade kubernetes {report.kubernetes}"
         yield Difference(peer, KUBERNETES, problem, remedy)
     if definition.agent and report.agent not in ("", definition.agent):
         problem, remedy = f"Kairos is {report.agent}, not {definition.agent}", "kairos upgrade agent ARCHIVE"

@@ -118,6 +118,18 @@ async def interrupt(world: World) -> None:
         await perform(world, "rollout", "abort", kind)
     world.model.may_need_repair = True
 
+    async def steps() -> set[str]:
+        rollout = await world.rollout(kind)
+        return {row["step"] for row in rollout["machines"]} if rollout else set()
+
+    async def has_finished() -> bool:
+        return (await steps()).isdisjoint(("applying", "reverting"))
+
+    if kind == "kubernetes":  # once a master has the new version, the way to one version leads forward
+        await world.until("the turn has ended", has_finished)
+        if "done" in await steps():
+            world.model.define(change.result)
+
 
 async def undo(world: World) -> None:
     """The last upgrade or change of settings is undone. For a minor version, that restores the backup before it."""
