@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import threading
 import time
 from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
@@ -37,6 +38,9 @@ LONGEST_WAIT = 150.0
 
 _T = TypeVar("_T")
 
+_HANDOVER = threading.Lock()
+"""Guards the beginning and the end of a trial. A rollout and a first start of Kubernetes may both want one."""
+
 
 async def on_disk(work: Callable[..., _T], *arguments: Any) -> _T:
     """Run a blocking function that changes files, in a separate thread, to its end. Raises KairosError."""
@@ -69,8 +73,9 @@ class TrialAction(Action):
 
     async def apply(self, order: Order) -> None:
         trial = self._trial
-        if await self._step(order) is None:
-            await on_disk(trial.begin, self.changed_paths(), {"order": _name(order), **await self._observe()})
+        while not await self._begin(order):  # noqa: ASYNC110 - the watchdog may end the other trial
+            await asyncio.sleep(POLL)
+        is_confirmed = trial.step is TrialStep.CONFIRMED
         if trial.step is TrialStep.PENDING:
             if self._is_outdated or not await on_disk(self.is_switched, order):
                 self._is_outdated = True
@@ -79,8 +84,8 @@ class TrialAction(Action):
                 await asyncio.sleep(LONGEST_WAIT)
                 raise FleetError("the agent did not restart")
             await self._wait_until_healthy(await on_disk(lambda: trial.notes))
-            await on_disk(trial.confirm)
-        if trial.step is not TrialStep.CONFIRMED:
+            is_confirmed = await on_disk(trial.confirm)
+        if not is_confirmed:
             raise FleetError(trial.reason)
         await self._close()
 
@@ -108,10 +113,27 @@ class TrialAction(Action):
         step = self._trial.step
         return step if step and (await on_disk(lambda: self._trial.notes))["order"] == _name(order) else None
 
+    async def _begin(self, order: Order) -> bool:
+        """Begin this order's trial, unless it exists. Return False if another change must end first."""
+        if await self._step(order):
+            return True
+        notes = {"order": _name(order), **await self._observe()}
+        return await on_disk(self._if_free, self._trial.begin, self.changed_paths(), notes)
+
     async def _close(self) -> None:
-        await on_disk(self._trial.close)
+        await on_disk(self._if_free, self._trial.close)
         with suppress(KairosError):  # unused files do no harm
             await on_disk(self.clean_up)
+
+    def _is_free(self) -> bool:
+        """Return True if the trial may be replaced or closed. This call blocks."""
+        return self._trial.step not in (TrialStep.PENDING, TrialStep.FAILED)
+
+    def _if_free(self, work: Callable[..., None], *arguments: Any) -> bool:
+        with _HANDOVER:
+            if is_free := self._is_free():
+                work(*arguments)
+            return is_free
 
     async def _observe(self) -> dict[str, Any]:
         """Return the reachable peers and Kubernetes' readiness before a change, for the health check after it."""

@@ -1,4 +1,4 @@
-"""The reason that a rollout gives when a restarted agent does not confirm a change in time."""
+"""When a restarted agent confirms a change, and the reason that a rollout gives if it does not."""
 
 import asyncio
 from types import SimpleNamespace
@@ -6,16 +6,17 @@ from types import SimpleNamespace
 import pytest
 from kairos_fleet import trial_action
 from kairos_fleet.apply.action import ApplySettings
+from kairos_fleet.apply.first_start import FirstSettings
 from kairos_fleet.definition.record import Definition
 from kairos_fleet.errors import FleetError
 
 from kairos_core import EngineState, EngineStatus, Member, Trial
 
 
-def settings_action(host):
+def settings_action(host, kind=ApplySettings):
     definitions = SimpleNamespace(current=lambda: Definition(uid="ours"))
     fleet = SimpleNamespace(host=host, directory=host.state_directory, loaded_settings=b"", definitions=definitions)
-    return ApplySettings(fleet)
+    return kind(fleet)
 
 
 async def test_a_machine_that_recovers_too_late_reports_the_time_limit(tmp_path, monkeypatch):
@@ -61,3 +62,35 @@ async def test_settings_are_not_confirmed_if_the_api_server_then_has_other_data(
     with pytest.raises(FleetError, match="has the data of another cluster"):
         await action.apply(SimpleNamespace(id="a", attempt=1))
     assert trial.step == "pending"
+
+
+async def test_a_rollout_waits_for_the_trial_of_a_first_start(tmp_path, monkeypatch):
+    monkeypatch.setattr(trial_action, "POLL", 0)
+    trial, action, looks = Trial(tmp_path), settings_action(SimpleNamespace(state_directory=tmp_path)), []
+    trial.begin([], {"order": "start-1/0"})
+
+    async def observe():
+        looks.append(trial.notes["order"])
+        if len(looks) == 3:
+            assert trial.confirm()
+        return {}
+
+    monkeypatch.setattr(action, "_observe", observe)
+    monkeypatch.setattr(action, "is_switched", lambda _: True)
+    monkeypatch.setattr(action, "_wait_until_healthy", lambda _: asyncio.sleep(0))
+    await action.apply(SimpleNamespace(id="a", attempt=1))
+    assert looks == ["start-1/0"] * 3
+    assert not trial.is_open
+
+
+async def test_a_first_start_gives_way_to_a_trial_that_a_rollout_has_begun_meanwhile(tmp_path, monkeypatch):
+    trial, action = Trial(tmp_path), settings_action(SimpleNamespace(state_directory=tmp_path), FirstSettings)
+
+    async def validate():
+        trial.begin([], {"order": "a/1"})
+
+    monkeypatch.setattr(action, "content_for", lambda _: asyncio.sleep(0, b"p2p: {}"))
+    monkeypatch.setattr(action, "_validate", validate)
+    monkeypatch.setattr(action, "_observe", lambda: asyncio.sleep(0, {}))
+    await action.install({})
+    assert (trial.step, trial.notes) == ("pending", {"order": "a/1"})

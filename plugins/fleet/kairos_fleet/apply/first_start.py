@@ -29,8 +29,8 @@ class FirstSettings(ApplySettings):
     async def install(self, target: Mapping[str, Any]) -> None:
         """Return when this agent runs with these settings. It may have to restart first. Raises KairosError."""
         trial = self._trial
-        if trial.step and not (await on_disk(lambda: trial.notes))["order"].startswith(_PREFIX):
-            return  # a rollout is changing the settings
+        if not await on_disk(self._is_free):
+            return
         content = await self.content_for(target)
         name = _PREFIX + hashlib.sha256(repr(target).encode() + content).hexdigest()[:16]
         order = Order(kind=KIND, id=name, title="", time=0, batches=(), target=target)
@@ -40,12 +40,18 @@ class FirstSettings(ApplySettings):
                 await self._close()
                 return
             await self._validate()
+        if not await self._begin(order):
+            return
         try:
             await self.apply(order)
         finally:
             cluster = self._host.cluster
             if trial.step is TrialStep.UNDONE and cluster and cluster.masters == {self._host.me.peer}:
                 await self._close()  # the only master starts anyway. Any other machine must not try again
+
+    def _is_free(self) -> bool:
+        """Return False during a rollout's trial. That one needs Kubernetes to start, so it cannot be waited for."""
+        return not self._trial.step or self._trial.notes["order"].startswith(_PREFIX)
 
     async def _observe(self) -> dict[str, Any]:
         return {**await super()._observe(), "was_ready": False}
