@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from kairos_fleet.apply.command import _listing, _read
+from kairos_fleet.apply.files import SettingsFile
 from kairos_fleet.apply.layers import Layer, Selector, describe_difference, format_file, is_protected, merge, stack
 from kairos_fleet.apply.sealing import read_layers, seal_layers
 from kairos_fleet.errors import FleetError
@@ -53,6 +55,14 @@ def test_applied_settings_can_be_read_only_by_their_recipients() -> None:
     assert secret.key_for(master) is None
     with pytest.raises(FleetError, match="does not decrypt"):
         secret.open(common.key_for(master) or b"")
+
+
+def test_a_master_can_pass_on_the_key_of_a_machine_that_dies() -> None:
+    operator, master, worker, other = (Identity(bytes([number] * 32)) for number in range(4))
+    machines = [Machine(peer=each.peer_id, name="", is_master=each is master) for each in (master, worker, other)]
+    file = SettingsFile(SimpleNamespace(key=operator), [layer(Selector((str(worker.peer_id),)), a="1")], machines)
+    [sealed] = read_layers(file._content)
+    assert [bool(sealed.key_for(each)) for each in (operator, master, worker, other)] == [True, True, True, False]
 
 
 async def test_only_the_selected_members_get_the_key_to_encrypted_settings(network: Any) -> None:

@@ -23,11 +23,14 @@ def selects(selector: Selector, machine: Machine) -> bool:
 
 
 class SettingsFile:
-    """Layers of settings, encrypted for the operator and for the machines that each selects. `target` names it."""
+    """Layers of settings, encrypted for the operator, the masters and the machines that each selects.
+
+    The masters pass a key on to a machine that joins later, or replaces a dead one. `target` names the file.
+    """
 
     def __init__(self, signer: Signer, layers: Sequence[Layer], machines: Sequence[Machine]) -> None:
         def recipients(selector: Selector) -> list[PeerId]:
-            return [signer.key.peer_id, *(each.peer for each in machines if selects(selector, each))]
+            return [signer.key.peer_id, *(each.peer for each in machines if each.is_master or selects(selector, each))]
 
         self._signer, self._content = signer, seal_layers(layers, recipients)
         self._blob = Blob(hashlib.sha256(self._content).hexdigest(), len(self._content))
@@ -45,7 +48,7 @@ def open_layers(
 ) -> tuple[list[Layer], bool]:
     """Fetch and decrypt a file of settings. Raises FleetError.
 
-    Also return whether each of `machines` can get the keys that it needs, from the file or from another of them.
+    Also return whether `machines` can decrypt all its layers between them.
     """
     blob = blob_of(target)
     if blob is None:
@@ -58,6 +61,5 @@ def open_layers(
     keys = [(each, each.key_for(signer.key)) for each in read_layers(content)]
     if not all(key for _, key in keys):
         raise FleetError("the settings are encrypted for a former operator key")
-    needed = (layer for layer, _ in keys if any(selects(layer.selector, each) for each in machines))
-    is_readable = all(any(str(each.peer) in layer.keys for each in machines) for layer in needed)
+    is_readable = all(any(str(each.peer) in layer.keys for each in machines) for layer, _ in keys)
     return [each.open(key) for each, key in keys if key], is_readable

@@ -1,7 +1,7 @@
-"""The encrypted file that `kairos apply` distributes. Only the operator and the selected machines can read a setting.
+"""The encrypted file of `kairos apply`. Only the operator, the masters and the selected machines can read a setting.
 
-Each layer has a new random key in each file. The key is sealed for the operator key and for the machines that are
-selected at that time. A machine that is selected later gets the key from one of those.
+Each layer has a new random key in each file. The key is sealed for the operator key, and for the machines that are
+masters or selected at that time. A machine that is selected later gets the key from one of those.
 """
 
 from __future__ import annotations
