@@ -34,7 +34,7 @@ from kairos_core.health.etcd_latency import examine_distance, examine_etcd_size
 from kairos_core.health.events import Event
 from kairos_core.health.ledger_usage import quota_warning
 from kairos_core.health.peer_paths import examine_paths
-from kairos_core.health.summary import Situation, judge
+from kairos_core.health.summary import Situation, as_warning, judge, left_out
 from kairos_core.host.lan_addresses import is_linked
 from kairos_core.interfaces import Discovery, Network, Stream
 from kairos_core.interfaces.job import Job, JobHost, Metric
@@ -88,7 +88,7 @@ class AgentControl(Control):
             entries=len(self._driver.ledger),
             drops=dict(sorted(self._driver.gossip.drops.items())),
             plugins=tuple(self._plugin_rows()),
-            warnings=tuple(map(self.insert_names, self._warnings(of_machines))),
+            warnings=tuple(map(self.insert_names, self._warnings(facts.situation, of_machines))),
             milestones=dict(self._reconciler.milestones),
             generation=view.generation,
             digest=self._driver.ledger.digest.hex(),
@@ -204,9 +204,9 @@ class AgentControl(Control):
             for record in self._node.plugins.records
         ]
 
-    def _warnings(self, of_machines: Sequence[Finding]) -> list[str]:
+    def _warnings(self, situation: Situation, of_machines: Sequence[Finding]) -> list[str]:
         clock = self._driver.clock.warning
-        found = (f"{each.message}. To fix it: {each.remedy}" for each in of_machines)
+        found = map(as_warning, (*of_machines, *left_out(situation, self._of_jobs())))
         return [*self._node.parts.warnings, *([clock] if clock else []), *found, *self._errors()]
 
     def _of_machines(self) -> Sequence[Finding]:
@@ -223,6 +223,9 @@ class AgentControl(Control):
         among += tuple(examine_namesakes(replace(situation, deleted=reported.deleted)))
         rotation = node.doorkeeper.examine() if node.doorkeeper else ()
         return (*rotation, *among, *around, *([quota] if quota else ()), *node.leases.examine())
+
+    def _of_jobs(self) -> Iterator[Finding]:
+        return (each for name, job in self._node.parts.jobs.items() for each in _findings_of(name, job))
 
     def _of_discoveries(self) -> Iterator[Finding]:
         return (each for name, way in self._node.parts.discoveries.items() for each in _findings_of(name, way))
@@ -263,9 +266,8 @@ class AgentControl(Control):
     def _findings(self, facts: ClusterFacts, of_machines: Sequence[Finding]) -> tuple[Finding, ...]:
         """Return the results of the network health checks. They are fast enough to run for every status request."""
         names = self._networks if self._is_attached else ()
-        of_jobs = (each for name, job in self._node.parts.jobs.items() for each in _findings_of(name, job))
         restarts = self._reconciler.engine and self._reconciler.engine.restarts
-        found = (*examine(facts), *of_machines, *(restarts.examine() if restarts else ()), *of_jobs)
+        found = (*examine(facts), *of_machines, *(restarts.examine() if restarts else ()), *self._of_jobs())
         of_others = examine_reach(facts.situation, read_reaches(self._driver, facts.view))
         return (*found, *(finding for name in names for finding in self._findings_of(name)), *of_others)
 

@@ -7,7 +7,7 @@ summary blames no other machine and gives no advice that would create a second c
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 
@@ -187,6 +187,17 @@ def judge(it: Situation, findings: Sequence[Finding]) -> Finding:
     return _progress(it)
 
 
+def left_out(it: Situation, findings: Iterable[Finding]) -> list[Finding]:
+    """Return the problems that the summary omits because a worker is offline, which may last for months."""
+    is_about_workers = it.silent and not it.is_cut_off and not it.lacks_master
+    return [each for each in findings if each.verdict is Severity.WRONG] if is_about_workers else []
+
+
+def as_warning(finding: Finding) -> str:
+    """Return a finding as an entry of the status' warnings."""
+    return f"{finding.message}. To fix it: {finding.remedy}" if finding.remedy else finding.message
+
+
 def machine_states(it: Situation) -> dict[PeerId, MachineState]:
     """Return the state of each machine. This is the only definition of "ready"."""
     is_cut_off = it.is_cut_off
@@ -263,7 +274,7 @@ def _silence(it: Situation, findings: Sequence[Finding]) -> Finding:
             message,
             "first check what the unreachable machines share: power, a switch, a network",
         )
-    remedies = (each.remedy for each in findings if each.check in _OF_MASTERS and each.remedy)
+    remedies = (each.remedy for each in findings if each.check in _OF_MASTERS and each.remedy and silent & it.masters)
     advice = f"check that {'it is' if len(silent) == 1 else 'they are'} running and connected to the network"
     return Finding(NETWORK, Severity.WRONG, message, next(remedies, advice + _if_gone(it)))
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
-from kairos_core.health.summary import LOOK_AT_CABLE, Situation, judge, machine_states
+from kairos_core.health.summary import LOOK_AT_CABLE, Situation, judge, left_out, machine_states
 from kairos_core.model import Finding, PeerId, Severity
 
 A, B, C, D, E, LAPTOP = (PeerId(bytes([number]) * 32) for number in range(1, 7))
@@ -184,3 +184,16 @@ def test_a_planned_restart_is_not_reported_as_a_lost_machine() -> None:
         assert finding.message == f"{NAMES[peer]} does not answer during a planned restart"
         assert finding.remedy.startswith("wait")
     assert "planned" not in seen(A, B, C, nodes=nodes).message
+
+
+def test_an_offline_worker_does_not_hide_another_problem() -> None:
+    halted, note = Finding("rollout", Severity.WRONG, "it has halted"), Finding("backup", Severity.NOTE, "no copy")
+    for offline, expected in ((E, [halted]), (A, []), (None, [])):  # without a master, that is all that counts
+        situation = replace(HEALTHY, view=replace(VIEW, alive=VIEW.alive - {offline}))
+        assert left_out(situation, (halted, note)) == expected
+
+
+def test_the_advice_about_an_offline_worker_is_not_that_for_a_missing_master() -> None:
+    missing = Finding("further masters", Severity.NOTE, "1 of 2 additional masters are assigned", "start more nodes")
+    situation = replace(HEALTHY, view=replace(VIEW, alive=VIEW.alive - {E}))
+    assert judge(situation, (missing,)).remedy.startswith("check that it is running")
