@@ -114,7 +114,8 @@ class Systemd(Supervisor):
 
     async def is_running(self, service: str) -> bool:
         _, output = await Unit(service).show("SubState").run()
-        return output.strip() in ("running", "start", "start-pre", "start-post", "reload")
+        # A unit that is being stopped has not crashed: this is also the first half of a restart.
+        return output.strip() in ("running", "start", "start-pre", "start-post", "reload", "stop", "stop-sigterm")
 
     async def is_stopped(self, service: str) -> bool:
         # A crashed unit is "activating" until Restart= starts it again, or "failed".

@@ -152,6 +152,8 @@ class K3sEngine(Engine):
             )
             self._tokens = tokens
             await converge_service(self._supervisor, self._disk, wanted)
+            if (await asyncio.to_thread(self._disk.state)).running != state.running:
+                self._health.forget_exits()
             await asyncio.to_thread(self._save_tokens, tokens)
 
     async def status(self) -> EngineStatus:

@@ -43,15 +43,16 @@ class HealthChecker:
         self._supervisor, self._disk, self._clock = supervisor, disk, clock
         self.node, self._elastic = OwnNode(clock, restart_proxy="kairos engine restart"), ElasticIp()
         self._loop = CrashLoop()
-        self._launch: Launch | None = None
         self._log_at_ready = ""
         """The end of the log at the time when k3s became ready."""
         self._reported = EngineStatus(EngineState.ABSENT)
 
+    def forget_exits(self) -> None:
+        """Call this after a restart with another configuration or version, which is not a crash."""
+        self._loop = CrashLoop()
+
     async def status(self, launch: Launch) -> EngineStatus:
         """Return the status of k3s, without the credentials that a master gives to other nodes. Raises EngineError."""
-        if launch != self._launch:  # a restart for a changed configuration is not a crash
-            self._launch, self._loop = launch, CrashLoop()
         status = await self._check(launch)
         if status.state is EngineState.READY and self._reported.state is not EngineState.READY:
             self._log_at_ready = (await self._supervisor.log(launch.service))[-_BOOKMARK:]
@@ -95,7 +96,7 @@ class HealthChecker:
     async def _not_running(self, launch: Launch) -> EngineStatus:
         """Return the status of a k3s that is not running, with the reason."""
         if await self._supervisor.is_stopped(launch.service):
-            self._loop = CrashLoop()
+            self.forget_exits()
             return EngineStatus(EngineState.STOPPED, "k3s was stopped here. To start it: kairos engine start")
         self._loop.note_ended(self._clock())
         return await self._not_ready(launch, EngineState.FAILED, _LOOPS if self._loop.is_on else "k3s has ended")

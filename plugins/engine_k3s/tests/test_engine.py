@@ -16,6 +16,7 @@ from kairos_engine_k3s import K3sEngine, ServerSettings
 
 from kairos_core import Attachment, EngineError, EngineState, Join, NodePlan, Role, SecretStr
 from kairos_core.service.supervisor import run_program
+from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.machines import (
     begun,
     check_adoption,
@@ -144,6 +145,20 @@ async def test_k3s_is_not_reported_as_ready_while_it_keeps_being_killed(machine:
     status = await engine.status()
     assert status.state is EngineState.FAILED
     assert status.message.startswith("k3s ends soon after each start")
+
+
+async def test_an_exit_before_a_planned_restart_does_not_count_towards_a_crash_loop(machine: Make) -> None:
+    a = machine("a")
+    engine, plan = a.engine(back_off=SEEN), a.plan(Role.MASTER)
+    for version in ("v1.34.1+k3s1", "v1.34.2+k3s1"):
+        program = install_fake_k3s(a.root / "var/lib/kairos/new" / version, a.root, version=version)
+        await engine.upgrader().stage(version, {"k3s": program})
+        await engine.upgrader().switch(version)
+        await engine.apply(plan)
+        await reached(engine, EngineState.READY)
+        os.kill(a.pid(), signal.SIGKILL)
+        await reached(engine, EngineState.FAILED)
+        assert not (await engine.status()).message.startswith("k3s ends soon after each start")
 
 
 async def test_an_old_token_error_is_not_reported_for_a_later_failure(machine: Make) -> None:
