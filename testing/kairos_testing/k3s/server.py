@@ -348,10 +348,7 @@ class Server:
                 flannel.follow(api.addresses())
 
     def _beat(self, *, is_first: bool = False) -> None:
-        try:
-            self._store.beat(self._me, is_first=is_first)
-        except PermissionError:
-            raise Fatal(f"Node password rejected, duplicate hostname '{self._me.name}'") from None
+        self._store.beat(self._me, is_first=is_first, is_local=True)
 
 
 def _times(stop: threading.Event) -> Iterator[None]:

@@ -91,25 +91,26 @@ class Store:
         """Return the kind of datastore: etcd (copied between servers), sqlite (one server), or external."""
         return str(self._state.get("kind", ""))
 
-    def beat(self, heartbeat: Heartbeat, *, is_first: bool) -> None:
+    def beat(self, heartbeat: Heartbeat, *, is_first: bool, is_local: bool = False) -> None:
         """Record a node's heartbeat.
 
         A deleted node is registered again only by its first heartbeat after a restart.
 
-        Raises PermissionError when the name belongs to another machine.
+        Raises PermissionError when the name belongs to another machine, unless this is a server's own node
+        (`is_local`): k3s checks that one against its password file, and leaves the stored password as it is.
         """
         with self._transaction() as state:
             old = state["nodes"].get(heartbeat.name, {})
             if old and "ip" not in old and not is_first:
                 return
             digest = _digest(heartbeat.password)
-            if old.get("password", digest) != digest:
+            if old.get("password", digest) != digest and not is_local:
                 raise PermissionError(heartbeat.name)
             state["nodes"][heartbeat.name] = {
                 "ip": heartbeat.ip,
                 "roles": list(heartbeat.roles),
                 "labels": list(heartbeat.labels),
-                "password": digest,
+                "password": old.get("password", digest),
                 "created": old.get("created") or time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
                 "life": old.get("life", 0),
                 "beats": old.get("beats", 0) + 1,

@@ -538,6 +538,15 @@ def test_a_duplicate_node_name_is_rejected(server: Node, make: Callable[[str], N
     other.wait("Node password rejected, duplicate hostname")
 
 
+def test_a_server_checks_its_own_node_against_its_password_file(server: Node) -> None:
+    assert server.process
+    server.process.terminate()
+    server.process.wait(15)
+    (server.root / "etc/rancher/node/password").write_text("another\n")
+    server.start("server")
+    server.wait("k3s is up and running", times=2)
+
+
 def test_a_server_without_etcd_rejects_a_second_server(make: Callable[[str], Node]) -> None:
     alone, second = make("alone"), make("second")
     alone.start("server", K3S_TOKEN="secret-token")
