@@ -263,7 +263,7 @@ def _hand_over(session: Session, source: Source, target: Machine, rollback: Roll
 
 def _side_effects(session: Session, target: Machine) -> list[str]:
     """Return the lines of a plan about the new master's pods, the other masters, and colleagues' kubeconfigs."""
-    others = [each.name for each in session.cluster.masters if each.peer != target.peer]
+    others = [each.name for each in session.cluster.masters if each.name != target.name]
     return [
         *restarted_pods(session.cluster, target),
         *(f"- {name} keeps its old data on disk, and rejoins as a worker when it is online." for name in others),
