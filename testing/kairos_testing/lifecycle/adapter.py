@@ -1,4 +1,4 @@
-"""What the lifecycle test must know about an engine."""
+"""The interface between the lifecycle test and an engine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What must hold after each step, once the network has healed. Each invariant yields its problems. No I/O.
+"""The invariants that hold after each step, once the network has healed. Each yields its problems. No I/O.
 
 The fifth invariant is about commands: see `World.refuse` and `Terminal`.
 """
@@ -74,11 +74,13 @@ def rollouts_are_at_rest(model: Model, seen: Observation) -> Iterator[str]:
 
 
 def status_is_truthful(model: Model, seen: Observation) -> Iterator[str]:
-    """The status is healthy exactly when the other invariants hold, all machines are on, and no rollout has halted."""
+    """The status names every offline machine, halted rollout and etcd of two. Else it is healthy if all is well."""
     problems = [problem for each in INVARIANTS if each is not status_is_truthful for problem in each(model, seen)]
     known = [name for name, machine in seen.machines.items() if not machine.is_on]
     if model.tolerates_halt and any(each["status"] == "halted" for each in seen.rollouts):
         known.append("halted")
+    if sum(bool(each.process and each.process.is_master) for each in seen.machines.values()) == 2:
+        known.append("etcd has two members")
     if problems and not seen.complaints:
         yield "the status is healthy nevertheless"
     for word in known:

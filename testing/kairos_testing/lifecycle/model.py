@@ -1,4 +1,4 @@
-"""What the operator expects of the cluster. No I/O."""
+"""The expected state of the cluster. No I/O."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the lifecycle test sees of a cluster at one moment. No I/O."""
+"""The observed state of a cluster at one moment. No I/O."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Node:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ApiView:
-    """What the API server has."""
+    """The objects in the API server."""
 
     uid: str
     nodes: Mapping[str, Node]

@@ -82,6 +82,11 @@ async def restore(world: World, backup: Backup, target: Host, *options: str) -> 
     source = backup.id if backup.id in listed and world.random.random() < 0.7 else str(backup.file)
     await perform(world, "restore", source, "--to", target.name, "--yes", *options, seconds=5, needs=[target])
     world.model.restore(backup.contents)
+
+    async def have_returned() -> bool:  # a fault may have struck as the command ended
+        return {host.name for host in world.live} <= {each["name"] for each in await world.members() if each["alive"]}
+
+    await world.until("the machines are online", have_returned)
     await require_masters(world, [target])
 
 

@@ -6,6 +6,7 @@ from kairos_testing.lifecycle import membership
 from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.commands import perform
 from kairos_testing.lifecycle.hosts import Host
+from kairos_testing.lifecycle.steps.backups import require_masters
 from kairos_testing.lifecycle.world import World
 
 
@@ -38,12 +39,13 @@ async def remove(world: World) -> None:
     host, masters = await _dispensable(world), await world.masters()
     if len(masters) == 1 and world.random.random() < 0.3:
         await world.refuse("node", "remove", masters[0].name, "--yes")
-    if host in masters:
-        await membership.ensure_workers(world, 1)
     if world.random.random() < 0.4:
         await membership.switch_off(world, host)
     await membership.remove(world, host)
-    world.model.may_need_repair |= host in masters  # etcd has two members now, so the status asks for a third
+    if host in masters and not world.lost:  # etcd has two members now, so the status asks for a third
+        [worker] = await membership.ensure_workers(world, 1)
+        await world.terminal.run("role", "set", worker.name, "master/ha")
+        await require_masters(world, [worker, *(each for each in masters if each is not host)])
 
 
 async def revoke(world: World) -> None:
