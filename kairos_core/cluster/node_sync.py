@@ -63,7 +63,7 @@ class Record:
 
 
 class Action(Enum):
-    """What a master does with a Node."""
+    """The actions of a master on a Node."""
 
     KEEP = auto()
     WAIT = auto()  # look again soon: a restored Node stays Ready for a while even if its machine is gone
@@ -73,7 +73,7 @@ class Action(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What to do with one Node. The record is stored before a deletion, and after the merge patch `patch`."""
+    """The decision about one Node. The record is stored before a deletion, and after the merge patch `patch`."""
 
     action: Action
     record: Record | None
@@ -82,7 +82,7 @@ class Verdict:
 
 @dataclass(frozen=True, kw_only=True)
 class Machines:
-    """What a master knows about the machines. Without a `decision`, roles are set by hand."""
+    """A master's knowledge of the machines. Without a `decision`, roles are set by hand."""
 
     view: View
     decision: Decision | None

@@ -15,7 +15,7 @@ ROLES = {"master/clusterinit": "master", "master/ha": "master"}
 """Once a cluster runs, it makes no difference which master has created it."""
 
 MESSAGES = {"removed": "removed from the cluster", "no-master": "no master serves the cluster"}
-"""What is shown instead of a machine's own message, which is outdated or misleading in these states."""
+"""The texts that replace a machine's own message, which is outdated or misleading in these states."""
 
 
 class MachineWords(NamedTuple):

@@ -1,4 +1,4 @@
-"""What goes with a machine: its VPN address and its guests, which a successor takes over, and its set-aside data."""
+"""Lists a machine's VPN address and its guests, which a successor takes over, and its set-aside data."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a restore or a move does to the kubeconfigs that `kairos get-kubeconfig --user` has issued."""
+"""The effect of a restore or a move on the kubeconfigs that `kairos get-kubeconfig --user` has issued."""
 
 import asyncio
 from contextlib import nullcontext

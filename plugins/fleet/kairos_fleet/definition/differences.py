@@ -27,7 +27,7 @@ _RELEASE = re.compile(r"v?\d+\.\d+\.\d+[\w.+-]*", re.ASCII)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Report:
-    """What one machine says that it runs. Empty values are unknown.
+    """The versions and settings that one machine reports. Empty values are unknown.
 
     `settings_problem` says how it differs from the applied settings with the hash `settings`. Only a master reports
     `shared`, the names of those that it sets itself (`own`), and the `uid` of the data that it serves.

@@ -46,7 +46,7 @@ class Shared:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Definition:
-    """What a cluster should be. `number` increases with each change, and is 0 until a master has published one.
+    """The desired state of a cluster. `number` increases with each change, and is 0 until a master has published one.
 
     `cluster`, `generation` and `origin` are those of `ClusterInfo`. `uid` is the UID of the namespace kube-system.
     `targets` has the Kubernetes release and the applied settings, each as the target of that kind of rollout.

@@ -29,7 +29,7 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Staged:
-    """What a master must take from a backup before it restores it. An older backup has no `master_settings`."""
+    """The parts of a backup that a master needs before the restore. An older backup has no `master_settings`."""
 
     master_settings: Table | None = None
     version: str = ""
