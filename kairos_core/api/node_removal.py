@@ -61,11 +61,15 @@ class ReplacementShape:
 def _find(call: Call) -> PeerId:
     """Return the peer id of the machine that a request names.
 
-    If a removed or long-offline machine has the same name, the machine that the status lists is chosen.
+    If a removed or long-offline machine has the same name, the machine that the status lists is chosen. Among
+    the others, one whose removal is finished comes last.
     """
     listed = {machine.peer: machine.name for machine in call.control.status().machines}
     text, absent = call.parameters["node"], call.control.absent_machines()
     is_listed = any(text in (name, peer.short) for peer, name in listed.items())
+    if len(namesakes := [peer for peer, name in absent.items() if name == text]) > 1:
+        unfinished = [peer for peer in namesakes if call.control.removal(peer)["state"] != "removed"]
+        absent = dict.fromkeys(unfinished or namesakes[-1:], text)
     try:
         return find_named(listed if is_listed else {**absent, **listed}, text)
     except Refusal as refusal:

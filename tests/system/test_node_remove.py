@@ -175,6 +175,10 @@ async def test_a_blank_machine_takes_over_from_a_dead_worker_which_leaves_on_its
     }
     assert (await blank.status())["me"]["address"] == address
 
+    await kairos(master, f"node remove {dead.name} --yes")
+    await until_listed(master, [master])
+    assert "is removed" in await kairos(master, f"node remove {dead.name} --yes")  # two machines have had this name
+
 
 @pytest.mark.thorough
 async def test_a_reinstalled_master_gets_its_place_back_by_a_signed_order(lab: Lab) -> None:
