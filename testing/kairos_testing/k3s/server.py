@@ -223,8 +223,8 @@ class Server:
                 "remove the cluster-reset flag and start k3s normally. If you need to perform another cluster reset, "
                 f"you must first manually delete the {flag} file"
             )
+        self._store.reset_members(self._me.name, self._url)  # first: the snapshot may list this name as removed
         self._enter_cluster()
-        self._store.reset_members(self._me.name, self._url)
         write_private(flag, "")
         log(
             "error",
