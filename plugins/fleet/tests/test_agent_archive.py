@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import gzip
 import io
 import tarfile
+import tracemalloc
 from pathlib import Path
 
 import pytest
@@ -41,6 +43,24 @@ def test_an_archive_with_a_path_traversal_in_its_build_name_is_refused(tmp_path:
     path = write_archive(tmp_path, b"../../usr")
     with pytest.raises(FleetError, match="not an archive of Kairos"):
         read_archive(path, [file_digest(path)])
+
+
+@pytest.mark.parametrize(
+    ("kind", "size", "count"),
+    [(tarfile.XHDTYPE, 64 << 20, 1), (tarfile.GNUTYPE_LONGNAME, 64 << 20, 1), (tarfile.GNUTYPE_LONGNAME, 0, 5000)],
+)
+def test_oversized_headers_are_refused_in_little_memory(tmp_path: Path, kind: bytes, size: int, count: int) -> None:
+    header, path = tarfile.TarInfo("x"), write_archive(tmp_path)
+    header.type, header.size = kind, size
+    zeros = gzip.compress(bytes(1 << 20)) * (size >> 20)
+    path.write_bytes(gzip.compress(header.tobuf(tarfile.GNU_FORMAT) * count) + zeros + path.read_bytes())
+    tracemalloc.start()
+    try:
+        with pytest.raises(FleetError, match="not an archive of Kairos"):
+            read_archive(path, [file_digest(path)])
+        assert tracemalloc.get_traced_memory()[1] < 8 << 20
+    finally:
+        tracemalloc.stop()
 
 
 def test_a_truncated_archive_is_refused(tmp_path: Path) -> None:

@@ -57,6 +57,13 @@ def test_a_truncated_backup_is_refused(backup, length: int) -> None:
     assert "truncated or damaged" in refusal(path, key)
 
 
+def test_a_huge_header_is_refused_before_it_is_parsed(backup, monkeypatch) -> None:
+    path, key = backup
+    path.write_bytes(b"age-encryption.org/v1\n" + b"-> x y\nQQ\n" * 30_000)
+    monkeypatch.delattr(pyrage, "decrypt_io")
+    assert "truncated or damaged" in refusal(path, key)
+
+
 @pytest.mark.parametrize("offset", [3, 1000, 150_000, -1, None])
 def test_an_altered_or_extended_backup_is_refused(backup, offset: int | None) -> None:
     path, key = backup

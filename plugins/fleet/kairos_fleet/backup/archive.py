@@ -34,6 +34,9 @@ from kairos_fleet.files import commit, file_digest, make_directory, private, syn
 
 MANIFEST, MAX_MANIFEST, MAX_FILES = "backup.json", 16384, 4096
 
+MAX_HEADER = 16384
+"""Bytes of the age header, enough for 100 recipients. The time to parse it grows with the square of its size."""
+
 COMPRESSION = 1
 """The gzip level. Higher levels take several times as long on the master, and save little."""
 
@@ -116,9 +119,11 @@ def _read(path: Path, keys: Sequence[str], directory: Path | None) -> dict[str, 
 
     def produce(pipe: IO[bytes]) -> None:
         with disk_errors(f"read {path}"):
-            file = path.open("rb")
+            file = io.BufferedReader(io.FileIO(path), MAX_HEADER)
         with file:
             try:
+                if len(head := file.peek()) >= MAX_HEADER and b"\n--- " not in head:
+                    raise FleetError(_DAMAGED)
                 pyrage.decrypt_io(file, pipe, identities)
             except (pyrage.DecryptError, OSError) as error:
                 raise FleetError(_explain(str(error))) from None
