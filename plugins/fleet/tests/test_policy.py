@@ -47,6 +47,15 @@ def test_backups_dated_far_in_the_future_do_not_make_newer_backups_expire() -> N
     assert kept[0] == record(30)
 
 
+@pytest.mark.parametrize(("days", "expected"), [(29, {9, 19}), (31, {19}), (400, {19})])
+def test_the_backup_before_an_upgrade_stays_until_the_next_upgrade_and_for_30_days(days, expected) -> None:
+    kept: list[Record] = []
+    for hour in (*range(20), *range(20, 24 * days, 12)):
+        snapshot = replace(SNAPSHOT, version=f"v1.{33 + min(hour // 10, 2)}.0")
+        kept = retained([*kept, record(hour, snapshot=snapshot)], lambda _: True)
+    assert {each.serial for each in kept if each.serial < 20} == expected
+
+
 def test_the_last_backup_of_a_replaced_cluster_is_kept() -> None:
     new = [record(hour, generation=2, time=0, snapshot=replace(SNAPSHOT, cluster_uid="new")) for hour in range(9, 99)]
     assert [each.serial for each in retained([record(1), record(2), *new], lambda _: True) if each.generation == 1] == [

@@ -16,9 +16,12 @@ RECENT, DAILY, WEEKLY = 24, 7, 4
 
 DAY, WEEK = 86400, 7 * 86400
 
+AFTER_UPGRADE, MAX_VERSIONS = 30 * DAY, 8
+"""Seconds for which the last backup of an earlier version of Kubernetes is kept at least, and how many of them."""
+
 
 def retained(records: Iterable[Record], is_held: Callable[[Record], bool]) -> list[Record]:
-    """Return the backups to keep, by priority: the newest, then the daily and weekly ones, then the rest.
+    """Return the backups to keep, by priority: the newest, those before upgrades, daily, weekly, and the rest.
 
     Only newer backups make a backup expire, never the passing of time. For a day or a week, a machine prefers a backup
     that it holds. The last backup of the previous cluster is kept too, in case that cluster was replaced by mistake.
@@ -27,10 +30,21 @@ def retained(records: Iterable[Record], is_held: Callable[[Record], bool]) -> li
     preferred = sorted(newest_first, key=lambda record: not is_held(record))
     kept = newest_first[:1]
     kept += [each for each in preferred if each.snapshot.cluster_uid != newest_first[0].snapshot.cluster_uid][:1]
+    kept += _before_upgrades(newest_first, preferred)
     for length, count in ((DAY, DAILY), (WEEK, WEEKLY)):
         periods = list(dict.fromkeys(record.time // length for record in newest_first))[:count]
         kept += [next(each for each in preferred if each.time // length == period) for period in periods]
     return list(dict.fromkeys([*kept, *newest_first[:RECENT]]))
+
+
+def _before_upgrades(newest_first: Sequence[Record], preferred: Sequence[Record]) -> list[Record]:
+    """Return the last backup of the previous version of Kubernetes, and of other recent ones. They undo an upgrade."""
+    last: dict[str, Record] = {}
+    for each in newest_first:
+        last.setdefault(each.snapshot.version, each)
+    earlier = list(last.values())[1 : MAX_VERSIONS + 1]
+    needed = earlier[:1] + [each for each in earlier[1:] if newest_first[0].time - each.time < AFTER_UPGRADE]
+    return [next(held for held in preferred if held.snapshot.version == each.snapshot.version) for each in needed]
 
 
 def rank_holders(
