@@ -41,11 +41,14 @@ def copy_for_restore(snapshot: Path, target: Path) -> None:
     """Copy a snapshot, and advance its revision (see `restored_revision`).
 
     The revision is the highest row ID. The new row also marks all earlier revisions as compacted.
+
+    The old masters' addresses are deleted. k3s drops their expiry when it converts the data to etcd, and they would
+    then stay endpoints of the Service `kubernetes`. Source: k3s-io/k3s, pkg/etcd/etcd.go (migrateFromSQLite).
     """
     shutil.copyfile(snapshot, target)
     with _open(target, "mode=rw") as connection, connection:
         revision = restored_revision(connection.execute("SELECT MAX(id) FROM kine").fetchone()[0], time.time())
-        connection.execute("DELETE FROM kine WHERE name = 'compact_rev_key'")
+        connection.execute("DELETE FROM kine WHERE name = 'compact_rev_key' OR name GLOB '/registry/masterleases/*'")
         connection.execute(
             "INSERT INTO kine (id, name, created, deleted, create_revision, prev_revision, lease, value) "
             "VALUES (:revision, 'compact_rev_key', 1, 0, 0, :revision, 0, x'')",

@@ -77,6 +77,17 @@ async def test_a_restored_datastore_continues_at_a_later_revision_with_the_same_
             assert connection.execute("SELECT MAX(id) FROM kine").fetchone()[0] >= earliest
 
 
+async def test_a_restored_sqlite_datastore_has_no_lease_of_an_old_master(tmp_path):
+    source, target = database(tmp_path, "sqlite"), tmp_path / "restored/state.db"
+    with closing(sqlite3.connect(source)) as connection, connection:
+        for name in ("/registry/masterleases/10.1.0.7", "/registry/leases/kube-node-lease/edge-7"):
+            connection.execute("INSERT INTO kine (name, deleted, lease, value) VALUES (?, 0, 15, x'')", (name,))
+    await (await SnapshotFiles.verified(tmp_path / "snapshot", await snapshot_of(source, "sqlite"))).export_data(target)
+    with closing(sqlite3.connect(target)) as connection:
+        leases = connection.execute("SELECT name FROM kine WHERE name LIKE '%leases%'").fetchall()
+    assert leases == [("/registry/leases/kube-node-lease/edge-7",)]
+
+
 def test_the_datastore_revision_after_a_restore_increases_even_with_a_wrong_clock():
     now = 1_800_000_000.0
     assert restored_revision(5, now + 60) > restored_revision(5, now) + 1_000_000
