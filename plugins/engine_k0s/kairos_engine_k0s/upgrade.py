@@ -8,6 +8,10 @@ from collections.abc import Sequence
 from kairos_core import BinaryUpgrader, EngineError, ReleaseFile
 from kairos_engine_k0s.binary import find_program, program_version
 
+BEFORE_ETCD_3_6 = "v1.33.8+k0s.1"
+"""The first release of k0s 1.33 with etcd 3.5.26 or later. From an older etcd, removed members can come back in etcd
+3.6, which k0s 1.34 has. Source: embedded-bins/Makefile.variables."""
+
 _RELEASE = re.compile(r"v?(\d+\.\d+\.\d+)(\+k0s\.\d+)?")
 
 
@@ -30,8 +34,18 @@ class K0sUpgrader(BinaryUpgrader):
             ),
         )
 
+    def minor_upgrade_problem(self, installed: str) -> str:
+        is_old = installed.startswith("v1.33.") and _numbers(installed) < _numbers(BEFORE_ETCD_3_6)
+        if is_old and self.disk.path(f"{self.disk.state().data_directory}/etcd/member").exists():
+            return f"k0s 1.34 needs etcd 3.5.26 first. Upgrade to {BEFORE_ETCD_3_6} or a later 1.33 release"
+        return ""
+
     def find(self, name: str) -> str | None:
         return find_program(self.disk.root)
 
     async def version_of(self, name: str, path: str) -> str:
         return await program_version(path)
+
+
+def _numbers(version: str) -> list[int]:
+    return [int(each) for each in re.findall(r"\d+", version)]

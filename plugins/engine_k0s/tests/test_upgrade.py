@@ -1,5 +1,7 @@
 """Changing the version of k0s."""
 
+from kairos_engine_k0s import K0sEngine
+
 from kairos_core import EngineState, Role
 from kairos_testing.k0s import install_fake_k0s
 from kairos_testing.machines import reached
@@ -31,3 +33,12 @@ async def test_a_version_switch_restarts_k0s_with_the_new_binary_and_images(mach
     await engine.remove()
     assert await engine.installed() == original
     assert [path.name for path in (node.root / "usr/local/bin").iterdir()] == ["k0s"]
+
+
+def test_a_master_with_etcd_needs_etcd_3_5_26_before_k0s_1_34(tmp_path):
+    upgrader = K0sEngine(root=tmp_path).upgrader()
+    upgrader.disk.remember(data_directory="/data")
+    assert upgrader.minor_upgrade_problem("v1.33.8+k0s.0") == ""
+    (tmp_path / "data/etcd/member").mkdir(parents=True)
+    assert "v1.33.8+k0s.1" in upgrader.minor_upgrade_problem("v1.33.8+k0s.0")
+    assert not any(map(upgrader.minor_upgrade_problem, ("v1.32.1+k0s.0", "v1.33.8+k0s.1", "v1.33.10+k0s.0", NEW)))

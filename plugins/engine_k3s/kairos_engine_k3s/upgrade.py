@@ -13,6 +13,10 @@ BEFORE_ETCD_3_6 = "v1.33.7+k3s3"
 """The first release of k3s 1.33 with etcd 3.5.26. From an older etcd, removed members can come back in etcd 3.6, which
 k3s 1.34 has. Source: k3s#13485 and k3s#13493."""
 
+_ETCD_STEPS = {33: (BEFORE_ETCD_3_6, "3.5.26"), 36: ("v1.36.2+k3s1", "3.6.11")}
+"""By minor version: its first release from which etcd can take the step to the next, and the etcd that this needs.
+Source: etcd.io, upgrades/upgrade_3_7; docs.k3s.io, release-notes."""
+
 _RELEASE = re.compile(r"v?(\d+\.\d+\.\d+)(\+k3s\d+)?")
 
 
@@ -35,9 +39,10 @@ class K3sUpgrader(BinaryUpgrader):
         )
 
     def minor_upgrade_problem(self, installed: str) -> str:
-        is_old = installed.startswith("v1.33.") and _numbers(installed) < _numbers(BEFORE_ETCD_3_6)
-        if is_old and self.disk.path(f"{self.disk.state().data_directory}/server/db/etcd/member").exists():
-            return f"k3s 1.34 needs etcd 3.5.26 first. Upgrade to {BEFORE_ETCD_3_6} or a later 1.33 release"
+        for minor, (release, etcd) in _ETCD_STEPS.items():
+            is_old = installed.startswith(f"v1.{minor}.") and _numbers(installed) < _numbers(release)
+            if is_old and self.disk.path(f"{self.disk.state().data_directory}/server/db/etcd/member").exists():
+                return f"k3s 1.{minor + 1} needs etcd {etcd} first. Upgrade to {release} or a later 1.{minor} release"
         return ""
 
     def find(self, name: str) -> str | None:

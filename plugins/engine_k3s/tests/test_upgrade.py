@@ -79,3 +79,10 @@ def test_a_master_with_etcd_needs_etcd_3_5_26_before_k3s_1_34(upgrader, tmp_path
     (tmp_path / "data/server/db/etcd/member").mkdir(parents=True)
     assert "v1.33.7+k3s3" in upgrader.minor_upgrade_problem("v1.33.7+k3s1")
     assert not any(map(upgrader.minor_upgrade_problem, ("v1.32.1+k3s1", "v1.33.7+k3s3", "v1.33.10+k3s1", NEW)))
+
+
+def test_a_master_with_etcd_needs_etcd_3_6_11_before_k3s_1_37(upgrader, tmp_path):
+    upgrader.disk.remember(data_directory="/data")
+    (tmp_path / "data/server/db/etcd/member").mkdir(parents=True)
+    assert "v1.36.2+k3s1" in upgrader.minor_upgrade_problem("v1.36.1+k3s1")
+    assert not any(map(upgrader.minor_upgrade_problem, ("v1.36.2+k3s1", "v1.36.10+k3s1", "v1.37.0+k3s1")))
