@@ -22,6 +22,7 @@ from kairos_core import (
     format_manifest,
     load_yaml,
     sync_to_disk,
+    version_numbers,
 )
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.programs import run_kubeadm
@@ -38,6 +39,12 @@ _ETCD_MANIFEST = f"{paths.STATIC_PODS}/etcd.yaml"
 _ETCDUTL_SINCE = (3, 6)  # etcdctl can restore until then, and older images may lack etcdutl
 
 
+def restore_tool(image: str, snapshot_version: tuple[int, ...]) -> str:
+    """Return the program that restores in an image of etcd. Without a version in its tag, the snapshot's decides."""
+    tag = image.partition("@")[0].rpartition("/")[2].partition(":")[2]
+    return "etcdutl" if (version_numbers(tag) or snapshot_version) >= _ETCDUTL_SINCE else "etcdctl"
+
+
 class EtcdRestore:
     """One restore of etcd's data on this machine. Its methods raise EngineError, OSError and ValueError."""
 
@@ -45,13 +52,13 @@ class EtcdRestore:
         self._disk, self._settings, self._plan = disk, settings, plan
         self._directory = f"{settings.etcd_directory}/kairos-restore"
         self._name = f"etcd-restore-{token_hex(4)}"
-        self._tool = "etcdutl"
+        self._snapshot_version: tuple[int, ...] = ()
 
     async def stage(self, files: SnapshotFiles) -> None:
         """Copy the snapshot to etcd's disk. The existing data is not touched."""
         await self.clean()
         files.check_space(self._disk.path(self._directory), COPIES)
-        self._tool = "etcdutl" if await files.etcd_version() >= _ETCDUTL_SINCE else "etcdctl"
+        self._snapshot_version = await files.etcd_version()
         await files.export_data(self._disk.path(f"{self._directory}/snapshot.db"))
 
     async def run(self) -> None:
@@ -60,13 +67,15 @@ class EtcdRestore:
         await run_kubeadm(self._disk, "init", "phase", "etcd", "local", config)
         etcd: Any = load_yaml(self._disk.read(_ETCD_MANIFEST) or "")
         self._disk.remove(_ETCD_MANIFEST)
-        self._disk.write(File(MANIFEST, format_manifest([self._pod(etcd["spec"]["containers"][0]["image"])])))
+        image = etcd["spec"]["containers"][0]["image"]
+        tool = restore_tool(image, self._snapshot_version)
+        self._disk.write(File(MANIFEST, format_manifest([self._pod(image, tool)])))
         await run_kubeadm(self._disk, "init", "phase", "kubelet-start", config)
         deadline = time.monotonic() + TIMEOUT
         while not self._logs("done"):
             if (failed := self._logs("restore"))[1:]:  # the kubelet has restarted the container
                 lines = failed[0].read_text(errors="replace").strip().splitlines() or ["no output"]
-                raise EngineError(f"{self._tool} could not restore the snapshot: {lines[-1][-300:]}")
+                raise EngineError(f"{tool} could not restore the snapshot: {lines[-1][-300:]}")
             if time.monotonic() > deadline:
                 raise EngineError(f"the kubelet did not restore etcd within {TIMEOUT:.0f} s. See: kairos engine logs")
             await asyncio.sleep(0.2)
@@ -89,7 +98,7 @@ class EtcdRestore:
         logs = self._disk.path(str(self._settings.kubelet.get("podLogsDir") or "/var/log/pods"))
         return sorted(logs.glob(f"kube-system_{self._name}-*/{container}/*.log"))
 
-    def _pod(self, image: str) -> dict[str, Any]:
+    def _pod(self, image: str, tool: str) -> dict[str, Any]:
         """Return the static pod that restores etcd.
 
         The image has no shell, so a separate container, `done`, signals that the restore succeeded.
@@ -101,7 +110,7 @@ class EtcdRestore:
         common = {"image": image, "imagePullPolicy": self._settings.pull_policy}
         restore = {
             "name": "restore",
-            "command": [self._tool, "snapshot", "restore", "/restore/snapshot.db", *flags],
+            "command": [tool, "snapshot", "restore", "/restore/snapshot.db", *flags],
             "volumeMounts": [{"name": "work", "mountPath": "/restore"}],
         }
         spec = {
