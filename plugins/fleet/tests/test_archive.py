@@ -64,6 +64,14 @@ def test_a_huge_header_is_refused_before_it_is_parsed(backup, monkeypatch) -> No
     assert "truncated or damaged" in refusal(path, key)
 
 
+def test_a_backup_can_be_encrypted_again_as_text(backup) -> None:
+    path, key = backup
+    identity = pyrage.x25519.Identity.from_str(key)
+    content = pyrage.decrypt(path.read_bytes(), [identity])
+    path.write_bytes(pyrage.encrypt(content, [identity.to_public()], armored=True))
+    assert archive.read(path, [key])["key"] == key
+
+
 @pytest.mark.parametrize("offset", [3, 1000, 150_000, -1, None])
 def test_an_altered_or_extended_backup_is_refused(backup, offset: int | None) -> None:
     path, key = backup

@@ -20,7 +20,7 @@ import shutil
 import sys
 import tarfile
 import zlib
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -122,7 +122,7 @@ def _read(path: Path, keys: Sequence[str], directory: Path | None) -> dict[str, 
             file = io.BufferedReader(io.FileIO(path), MAX_HEADER)
         with file:
             try:
-                if len(head := file.peek()) >= MAX_HEADER and b"\n--- " not in head:
+                if _has_huge_header(file.peek()):
                     raise FleetError(_DAMAGED)
                 pyrage.decrypt_io(file, pipe, identities)
             except (pyrage.DecryptError, OSError) as error:
@@ -137,6 +137,14 @@ def _read(path: Path, keys: Sequence[str], directory: Path | None) -> dict[str, 
             pipe.read(1 << 20)
             raise FleetError(_DAMAGED) from None
     return manifest
+
+
+def _has_huge_header(start: bytes) -> bool:
+    is_long = len(start) >= MAX_HEADER
+    if start.lstrip().startswith(b"-----BEGIN"):  # from `age --armor`
+        with suppress(ValueError):
+            start = b64decode(b"".join(start.lstrip().splitlines()[1:-1]))
+    return is_long and b"\n--- " not in start
 
 
 def _explain(reason: str) -> str:
