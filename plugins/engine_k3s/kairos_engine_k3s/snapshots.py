@@ -29,12 +29,16 @@ _RESET_DONE = "restart without --cluster-reset"
 
 async def save_etcd(files: SnapshotFiles, program: str, server: Path, port: int, scratch: Path) -> None:
     """Add a snapshot of the running etcd. `scratch` is for temporary files. Raises EngineError, OSError."""
-    command = [program, "etcd-snapshot", "save", f"--data-dir={server.parent}", f"--dir={scratch}", "--name=kairos"]
+    command = [program, "etcd-snapshot", "save"]
+    usage = (await run_program(*command, "--help"))[1]
+    # The command also reads config.yaml, and refuses to get a flag by both of its names. 2021 had only the short ones.
+    directory, s3 = ("etcd-snapshot-dir", "etcd-s3") if "--etcd-snapshot-dir" in usage else ("dir", "s3")
+    command += [f"--data-dir={server.parent}", f"--{directory}={scratch}", "--name=kairos", f"--{s3}=false"]
     # Since 2024 this command asks the running server, and older releases reject the flag for its address.
-    if port != API_PORT and "--etcd-server" in (await run_program(*command[:3], "--help"))[1]:
+    if port != API_PORT and "--etcd-server" in usage:
         command.append(f"--etcd-server=https://127.0.0.1:{port}")
     await finish_in_thread(scratch.mkdir, mode=0o700)
-    await run_program(*command, "--s3=false", timeout=TIMEOUT)
+    await run_program(*command, timeout=TIMEOUT)
     await finish_in_thread(_collect, files, scratch)
 
 

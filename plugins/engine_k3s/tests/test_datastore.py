@@ -43,6 +43,13 @@ async def test_the_k3s_datastore_passes_the_datastore_contract_tests(machine: Ma
     assert len(list((master.root / SERVER).parent.glob("server.previous.until-*/db"))) == 2
 
 
+async def test_the_snapshot_settings_of_k3s_do_not_affect_backups(machine: Make, tmp_path: Path) -> None:
+    master = machine("master")
+    master.write({"etc/rancher/k3s/config.yaml": "etcd-s3: true\netcd-snapshot-dir: /nowhere\n"})
+    engine, _ = await begun(master, role=Role.CLUSTER_INIT)
+    await check_datastore(engine, master.plan(Role.CLUSTER_INIT), tmp_path)
+
+
 @pytest.mark.parametrize("role", [Role.MASTER, pytest.param(Role.CLUSTER_INIT, marks=pytest.mark.thorough)])
 async def test_a_masters_datastore_can_be_moved_to_a_worker(machine: Make, tmp_path: Path, role: Role) -> None:
     await check_move(machine, tmp_path, role)

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import argparse
 import hashlib
+import os
 import socket
 import time
 from collections.abc import Sequence
 from pathlib import Path
 
 from kairos_testing.database_files import read_database, write_database
+from kairos_testing.k3s.configuration import configured_arguments
 from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.log import Fatal, log
 
@@ -20,12 +22,16 @@ SQLITE, ETCD = "db/state.db", "db/etcd/member/snap/db"
 """The database files below the server's directory."""
 
 _DIGEST = 32
+_LONG_NAMES = ("--etcd-snapshot-dir=", "--etcd-s3=")
+_NO_BUCKET = "failed to initialize S3 client: the fake k3s has no bucket"
 
 
 def prepare_database(options: Options, directory: Path) -> Path:
     """Return the fake server's database file, after any restore or conversion that its flags request. Raises Fatal."""
     sqlite, etcd = directory / SQLITE, directory / ETCD
     if snapshot := options.value("cluster-reset-restore-path"):
+        if options.is_set("etcd-s3"):
+            raise Fatal(_NO_BUCKET)
         _restore(Path(snapshot), directory)
     elif options.is_set("cluster-init") and sqlite.exists() and not etcd.exists():
         log("info", "Migrating content from sqlite to etcd")
@@ -38,11 +44,20 @@ def save_snapshot(argv: Sequence[str], root: Path) -> int:
     """Run `k3s etcd-snapshot save`, and return its exit code."""
     parser = argparse.ArgumentParser(prog="k3s etcd-snapshot save")
     parser.add_argument("--data-dir", type=Path, default=root / "var/lib/rancher/k3s")
-    parser.add_argument("--dir", type=Path)
+    parser.add_argument("--dir", "--etcd-snapshot-dir", type=Path)
     parser.add_argument("--name", default="on-demand")
-    parser.add_argument("--s3", choices=["false"])
+    parser.add_argument("--s3", "--etcd-s3", choices=["true", "false"])
     parser.add_argument("--etcd-server")
-    given = parser.parse_args(argv)
+    configured = (each for each in configured_arguments("server", (), os.environ) if each.startswith(_LONG_NAMES))
+    argv = [*configured, *argv]
+    given, names = parser.parse_args(argv), {each.partition("=")[0] for each in argv}
+    for short, long in (("dir", "etcd-snapshot-dir"), ("s3", "etcd-s3")):
+        if {f"--{short}", f"--{long}"} <= names:
+            log("fatal", f"Cannot use two forms of the same flag: {long} {short}")
+            return 1
+    if given.s3 == "true":
+        log("fatal", _NO_BUCKET)
+        return 1
     directory = given.dir or given.data_dir / "server/db/snapshots"
     try:
         content = (given.data_dir / "server" / ETCD).read_bytes()

@@ -30,7 +30,7 @@ class FakeK3s(EngineAdapter):
 
     def next_version(self, version: str, *, is_minor: bool) -> str:
         patch = int(version.partition("+")[0].split(".")[2])
-        return f"v1.{minor_of(version) + 1}.1+k3s1" if is_minor else f"v1.{minor_of(version)}.{patch + 1}+k3s1"
+        return f"v1.{minor_of(version) + 1}.2+k3s1" if is_minor else f"v1.{minor_of(version)}.{patch + 1}+k3s1"
 
     def release(self, version: str, directory: Path) -> Path:
         digest = hashlib.sha256(_write_program(directory, version).read_bytes()).hexdigest()
