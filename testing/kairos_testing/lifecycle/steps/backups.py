@@ -84,7 +84,8 @@ async def restore(world: World, backup: Backup, target: Host, *options: str) -> 
     world.model.restore(backup.contents)
 
     async def have_returned() -> bool:  # a fault may have struck as the command ended
-        return {host.name for host in world.live} <= {each["name"] for each in await world.members() if each["alive"]}
+        states = {each["name"]: each["state"] for each in await world.members() if each["alive"]}
+        return states.keys() >= {host.name for host in world.live} and states[target.name] == "ready"
 
     await world.until("the machines are online", have_returned)
     await require_masters(world, [target])
