@@ -91,6 +91,10 @@ async def _history(call: Call) -> Response:
 
 
 async def _kubeconfig(call: Call) -> Response:
+    if call.control.order_book() is not None and call.caller and not (call.caller.is_local or call.is_signed_in):
+        message = "this network has an operator key, so the API token is not enough for the kubeconfig"
+        advice = "As the user of a bridge or as root on a master, run: kairos get-kubeconfig"
+        raise Refusal(403, "sign_in", message, advice, command="kairos dashboard")
     direct = call.query.get("direct", "true" if call.is_remote else "false")
     if direct not in ("true", "false"):
         raise Refusal(400, "bad_query", f"direct must be true or false, not {direct[:32]!r}")

@@ -193,6 +193,15 @@ async def test_a_remote_client_gets_a_kubeconfig_without_the_local_load_balancer
         assert (sent.get_nowait()["status"], sent.get_nowait()["body"]) == (200, expected)
 
 
+def test_with_an_operator_key_the_api_token_gets_no_kubeconfig(agent: ServedNode, monkeypatch) -> None:
+    agent.control.config = "kind: Config\n"
+    token = {"Authorization": f"Bearer {agent.token}"}
+    assert agent.ask("GET", "/api/v1/kubeconfig", headers=token, tcp=True).status == 200
+    monkeypatch.setattr(agent.control, "order_book", object)
+    assert agent.ask("GET", "/api/v1/kubeconfig", headers=token, tcp=True).code == "sign_in"
+    assert agent.ask("GET", "/api/v1/kubeconfig").status == 200
+
+
 def test_the_kubeconfig_parameter_direct_must_be_true_or_false(shared_agent: ServedNode) -> None:
     assert shared_agent.ask("GET", "/api/v1/kubeconfig?direct=yes").code == "bad_query"
 
