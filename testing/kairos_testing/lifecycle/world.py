@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -124,9 +125,12 @@ class World:
     async def fingerprint(self) -> dict[str, object]:
         """Return all that a refused command must leave as it is."""
         seen = await self.observe()
+        api = seen.api
+        if isinstance(api, ApiView):  # the Node of a machine that is off stops being Ready by itself
+            api = replace(api, nodes={name: Node(is_cordoned=each.is_cordoned) for name, each in api.nodes.items()})
         return {
             "the machines": seen.machines,
-            "Kubernetes": seen.api,
+            "Kubernetes": api,
             "the members": sorted((each["peer"], each["role"]) for each in seen.members if each["alive"]),
             "the rollouts": [(each["id"], each["attempt"], each["status"]) for each in seen.rollouts],
         }
