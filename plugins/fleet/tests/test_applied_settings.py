@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from kairos_fleet.apply.action import ApplySettings
 from kairos_fleet.apply.command import _listing, _read
 from kairos_fleet.apply.files import SettingsFile
 from kairos_fleet.apply.layers import Layer, Selector, describe_difference, format_file, is_protected, merge, stack
@@ -83,6 +85,16 @@ async def test_only_the_selected_members_get_the_key_to_encrypted_settings(netwo
     for asker in (master, revoked):
         with pytest.raises(FleetError, match="not for the machine that asks"):
             await ask(asker, holder.peer, request)
+
+
+async def test_a_first_start_fetches_the_settings_from_the_machine_that_has_ordered_them(network: Any) -> None:
+    master, laptop = await network.with_master("laptop")
+    network.topics["peers"] = {master.peer: {"kind": "node"}, laptop.peer: {"kind": "operator"}}
+    blob = laptop.put(seal_layers([layer(ALL, site="shop")], lambda _: [master.peer]))
+    target = {"sha256": blob.digest, "size": blob.size}
+    order = Order(kind="settings", id="a", title="", time=0, batches=(), target=target, source=str(laptop.peer))
+    master.signed_values = lambda _: {"settings": replace(order, origin="restore").to_json()}
+    assert b"shop" in await ApplySettings(master.fleet).content_for(target)
 
 
 def test_the_diff_of_a_settings_file_hides_secret_values(tmp_path: Path) -> None:

@@ -167,8 +167,11 @@ class ApplySettings(TrialAction):
     async def _fetch(self, blob: Blob, first: str) -> Path:
         """Download the encrypted settings file from any peer that has the file.
 
-        After `kairos rollout undo`, the signed order does not say which peer has the file.
+        After `kairos rollout undo`, the signed order does not say which peer has the file. After a restore, only the
+        operator's machine has it, and the new master needs it before that order's rollout begins.
         """
+        if not first and (order := self._fleet.rollouts.orders().get(KIND)):
+            first = order.source
         source = [PeerId.parse(first)] if first else []
         for _ in range(TRIES - 1):
             with suppress(FleetError):
