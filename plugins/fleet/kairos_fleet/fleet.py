@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, cast
 
-from kairos_core import APPLIED_SETTINGS, JobHost, Stream
+from kairos_core import APPLIED_SETTINGS, Finding, JobHost, Stream
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.holdings import Holdings
+from kairos_fleet.backup.mirror import keep_mirror, mirror_findings
 from kairos_fleet.blobs.store import BlobStore
 from kairos_fleet.blobs.transfer import Blobs
 from kairos_fleet.certificates.renewal import Renewal
@@ -97,6 +98,7 @@ class Fleet:
         """Run the fleet plugin's background tasks until cancelled."""
         tasks = [asyncio.create_task(part.run()) for part in (self.inventory, self.blobs, self.backups, self.rollouts)]
         tasks += [asyncio.create_task(part.run()) for part in (self.definitions, self.turns, self.renewal)]
+        tasks.append(asyncio.create_task(keep_mirror(self.backups)))
         try:
             await asyncio.gather(*tasks)
         finally:
@@ -105,6 +107,12 @@ class Fleet:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+
+    def examine(self) -> Sequence[Finding]:
+        """Return the findings of all parts."""
+        backups = (*self.backups.health().findings(), *mirror_findings(self.host))
+        parts = (self.rollouts, self.definitions, self.turns, self.renewal)
+        return (*self.inventory.examine(), *backups, *(finding for part in parts for finding in part.examine()))
 
     async def handle(self, stream: Stream, request: Message) -> Message | None:
         """Answer the request of a peer. Raises KairosError."""

@@ -91,10 +91,7 @@ class FleetJob(Job):
 
     def examine(self) -> Sequence[Finding]:
         notes = (_NO_BACKUPS,) if self._lacks_backups() else ()
-        if (fleet := self._fleet) is None:
-            return notes
-        local = (*fleet.definitions.examine(), *fleet.turns.examine(), *fleet.renewal.examine(), *notes)
-        return (*fleet.inventory.examine(), *fleet.backups.health().findings(), *fleet.rollouts.examine(), *local)
+        return (*(self._fleet.examine() if self._fleet else ()), *notes)
 
     def facts(self) -> Mapping[str, str]:
         notes = {"backup": "none, because automatic roles are off"} if self._lacks_backups() else {}

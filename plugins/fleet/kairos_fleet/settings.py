@@ -35,3 +35,6 @@ class BackupSettings(Settings):
     enable: bool = setting(default=True, description="Back up the cluster regularly, and warn about old backups.")
     interval: int = setting(default=3600, ge=10, le=7 * 86400, description="Seconds between two backups.")
     hold: bool = setting(default=True, description="Keep encrypted copies of the masters' backups on this machine.")
+    mirror: str = setting(
+        default="", pattern=r"^(/[^\x00]*)?$", description="An absolute directory that gets a copy of each backup."
+    )

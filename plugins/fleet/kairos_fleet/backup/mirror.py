@@ -1,0 +1,75 @@
+"""Copies each new backup into the directory of `p2p.backup.mirror`, and tells the other machines if that fails."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import sys
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from kairos_core import Finding, JobHost, KairosError, Severity, complete_program
+from kairos_fleet.errors import FleetError
+from kairos_fleet.text import clean, safe_name
+
+if TYPE_CHECKING:
+    from kairos_fleet.backup.backups import Backups
+    from kairos_fleet.backup.record import Record
+
+logger = logging.getLogger(__name__)
+
+TOPIC = "fleet-mirror"
+
+RETRY, TIMEOUT = 60.0, 1800.0
+"""Seconds between two attempts, and that one copy may take."""
+
+MAX_ERROR, SHOWN = 300, 3
+
+
+async def keep_mirror(backups: Backups) -> None:
+    """Mirror the newest backup until cancelled. Returns at once on a machine without a mirror."""
+    host, seen, copied = backups.host, backups.announcements, None
+    if not backups.settings.mirror:
+        _report(host, "")
+        return
+    async for _ in host.changes():
+        seen.update()
+        while (record := seen.best()) and record.blob != copied and any(map(seen.is_reachable, seen.holders(record))):
+            try:
+                await _copy(backups, record)
+                copied = record.blob
+                _report(host, "")
+            except KairosError as error:
+                _report(host, str(error)[:MAX_ERROR])
+                await asyncio.sleep(RETRY)
+            seen.update()
+
+
+def mirror_findings(host: JobHost) -> list[Finding]:
+    """Return a finding for each online machine whose mirror lacks the newest backup."""
+    if not (entries := host.published(TOPIC)):
+        return []
+    findings = []
+    for each in islice((each for each in host.members() if each.alive and each.peer in entries), SHOWN):
+        name, error = safe_name(each.name, each.peer), clean(entries[each.peer].get("error"), MAX_ERROR)
+        remedy = f"repair the directory of p2p.backup.mirror on {name}. It tries again every minute"
+        findings.append(Finding("backup mirror", Severity.WRONG, f"{name} cannot mirror the backups: {error}", remedy))
+    return findings
+
+
+async def _copy(backups: Backups, record: Record) -> None:
+    file = await backups.fetch(record.blob, (*record.holders, record.master))
+    arguments = (backups.settings.mirror, json.dumps(record.to_json()), str(file))
+    command = (sys.executable, "-P", "-m", "kairos_fleet.backup.mirror_directory", *arguments)
+    code, _, errors = await complete_program(*command, timeout=TIMEOUT)
+    if code:
+        raise FleetError(errors.strip().rpartition("\n")[2] or f"the copy has ended with the code {code}")
+
+
+def _report(host: JobHost, error: str) -> None:
+    entry = {"error": error} if error else None
+    if entry != host.published(TOPIC).get(host.me.peer):
+        host.publish(TOPIC, entry)
+        if error:
+            logger.warning("cannot mirror the backups: %s", error)

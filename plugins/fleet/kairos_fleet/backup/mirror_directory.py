@@ -1,0 +1,85 @@
+"""Writes a backup into the directory of `p2p.backup.mirror`. The agent runs this as a process, because a NAS may hang.
+
+kairos-SCOPE/TIME-ID.age     the encrypted backup, as `kairos backup download` saves it
+kairos-SCOPE/TIME-ID.json    its signed record
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from kairos_core import KairosError, ProtocolError
+from kairos_fleet.backup.policy import retained
+from kairos_fleet.backup.record import Record
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.files import commit, file_digest, make_directory, private, write_file
+
+FSTAB = Path("/etc/fstab")
+
+
+def store(mirror: Path, record: Record, source: Path) -> None:
+    """Copy a backup, and then delete those that have expired. Other files are left alone. Raises FleetError."""
+    with disk_errors(f"write to {mirror}"):
+        _require_mounted(mirror)
+        directory = mirror / f"kairos-{record.scope}"
+        file = directory / f"{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime(record.time))}-{record.id}.age"
+        make_directory(directory)
+        if not (file.exists() and file_digest(file) == record.blob.digest):
+            _copy(source, file, record.blob.digest)
+        write_file(file.with_suffix(".json"), json.dumps(record.to_json()).encode())
+        found = dict(_records(directory))
+        kept = retained(found.values(), lambda _: True)
+        for path in (path for path, each in found.items() if each not in kept):
+            path.with_suffix(".age").unlink(missing_ok=True)
+            path.unlink()
+
+
+def _require_mounted(mirror: Path) -> None:
+    """Raise FleetError if a copy would land on the disk below a missing mount."""
+    exists, lines = mirror.is_dir(), []  # this triggers an automount
+    with suppress(OSError):
+        lines = [line.split() for line in FSTAB.read_text(errors="replace").splitlines()]
+    points = (Path(each[1].replace("\\040", " ")) for each in lines if len(each) > 1 and not each[0].startswith("#"))
+    for point in points:
+        if mirror.resolve().is_relative_to(point) and not _is_mounted(point):
+            raise FleetError(f"{point} is not mounted. Mount it")
+    if not exists:
+        raise FleetError(f"the directory {mirror} does not exist. Mount or create it")
+
+
+def _is_mounted(point: Path) -> bool:
+    """Unlike `os.path.ismount`, this also knows a bind mount within one file system."""
+    mounts = Path("/proc/self/mounts").read_text(errors="replace").splitlines()
+    return os.path.realpath(point).replace(" ", "\\040") in (line.split()[1] for line in mounts)
+
+
+def _copy(source: Path, file: Path, digest: str) -> None:
+    draft = file.with_name(".draft")
+    try:
+        with source.open("rb") as original, open(draft, "wb", opener=private) as copy:
+            shutil.copyfileobj(original, copy)
+        if file_digest(draft) != digest:
+            raise FleetError(f"the copy in {file.parent} does not match its hash. Check that disk")
+        commit(draft, file)
+    finally:
+        draft.unlink(missing_ok=True)
+
+
+def _records(directory: Path) -> Iterator[tuple[Path, Record]]:
+    for path in directory.glob("*.json"):
+        with suppress(ValueError, RecursionError, ProtocolError), path.open("rb") as file:
+            yield path, Record.from_json(json.loads(file.read(1 << 16)))
+
+
+if __name__ == "__main__":
+    try:
+        store(Path(sys.argv[1]), Record.from_json(json.loads(sys.argv[2])), Path(sys.argv[3]))
+    except KairosError as error:
+        sys.exit(str(error))

@@ -1,0 +1,62 @@
+"""A machine copies the backups into a directory outside the cluster."""
+
+import shutil
+
+import pytest
+from kairos_fleet.backup import archive, mirror, mirror_directory
+from kairos_fleet.backup.client import _as_ssh_key
+from kairos_fleet.backup.policy import RECENT
+from kairos_fleet.errors import FleetError
+
+
+async def test_a_mirror_reports_a_missing_directory_and_then_catches_up(network, tmp_path, monkeypatch):
+    monkeypatch.setattr(mirror, "RETRY", 0.01)
+    [boss], nas = await network.with_master(), tmp_path / "my nas"
+    await network.add("store", hold=False, mirror=str(nas))
+    record, _ = await boss.backups.create()
+    await network.until(lambda: any("store cannot mirror the backups" in each for each in boss.warnings()))
+    assert not nas.exists()
+
+    nas.mkdir()
+    await network.until(lambda: not mirror.mirror_findings(boss))
+    [file] = nas.glob(f"kairos-*/*-{record.id}.age")
+    assert archive.read(file, [_as_ssh_key(network.operator)])["time"] == record.time
+    assert file.stat().st_mode & 0o777 == 0o600
+
+
+async def test_a_mirror_deletes_only_its_own_expired_backups(network, tmp_path):
+    [boss], nas = await network.with_master(), tmp_path / "nas"
+    directory = nas / f"kairos-{boss.backups.holdings.scope}"
+    directory.mkdir(parents=True)
+    for name in ("mine.age", "mine.json"):
+        (directory / name).write_text("{}")
+    records = [boss.record(time=number) for number in range(RECENT + 2)]
+    for record in records:
+        mirror_directory.store(nas, record, boss.store.path(record.blob))
+    assert {path.stem[-8:] for path in directory.glob("*.age")} == {"mine", *(each.id for each in records[2:])}
+    assert len(list(directory.iterdir())) == 2 * (RECENT + 1)
+
+
+async def test_a_damaged_copy_is_never_kept_and_an_existing_one_is_repaired(network, tmp_path):
+    [boss] = await network.with_master()
+    record, other = boss.record(), boss.record()
+    with pytest.raises(FleetError, match="does not match its hash"):
+        mirror_directory.store(tmp_path, record, boss.store.path(other.blob))
+    assert not list(tmp_path.glob("kairos-*/*"))
+    for _ in range(2):
+        mirror_directory.store(tmp_path, record, boss.store.path(record.blob))
+        [file] = tmp_path.glob("kairos-*/*.age")
+        assert file.read_bytes() == boss.store.path(record.blob).read_bytes()
+        shutil.copyfile(boss.store.path(other.blob), file)
+
+
+async def test_nothing_is_written_below_a_missing_mount(network, tmp_path, monkeypatch):
+    [boss], nas = await network.with_master(), tmp_path / "my nas"
+    nas.mkdir()
+    point = str(nas).replace(" ", "\\040")
+    (tmp_path / "fstab").write_text(f"# a comment\n\n/dev/a / ext4\n/dev/b none swap\nnas:/backups {point} nfs\n")
+    monkeypatch.setattr(mirror_directory, "FSTAB", tmp_path / "fstab")
+    record = boss.record()
+    with pytest.raises(FleetError, match="my nas is not mounted"):
+        mirror_directory.store(nas, record, boss.store.path(record.blob))
+    assert not list(nas.iterdir())
