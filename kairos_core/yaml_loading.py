@@ -75,6 +75,15 @@ def yaml_events(text: str) -> Iterator[yaml.Event]:
     yield from yaml.parse(text, _safe_loader())
 
 
+def compose_first(text: str, resolver: type[Any]) -> tuple[yaml.Node | None, str]:
+    """Return the first document as nodes with the tags of `resolver`, and the text after it. Raises yaml.YAMLError."""
+    base = _PythonTextLoader  # libyaml's composer overflows the stack on deep nesting
+    loader = type("Loader", (resolver, base), {"__init__": base.__init__})(text)
+    if not loader.check_node():
+        return None, ""
+    return loader.get_node(), text[loader.peek_token().start_mark.index :]
+
+
 def _safe_loader() -> Any:
     return getattr(yaml, "CSafeLoader", _PythonSafeLoader)
 

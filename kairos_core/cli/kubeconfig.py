@@ -21,6 +21,9 @@ _LOCAL_ONLY = (
     "For any other machine, add --direct."
 )
 
+_MAX_FILE = 64 << 20
+"""Bytes of a kubeconfig to merge into: ten thousand clusters with embedded certificates."""
+
 
 @click.command("get-kubeconfig")
 @api_option
@@ -33,7 +36,7 @@ _LOCAL_ONLY = (
     help="With --merge: the file to merge into.  [default: the first of $KUBECONFIG, else ~/.kube/config]",
 )
 @click.option("--context", metavar="NAME", help="With --merge: the name for the context, cluster and user.")
-@click.option("--replace", is_flag=True, help="With --merge: replace another cluster of that name.")
+@click.option("--replace", is_flag=True, help="With --merge: replace another cluster's entries of that name.")
 @duration_option("--wait", help="Wait this long for the agent and a ready master (example: 5m).")
 @click.option("--user", metavar="NAME", help="Create a kubeconfig for a colleague, which `kairos access` can revoke.")
 @click.option("--role", type=click.Choice(["view", "edit", "admin"]), help="With --user: the role.  [default: view]")
@@ -130,34 +133,52 @@ def _fetch(client: ApiClient, query: Mapping[str, str], progress: Progress | Non
         return granted
 
 
+def _named_files() -> list[Path]:
+    return [Path(name) for name in os.environ.get("KUBECONFIG", "").split(os.pathsep) if name]
+
+
 def default_file() -> Path:
     """Return the kubeconfig file that kubectl writes to: the first path in $KUBECONFIG, or else ~/.kube/config."""
-    named = [name for name in os.environ.get("KUBECONFIG", "").split(os.pathsep) if name]
-    return Path(named[0]) if named else Path.home() / ".kube" / "config"
+    return next(iter(_named_files()), None) or Path.home() / ".kube" / "config"
 
 
 def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False) -> Path:
     """Merge a kubeconfig into a file atomically. Return the path that was written, with symlinks resolved.
 
-    Raises ConfigError when the file cannot be read, written or merged into.
+    The previous content is kept beside it. Raises ConfigError when the file cannot be read, written or merged into.
     """
-    from kairos_core.host.files import write_whole
-    from kairos_core.kubernetes.kubeconfig_merge import merge_kubeconfig
+    from kairos_core.host.files import read_text_file, write_whole
+    from kairos_core.kubernetes.kubeconfig_merge import merge_kubeconfig, require_free_name
+
+    def read(path: Path) -> str:
+        try:
+            return read_text_file(path, _MAX_FILE) if path.exists() else ""
+        except ConfigError as error:
+            raise ConfigError(f"{error} It was not changed.") from error
 
     target = file.expanduser().resolve()
     try:
+        listed = [each.resolve() for each in _named_files() if os.access(each, os.R_OK)]
+        if not replace and target in [each.resolve() for each in _named_files()]:
+            # kubectl joins these files, and the first entry of a name hides the others.
+            for other in set(listed) - {target}:
+                require_free_name(read(other), kubeconfig, name)
+        if target.exists() and not target.is_file():
+            raise ConfigError(f"{target} is not a regular file, and was not changed. Name another with --file.")
         target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with _locked(target):
-            existing = target.read_text() if target.exists() else ""
+            existing, status = read(target), target.stat() if target.exists() else None
             merged = merge_kubeconfig(existing, kubeconfig, name, replace=replace)
-            if merged != existing or target.stat().st_mode & 0o077:
-                write_whole(target, merged.encode())
+            if existing and merged != existing:
+                previous = target.with_name(f".{target.name}.before-kairos")
+                write_whole(previous, target.read_bytes(), owner=status)
+                click.echo(f"the previous kubeconfig was saved as {previous}", err=True)
+            if status is None or merged != existing or status.st_mode & 0o077:
+                write_whole(target, merged.encode(), owner=status)
     except OSError as error:
         raise ConfigError(
             f"cannot merge the kubeconfig into {target}: {error.strerror}. The file was not changed."
         ) from None
-    except UnicodeDecodeError:
-        raise ConfigError(f"{target} is not a valid kubeconfig: it is not text. It was not changed.") from None
     return target
 
 

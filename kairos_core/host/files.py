@@ -1,4 +1,4 @@
-"""Reads cloud-config files, and writes files atomically."""
+"""Reads the text files that people edit, and writes files atomically."""
 
 from __future__ import annotations
 
@@ -28,17 +28,19 @@ def read_documents(paths: Sequence[Path] = (), defaults: Sequence[Path] = DEFAUL
     In a directory, `*.yaml`, `*.yml` and `cloud-config` are read in lexical order. Without `paths`, the default
     directories that exist are read. Raises ConfigError if a path is missing, unreadable, not text, or too large.
     """
-    return [(str(file), _text(file)) for file in _files(paths, defaults)]
+    return [(str(file), read_text_file(file)) for file in _files(paths, defaults)]
 
 
-def write_whole(file: Path, content: bytes) -> None:
+def write_whole(file: Path, content: bytes, *, owner: os.stat_result | None = None) -> None:
     """Write a file atomically and durably: a reader sees the old content or the new one, never a mix.
 
-    The new file has the mode 0600. Raises OSError.
+    The new file has the mode 0600. If root writes it, it gets the user and group of `owner`. Raises OSError.
     """
     handle, temporary = tempfile.mkstemp(dir=file.parent, prefix=f".{file.name}.")
     try:
         with os.fdopen(handle, "wb") as stream:
+            if owner and os.geteuid() == 0:
+                os.fchown(handle, owner.st_uid, owner.st_gid)
             stream.write(content)
             stream.flush()
             os.fsync(stream.fileno())
@@ -82,18 +84,17 @@ def _directory(directory: Path) -> list[Path]:
         ) from None
 
 
-def _text(file: Path) -> str:
+def read_text_file(file: Path, limit: int = MAX_TEXT) -> str:
+    """Return the text of a file of at most `limit` bytes, in any encoding that editors write. Raises ConfigError."""
     try:
         with file.open("rb") as stream:
-            raw = stream.read(MAX_TEXT + 1)
+            raw = stream.read(limit + 1)
     except OSError as error:
         raise ConfigError(
             f"the file {printable(str(file))} cannot be read: {error.strerror}. {_advice(error)}"
         ) from None
-    if len(raw) > MAX_TEXT:
-        raise ConfigError(
-            f"the file {printable(str(file))} has more than {MAX_TEXT} bytes. Check that it is a cloud-config."
-        )
+    if len(raw) > limit:
+        raise ConfigError(f"the file {printable(str(file))} has more than {limit} bytes. Check the path.")
     try:
         return decode_text(raw)
     except ConfigError as error:

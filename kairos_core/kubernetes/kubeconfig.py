@@ -19,7 +19,7 @@ from kairos_core.errors import ConfigError, EngineError
 from kairos_core.model import API_PORT
 
 MAX_KUBECONFIG = 256 * 1024
-"""Maximum characters in a kubeconfig; k3s writes 3,000. Malicious YAML could take minutes to parse."""
+"""Maximum characters in an engine's kubeconfig; k3s writes 3,000. Malicious YAML could take minutes to parse."""
 
 SECTIONS = {"clusters": "cluster", "users": "user", "contexts": "context"}
 """The lists of a kubeconfig, with the key of the body in each of their records."""
@@ -39,6 +39,18 @@ def of_the_engine() -> Iterator[None]:
             f"the Kubernetes engine's output is not a kubeconfig: {reason}. Check the file that the engine wrote on "
             "the master."
         ) from None
+
+
+@contextmanager
+def yaml_errors() -> Iterator[None]:
+    """Convert PyYAML's errors to NotAKubeconfig. Their own text quotes the line, which may contain a private key."""
+    try:
+        yield
+    except yaml.MarkedYAMLError as error:
+        mark = error.problem_mark
+        _refuse(f"it is not YAML (line {mark.line + 1}, column {mark.column + 1})" if mark else "it is not YAML")
+    except (yaml.YAMLError, ValueError, RecursionError):
+        _refuse("it is not YAML")
 
 
 class _Loader(yaml.SafeLoader):
@@ -109,13 +121,8 @@ def parse(text: str) -> dict[str, Any]:
     """Read a kubeconfig. Raises NotAKubeconfig."""
     if len(text) > MAX_KUBECONFIG:
         _refuse(f"it has {len(text)} characters, more than {MAX_KUBECONFIG}")
-    try:
+    with yaml_errors():
         config = yaml.load(text, _Loader)  # noqa: S506 - a safe loader
-    except yaml.MarkedYAMLError as error:
-        mark = error.problem_mark  # the error's own text quotes the line, which may contain a private key
-        _refuse(f"it is not YAML (line {mark.line + 1}, column {mark.column + 1})" if mark else "it is not YAML")
-    except (yaml.YAMLError, ValueError, RecursionError):
-        _refuse("it is not YAML")
     if not isinstance(config, dict):
         _refuse("it is not a mapping")
     if config.get("kind") != "Config":

@@ -51,7 +51,8 @@ def test_the_merge_option_adds_the_cluster_to_the_kubectl_config_file(agent: Ser
     assert get(agent, "--merge", "--file", str(link), "--context", "second").exit_code == 0
     assert yaml.safe_load(real.read_text())["current-context"] == "second"
     assert [each["name"] for each in yaml.safe_load(real.read_text())["contexts"]] == ["kairos", "second"]
-    assert [each.name for each in real.parent.iterdir()] == ["config"], "no lock or temporary file remains"
+    names = sorted(each.name for each in real.parent.iterdir())
+    assert names == [".config.before-kairos", "config"], "no lock or temporary file remains"
 
 
 def test_get_kubeconfig_suggests_the_direct_flag_if_the_server_is_the_local_load_balancer(agent: ServedNode) -> None:
@@ -65,9 +66,9 @@ def test_a_failed_merge_leaves_the_existing_kubeconfig_file_unchanged(agent: Ser
     file = tmp_path / "config"
     file.write_text("my notes")
     assert "is not a kubeconfig" in refused(agent, file)
-    file.write_bytes(b"\xff\xfe")
-    assert "is not text" in refused(agent, file)
-    assert file.read_bytes() == b"\xff\xfe"
+    file.write_bytes(b"a: \xff")
+    assert "is not UTF-8 text" in refused(agent, file)
+    assert file.read_bytes() == b"a: \xff"
     file.with_name("config.lock").touch()
     assert "another process is changing" in refused(agent, file)
     assert file.with_name("config.lock").exists(), "another process's lock must not be removed"
@@ -102,3 +103,22 @@ def test_the_wait_option_shows_progress_until_the_kubeconfig_exists(
 def test_the_wait_option_fails_with_the_reason_when_the_time_is_over(agent: ServedNode) -> None:
     agent.control.config = None
     assert isinstance(get(agent, "--wait", "0.1s").exception, NotFoundError)
+
+
+def test_a_merge_keeps_the_previous_file_whatever_its_size_and_encoding(agent: ServedNode, tmp_path: Path) -> None:
+    file, previous = tmp_path / "config", tmp_path / ".config.before-kairos"
+    content = f"# mine\nusers: [{{name: me, user: {{token: {'x' * 300_000}}}}}]\n".encode("utf-16")
+    file.write_bytes(content)
+    for _ in range(2):
+        assert get(agent, "--merge", "--file", str(file)).exit_code == 0
+    assert [each["name"] for each in yaml.safe_load(file.read_text())["users"]] == ["me", "kairos"]
+    assert (previous.read_bytes(), previous.stat().st_mode & 0o777) == (content, 0o600)
+
+
+def test_a_merge_hides_no_entry_of_another_file_that_kubectl_reads(
+    agent: ServedNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("KUBECONFIG", f"{tmp_path}/one:{tmp_path}/two")
+    (tmp_path / "two").write_text("users: [{name: kairos, user: {token: mine}}]")
+    assert "another user called 'kairos'" in refused(agent, tmp_path / "one")
+    assert get(agent, "--merge", "--context", "edge").exit_code == 0

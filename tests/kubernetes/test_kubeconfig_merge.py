@@ -107,3 +107,40 @@ def test_a_merge_error_does_not_show_secrets_from_the_kubeconfig() -> None:
     with pytest.raises(ConfigError) as caught:
         merge_kubeconfig(broken, OURS, "kairos")
     assert "secret-of-work" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        THEIRS.replace("true", "True"),
+        THEIRS.replace("kind: Config\n", ""),
+        THEIRS.replace("\n", "\r\n"),
+        f"---\n{THEIRS}---\n# the end\n",
+        f"{THEIRS}- name: no-body\n- name: empty\n  user:\n",
+        THEIRS.replace("user: {", "user: &me {") + "- {name: you, user: {<<: *me, as: 'true', as-uid: '0123'}}\n",
+    ],
+)
+def test_other_entries_keep_their_meaning_in_any_spelling(text: str) -> None:
+    before, merged = next(yaml.safe_load_all(text)), yaml.safe_load(merge_kubeconfig(text, OURS, "kairos"))
+    for section in ("clusters", "users", "contexts"):
+        merged[section].pop()
+    assert merged == before | {"current-context": "kairos"}
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        (THEIRS.replace(": me", ": kairos"), "another user called 'kairos'"),
+        (THEIRS.replace("name: work\ncurrent", "name: kairos\ncurrent"), "another context called 'kairos'"),
+        (f"{THEIRS}---\n{THEIRS}", "second YAML document"),
+        ("users: &a [*a]", "not a kubeconfig"),
+    ],
+)
+def test_a_merge_that_would_lose_something_is_refused(text: str, message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
+        merge_kubeconfig(text, OURS, "kairos")
+
+
+def test_merging_again_keeps_the_namespace_that_the_user_chose() -> None:
+    chosen = OURS.replace("user: kairos}", "user: kairos, namespace: shop}")
+    assert yaml.safe_load(merge_kubeconfig(chosen, OURS, "kairos"))["contexts"] == yaml.safe_load(chosen)["contexts"]
