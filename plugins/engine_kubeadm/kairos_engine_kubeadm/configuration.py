@@ -35,8 +35,12 @@ def init_config(plan: NodePlan, settings: KubeadmSettings, secrets: JoinSecrets,
     if plan.role is not Role.MASTER and "leader-elect" not in str(settings.cluster.get("controllerManager")):
         ours["controllerManager"] = {"extraArgs": [{"name": k, "value": v} for k, v in CONTROLLER_LEASE.items()]}
     proxy = {"apiVersion": "kubeproxy.config.k8s.io/v1alpha1", "kind": "KubeProxyConfiguration", "mode": "nftables"}
-    cluster = _merge(ours, settings.cluster)
-    return format_manifest([init, cluster, kubelet_config(settings), _merge(proxy, settings.proxy)])
+    cluster, proxy_config = _merge(ours, settings.cluster), _merge(proxy, settings.proxy)
+    if proxy_config["mode"] == "nftables":
+        # This mode opens NodePorts only on the node's own address, which is in the VPN. k3s and k0s open them on all.
+        # Source: kubernetes.io, reference/networking/virtual-ips, "Migrating from iptables mode to nftables".
+        proxy_config.setdefault("nodePortAddresses", ["0.0.0.0/0", "::/0"])
+    return format_manifest([init, cluster, kubelet_config(settings), proxy_config])
 
 
 def kubelet_config(settings: KubeadmSettings) -> Any:

@@ -55,3 +55,11 @@ def test_the_error_for_overlapping_vpn_and_pod_ranges_names_the_setting():
     [warning] = overlap_warnings(parse_config([("kairos.yaml", text)], load_plugins().sections()))
     assert "which kubeadm uses for pods" in warning
     assert "networking.podSubnet in kubeadm.cluster" in warning
+
+
+@pytest.mark.parametrize(
+    ("given", "addresses"), [({}, ["0.0.0.0/0", "::/0"]), ({"nodePortAddresses": ["primary"]}, ["primary"])]
+)
+def test_node_ports_are_open_on_all_addresses_unless_the_user_limits_them(given, addresses):
+    *_, proxy = yaml.safe_load_all(init_config(FIRST, KubeadmSettings(proxy=given), SECRETS, "v1.34.3"))
+    assert proxy["nodePortAddresses"] == addresses
