@@ -27,6 +27,7 @@ from kairos_core.cli.output import format_columns as format_columns
 from kairos_core.cli.output import print_json as print_json
 from kairos_core.cli.output import printable as printable
 from kairos_core.cli.progress import Progress as Progress
+from kairos_core.cli.progress import WholeSeconds as WholeSeconds
 from kairos_core.cli.progress import duration_option as duration_option
 from kairos_core.cli.progress import wait_option as wait_option
 from kairos_core.cli.rootless_member import RootlessMember as RootlessMember
@@ -72,9 +73,11 @@ from kairos_core.health.words import machine_words as machine_words
 from kairos_core.hookspecs import Register as Register
 from kairos_core.hookspecs import hookimpl as hookimpl
 from kairos_core.host import netlink as netlink
+from kairos_core.host.checksums import parse_checksums as parse_checksums
 from kairos_core.host.commands import locate_program as locate_program
 from kairos_core.host.connections import close_connections as close_connections
 from kairos_core.host.files import APPLIED_SETTINGS as APPLIED_SETTINGS
+from kairos_core.host.files import read_text_file as read_text_file
 from kairos_core.host.files import sync_to_disk as sync_to_disk
 from kairos_core.host.lan_interfaces import is_lan_interface as is_lan_interface
 from kairos_core.host.listening_ports import Port as Port
@@ -178,6 +181,7 @@ from kairos_core.prefixes import is_within as is_within
 from kairos_core.prefixes import read_prefixes as read_prefixes
 from kairos_core.rate_limit import RateLimiter as RateLimiter
 from kairos_core.registry.registry import load_engine as load_engine
+from kairos_core.release_names import release_name as release_name
 from kairos_core.service.apply import WantedService as WantedService
 from kairos_core.service.apply import converge_service as converge_service
 from kairos_core.service.arguments import Argument as Argument

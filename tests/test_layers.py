@@ -62,7 +62,7 @@ VPN_LAYERS = ["host", "records", "wireguard", "peers", "dataplane", "routing", "
 
 PURE = {
     *("errors", "settings", "vpn_settings", "model", "drops", "rate_limit", "yaml_loading", "guest_access"),
-    "machine_names",
+    *("machine_names", "release_names"),
     *("port_ranges", "prefixes", "crypto", "ledger", "gossip", "trust", "config", "cluster", "health", "node"),
 }
 PURE_OVERLAY = ("entries", "guests", "pods", "subnets", "topology", "ula")

@@ -9,7 +9,7 @@ from dataclasses import replace
 import click
 
 from kairos_core.api.client import ApiClient
-from kairos_core.cli.operator_key import MAX_PHRASE, ensure_key, key_files, parse_phrase, read_keys, save_key
+from kairos_core.cli.operator_key import ensure_key, key_files, parse_phrase, read_keys, read_phrase, save_key
 from kairos_core.cli.options import api_option, json_option
 from kairos_core.cli.output import format_columns, print_json, printable
 from kairos_core.cli.rotate import find_row, plan_rotation, rotate
@@ -58,8 +58,10 @@ def show(as_json: bool = False) -> None:
 @operator.command()
 def recover() -> None:
     """Restore the operator key from its recovery phrase. Prompts for it, or reads it from standard input."""
-    is_typed = sys.stdin.isatty()
-    phrase = click.prompt("Recovery phrase", hide_input=True, err=True) if is_typed else sys.stdin.read(MAX_PHRASE)
+    if sys.stdin.isatty():
+        phrase = click.prompt("Recovery phrase", hide_input=True, err=True)
+    else:
+        phrase = read_phrase(sys.stdin.buffer)
     seed = parse_phrase(phrase)
     click.echo(f"{Identity(seed).peer_id}  {save_key(seed)}")
 

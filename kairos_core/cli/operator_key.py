@@ -8,24 +8,27 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import secrets
 import sys
 import tempfile
 from base64 import b32decode, b32encode
 from pathlib import Path
+from typing import BinaryIO
 
 import click
 
+from kairos_core.config.yaml.encoding import decode_text
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ConfigError
 
 VARIABLE = "KAIROS_OPERATOR_KEY"
 SEED_BYTES = 32
-MAX_PHRASE = 1024
-"""Maximum number of characters to read for a phrase; a complete phrase has 69."""
+MAX_PHRASE = 4096
+"""Maximum number of bytes to read for a phrase; a complete phrase has 69 characters."""
 
 _PLACE = "kairos/operator.key"
-_LOOK_ALIKES = str.maketrans("018", "OLB", "-")
+_LOOK_ALIKES = str.maketrans("018", "OLB")
 
 
 def format_phrase(seed: bytes) -> str:
@@ -36,8 +39,9 @@ def format_phrase(seed: bytes) -> str:
 
 def parse_phrase(text: str, source: str = "the recovery phrase") -> bytes:
     """Decode a recovery phrase to the operator key's seed. Raises ConfigError, which never quotes the phrase."""
+    letters = re.sub(r"(?m)^[ \t]*(?:#|```).*|[\W_]", "", text.replace("\r", "\n"))  # the checksum catches mistakes
     try:
-        raw = b32decode("".join(text.upper().split()).translate(_LOOK_ALIKES))
+        raw = b32decode(letters.upper().translate(_LOOK_ALIKES))
     except ValueError:
         raw = b""
     seed = raw[:SEED_BYTES]
@@ -47,6 +51,11 @@ def parse_phrase(text: str, source: str = "the recovery phrase") -> bytes:
             "characters; compare the recovery phrase with what you wrote down."
         )
     return seed
+
+
+def read_phrase(stream: BinaryIO) -> str:
+    """Read a recovery phrase from a file or pipe, in any encoding that editors write. Raises OSError."""
+    return decode_text(stream.read(MAX_PHRASE), is_lenient=True)
 
 
 def _checksum(seed: bytes) -> bytes:
@@ -74,8 +83,8 @@ def read_operator_keys() -> list[Identity]:
 
 def _read(file: Path) -> Identity:
     try:
-        with file.open(errors="replace") as stream:
-            return Identity(parse_phrase(stream.read(MAX_PHRASE), str(file)))
+        with file.open("rb") as stream:
+            return Identity(parse_phrase(read_phrase(stream), str(file)))
     except OSError as error:
         raise ConfigError(f"cannot read the operator key {file}: {error.strerror}. Check its owner.") from None
 
@@ -99,22 +108,28 @@ def save_key(seed: bytes) -> Path:
 def ensure_key() -> Identity:
     """Return this machine's operator key, or create one and print its recovery phrase to stderr. Raises ConfigError.
 
-    If the new key cannot be saved, a warning says that the phrase is the only copy. Nothing is printed if stderr is
-    redirected into the output (`> kairos.yaml 2>&1`), because every machine would then get the key.
+    If the new key cannot be saved, a warning says that the phrase is the only copy. If stderr is redirected into the
+    output (`> kairos.yaml 2>&1`, `2>&1 | tee log`), the notice is a YAML comment without the phrase, because every
+    machine or reader of the log would otherwise get the key.
     """
-    is_silent = _is_stderr_in_output()
+    is_in_output = _is_stderr_in_output()
     for file, key in read_keys().items():
-        if not is_silent:
+        if not is_in_output:
             click.echo(f"The operator key is stored in {file}.", err=True)
         return key
     seed = secrets.token_bytes(SEED_BYTES)
     try:
         notice = f"Created the operator key {save_key(seed)}. Keep it off the machines of the cluster."
     except ConfigError as error:
-        if is_silent:
+        if is_in_output:
             raise
         notice = f"Warning: {error}\nThe phrase below is the only copy. Save it with: kairos operator recover"
-    if not is_silent:
+    if is_in_output:
+        notice = f"# {notice}\n# That file holds the recovery phrase. Write it down, and keep it secret."
+        # A cloud-config must begin with its header, so the comment follows the command's output.
+        if context := click.get_current_context(silent=True):
+            context.call_on_close(lambda: click.echo(notice, err=True))
+    else:
         click.echo(
             f"{notice}\nWrite down the recovery phrase of the operator key, and keep it secret:\n  "
             f"{format_phrase(seed)}",

@@ -50,6 +50,19 @@ def _seconds(value: object) -> float:
         raise click.BadParameter(str(error)) from None
 
 
+class WholeSeconds(click.IntRange):
+    """A click type for a duration, such as `90` or `5m`, that must be a whole number of seconds within a range."""
+
+    name = "duration"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if not str(value).lstrip("+-").isdecimal():
+            if not (seconds := float(_seconds(value))).is_integer():
+                self.fail(f"{value!r} is not a whole number of seconds", param, ctx)
+            value = int(seconds)
+        return super().convert(value, param, ctx)
+
+
 def wait_option(default: str | float, help: str = "How long to wait.") -> Callable[[_F], _F]:
     """Return the option `--wait DURATION`. The command receives seconds in its parameter `wait`."""
     return duration_option("--wait", default=default if isinstance(default, str) else f"{default:g}s", help=help)

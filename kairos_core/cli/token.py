@@ -12,10 +12,11 @@ import click
 
 from kairos_core.cli.options import json_option
 from kairos_core.cli.output import print_json
+from kairos_core.cli.progress import WholeSeconds
 from kairos_core.crypto.token import VERSION_WITH_SECRETS, Terms, Token, format_token, new_token
 from kairos_core.model import PeerId
 
-_interval = click.argument("interval", type=click.IntRange(1, 2**63 - 1), default=3600)
+_interval = click.argument("interval", type=WholeSeconds(1, 2**63 - 1), default=3600)
 _nodes = click.option(
     "--nodes",
     type=click.IntRange(1, 1999),

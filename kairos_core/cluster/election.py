@@ -30,6 +30,9 @@ doubles with each round, up to MAX_ROUND_TIMEOUT, so that two leaders on slow ma
 
 MAX_ROUND_TIMEOUT = 8.0
 
+JOIN_ONLY = 1000
+"""The highest `p2p.minimum_nodes`. It is set on machines that must join an existing cluster, and never start one."""
+
 STALLED = 120.0
 """Seconds after which a leader replaces a round that was not superseded, in case the ledger rejected its entries. It is
 long because the ledger delivers every promise eventually, and a new round discards those in transit."""
@@ -166,8 +169,10 @@ def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Elect
     """Open a Paxos round or propose a value, if this node is the preferred choice for first master."""
     here, needed = len(election.candidacy.seen), needed_to_start(view, rules)
     if here < needed:
-        phase = "discovering" if here <= 1 else "deciding"
-        return replace(election, phase=phase, message=f"{here} of {needed} nodes are here; waiting for the others")
+        message = f"{here} of {needed} nodes are here; waiting for the others"
+        if needed == JOIN_ONLY:
+            message = "waiting for the existing cluster to come online"
+        return replace(election, phase="discovering" if here <= 1 else "deciding", message=message)
     eligible = roles.initialisers(view, view.generation)
     if not eligible:
         return replace(election, message="no node may initialise the cluster: p2p.role gives all of them another role")

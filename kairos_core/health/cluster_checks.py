@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from kairos_core.cluster import master_replacement, node_removal, roles
 from kairos_core.cluster.actions import Actions, Spec
-from kairos_core.cluster.election import guarantee, is_stranded, largest_needed_to_start
+from kairos_core.cluster.election import JOIN_ONLY, guarantee, is_stranded, largest_needed_to_start
 from kairos_core.cluster.fencing import CONFIRM, is_disputed
 from kairos_core.cluster.paxos import read_quorum
 from kairos_core.cluster.view import View
@@ -90,6 +90,9 @@ def _quorum(it: ClusterFacts) -> Finding | None:
     """Before the election, check that enough voters are online."""
     if it.actions.decision is not None or not it.spec.automatic:
         return None
+    if largest_needed_to_start(it.view, it.spec.rules) == JOIN_ONLY:
+        message = f"this machine only joins (p2p.minimum_nodes is {JOIN_ONLY}), and has not found the cluster yet"
+        return Finding("quorum", Severity.NOTE, message, "on a machine of the cluster: kairos doctor")
     known = it.view.voters()
     here, needed = len(known & it.view.alive), read_quorum(it.spec.rules.quorum, len(known))
     if here == len(known) < (least := max(needed, largest_needed_to_start(it.view, it.spec.rules))):

@@ -42,6 +42,21 @@ def test_the_recovery_phrase_never_gets_into_the_cloud_config(operator_key_file)
     merged = subprocess.check_output(command, stderr=subprocess.STDOUT, text=True)
     assert operator_key_file.read_text().strip() not in merged
     assert named(merged) is not None
+    assert merged.startswith("#cloud-config\n")
+    assert f"# Created the operator key {operator_key_file}." in merged
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "cp1252"])
+def test_an_operator_key_is_read_as_any_editor_saves_it(encoding, operator_key_file):
+    content = f"# Schlüssel\r\n{format_phrase(bytes(32))}\r\n".encode(encoding)
+    recovered = run("operator", "recover", typed=content)
+    operator_key_file.write_bytes(content)
+    assert (recovered.exit_code, run("operator", "show").stdout) == (0, recovered.stdout)
+
+
+def test_the_interval_of_a_token_is_a_duration():
+    assert json.loads(run("generate-token", "1h30m", "--json").stdout)["interval"] == 5400
+    assert [run("generate-token", each).exit_code for each in ("0s", "1.5", "inf", "soon")] == [2] * 4
 
 
 def test_an_unsaved_operator_key_can_be_restored_from_its_recovery_phrase(operator_key_file, monkeypatch, tmp_path):

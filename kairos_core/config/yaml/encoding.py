@@ -31,14 +31,14 @@ _END_OF_FILE = "\x1a"
 """Ctrl-Z, the end-of-file marker of DOS."""
 
 
-def decode_text(raw: bytes) -> str:
+def decode_text(raw: bytes, *, is_lenient: bool = False) -> str:
     """Return the text of a file: UTF-8, or UTF-16 and UTF-32 as editors and PowerShell write them.
 
-    Raises ConfigError that continues "the file NAME …".
+    An invalid byte raises ConfigError that continues "the file NAME …"; with `is_lenient` it becomes U+FFFD.
     """
     encoding, start = _encoding(raw)
     try:
-        return raw[start:].decode(encoding).removesuffix(_END_OF_FILE)
+        return raw[start:].decode(encoding, "replace" if is_lenient else "strict").removesuffix(_END_OF_FILE)
     except UnicodeDecodeError as error:
         position = start + error.start
         if encoding != "utf-8":

@@ -11,7 +11,7 @@ import zlib
 from dataclasses import dataclass
 from pathlib import Path
 
-from kairos_core import __version__
+from kairos_core import __version__, parse_checksums
 from kairos_deploy.facts import ARCHITECTURES
 from kairos_deploy.processes import DeployError, run
 
@@ -55,10 +55,12 @@ def _from_release(directory: Path, arch: str) -> Path:
     if len(found) != 1:
         raise DeployError(f"{directory} must contain one kairos-VERSION-linux-{arch}.tar.gz, and has {len(found)}.")
     try:
-        sums = {tuple(line.replace("*", " ").split()) for line in (directory / "SHA256SUMS").read_text().splitlines()}
-        if (sha256_of(found[0]), found[0].name) in sums:
+        expected = parse_checksums((directory / "SHA256SUMS").read_bytes()).get(found[0].name)
+        if expected is None:
+            raise DeployError(f"cannot verify {found[0]}: SHA256SUMS does not list it. Download both again.")
+        if sha256_of(found[0]) == expected:
             return found[0]
-    except (OSError, UnicodeDecodeError) as error:
+    except OSError as error:
         raise DeployError(f"cannot verify {found[0]}: {error}. Download it and SHA256SUMS again.") from None
     raise DeployError(f"{found[0]} is damaged: it does not match SHA256SUMS. Download both again.")
 

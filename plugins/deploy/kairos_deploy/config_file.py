@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import re
 import tempfile
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import yaml
 
-from kairos_core import ConfigError, ConfigSummary, load_yaml, summarize_config
+from kairos_core import ConfigError, ConfigSummary, load_yaml, read_text_file, summarize_config
 
 RELEASE = re.compile(r"v\d+\.\d+\.\d+(-[0-9A-Za-z.-]+)?\+k3s[0-9A-Za-z.-]*")
 """Matches a k3s version, as opposed to the name of a release channel."""
@@ -39,13 +40,29 @@ class ConfigFile:
     def read(cls, path: Path) -> ConfigFile | None:
         """Read a file, or return None if it does not exist. Raises ConfigError."""
         try:
-            return cls.parse(path, path.read_text(encoding="utf-8-sig"))
+            path.stat()
         except FileNotFoundError:
             return None
         except OSError as error:
             raise ConfigError(f"cannot read {path}: {error.strerror}. Check its owner.") from None
-        except UnicodeDecodeError:
-            raise ConfigError(f"{path} is not UTF-8 text. Save it as UTF-8.") from None
+        return cls.parse(path, re.sub(r"\r\n?", "\n", read_text_file(path)))
+
+    @property
+    def is_deployed(self) -> bool:
+        """Whether `kairos deploy` has seen this file's cluster run."""
+        try:
+            return self._deployed_mark.read_bytes().strip() == self.summary.network.encode()
+        except OSError:
+            return False
+
+    def mark_deployed(self) -> None:
+        """Record beside the file that its cluster exists, unless the directory is read-only."""
+        with suppress(OSError):
+            self._deployed_mark.write_text(f"{self.summary.network}\n")
+
+    @property
+    def _deployed_mark(self) -> Path:
+        return self.path.with_name(f".{self.path.name}.deployed")
 
     def save(self, *, replace: bool = False) -> None:
         """Write the file atomically, readable only by its owner. Raises ConfigError."""

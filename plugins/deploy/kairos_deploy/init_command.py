@@ -26,9 +26,18 @@ write_files:
     permissions: "0600"
     content: |
 {config}
-runcmd:
+{join}runcmd:
   - |
 {script}
+"""
+
+_JOIN = """\
+  - path: /etc/kairos/kairos_join.yaml
+    permissions: "0600"
+    content: |
+      # This machine joins an existing cluster, and never starts one.
+      p2p:
+        minimum_nodes: 1000
 """
 
 _DOWNLOAD = """\
@@ -42,6 +51,11 @@ sh -c "$script" install.sh "$from" &&
 @cluster_options
 @click.option("--cloud-init", is_flag=True, help="Print user data for machines that install themselves.")
 @click.option("--release-url", metavar="URL", help="With --cloud-init: where the files of a release are published.")
+@click.option(
+    "--join/--no-join",
+    default=None,
+    help="With --cloud-init: the machines only join an existing cluster.  [default: join after kairos deploy]",
+)
 @click.option("--yes", is_flag=True, help="Ask nothing, and use the defaults.")
 def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool, **chosen: Any) -> None:
     """Write a commented configuration file for a new cluster.
@@ -51,8 +65,12 @@ def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool
     """
     if release_url and not (cloud_init and re.fullmatch(r"(https?|file)://[!-~]+", release_url)):
         raise click.UsageError("--release-url needs --cloud-init, and an https, http or file URL.")
+    if (join := chosen.pop("join", None)) is not None and not cloud_init:
+        raise click.UsageError("--join and --no-join need --cloud-init.")
     path, choices = path or default_path(), Choices(**chosen)
     config = ConfigFile.read(path)
+    if join and not (config and config.summary.quorum):  # without a quorum in the token, minimum_nodes sets the quorum
+        raise ConfigError(f"--join needs the file of an existing cluster that was created with --nodes, not {path}.")
     if config is None:
         config = _create(path, _ask(choices) if sys.stdin.isatty() and not yes else choices)
     elif cloud_init:
@@ -60,7 +78,13 @@ def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool
     else:
         raise ConfigError(f"{path} exists, and was not changed. For another cluster, name a new file with --config.")
     if cloud_init:
-        click.echo(user_data(config, release_url), nl=False)
+        if join is None:
+            join = config.is_deployed and bool(config.summary.quorum)
+        click.echo(user_data(config, release_url, join=join), nl=False)
+        if join:
+            click.echo("# These machines only join the existing cluster. For a new one, add --no-join.", err=True)
+        elif config.summary.quorum:
+            click.echo("# These machines can start a new cluster. If the cluster exists, add --join.", err=True)
         if not release_url:
             click.echo("Without --release-url, the machines' image must already contain Kairos.", err=True)
     else:
@@ -68,11 +92,12 @@ def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool
         click.echo(f"Next: kairos deploy{option} USER@HOST...", err=True)
 
 
-def user_data(config: ConfigFile, release_url: str | None) -> str:
+def user_data(config: ConfigFile, release_url: str | None, *, join: bool = False) -> str:
     """Return cloud-init's user data, which writes the configuration and installs the service at the first boot."""
     script = _DOWNLOAD.format(url=shlex.quote(release_url.rstrip("/"))) if release_url else "kairos install"
     return _USER_DATA.format(
         path=CONFIG,
+        join=_JOIN if join else "",
         # The comment fixes the indentation of the block, even if the file starts with spaces.
         config=textwrap.indent(f"# Written by cloud-init.\n{config.text.rstrip()}", " " * 6),
         script=textwrap.indent(script, " " * 4),

@@ -12,7 +12,7 @@ from typing import Any
 
 import click
 
-from kairos_core import ConfigError, load_yaml, new_cloud_config
+from kairos_core import ConfigError, load_yaml, new_cloud_config, release_name
 from kairos_deploy.config_file import RELEASE, ConfigFile
 from kairos_deploy.processes import DeployError, run_kairos
 
@@ -83,8 +83,9 @@ class Choices:
             "name": summary.network_id,
             "dns": summary.dns,
             "engine": summary.engine,
-            **({"k3s_version": pinned} if pinned and RELEASE.fullmatch(self.k3s_version or "") else {}),
         }
+        if pinned and _exact_version(self.k3s_version or "") not in (None, pinned):
+            actual["k3s_version"] = pinned
         for key, value in actual.items():
             if getattr(self, key) not in (None, value):
                 raise ConfigError(
@@ -93,10 +94,15 @@ class Choices:
                 )
 
 
+def _exact_version(wanted: str) -> str | None:
+    """Return the full name of a k3s version, or None for a channel."""
+    return wanted if RELEASE.fullmatch(wanted) else release_name(wanted, "k3s1")
+
+
 async def resolve_k3s_version(wanted: str, channel_url: str | None) -> str:
-    """Resolve a k3s release channel to its current version. A version is returned unchanged. Raises DeployError."""
-    if RELEASE.fullmatch(wanted):
-        return wanted
+    """Resolve a k3s release channel to its current version. A version gets its full name. Raises DeployError."""
+    if version := _exact_version(wanted):
+        return version
     try:
         return (await run_kairos("k3s", "resolve", f"--channel-url={channel_url or ''}", "--", wanted)).stdout.strip()
     except DeployError as error:
@@ -127,7 +133,7 @@ def _network_lines(p2p: dict[str, Any], choices: Choices, peers: Sequence[str]) 
     yield "  # The name of the cluster, and of its kubectl context. Do not change it later."
     yield f"  network_id: {json.dumps(choices.name or 'kairos')}"
     if choices.nodes == 1:
-        yield "  # Start alone. Remove this line on machines that you add without kairos deploy."
+        yield "  # Start alone. Remove this line on machines to which you copy this file by hand."
         yield "  minimum_nodes: 1"
     yield "  # DNS names such as node-2.kairos, for machines and pods."
     yield f"  dns: {json.dumps(bool(choices.dns))}"

@@ -13,7 +13,7 @@ from kairos_deploy import init_command
 from kairos_deploy.config_file import ConfigFile, default_path
 from kairos_deploy.new_config import Choices, new_config
 
-from kairos_core import ConfigError
+from kairos_core import ConfigError, summarize_config
 from kairos_core.cli import kairos
 from kairos_testing.agents import Network
 from kairos_testing.releases import Releases, served
@@ -133,3 +133,33 @@ def test_pinning_the_k3s_version_keeps_the_comments_in_the_config_file(section: 
 def test_pinning_k3s_asks_for_a_manual_edit_if_the_yaml_cannot_be_changed_safely() -> None:
     with pytest.raises(ConfigError, match=r"Set k3s\.install\.version to"):
         ConfigFile.parse(Path("file"), f"{P2P}k3s: {{args: [--disable=traefik]}}\n").with_k3s_version(VERSION)
+
+
+@pytest.mark.parametrize("version", ["v1.34.3", "1.34.3", "1.34.3+k3s1"])
+def test_init_takes_a_version_as_upgrade_does(version: str, mirror: Releases) -> None:
+    init(f"--k3s-version={version}")
+    assert (written().install_setting("version"), mirror.asked) == ("v1.34.3+k3s1", [])
+    assert init("--cloud-init", f"--k3s-version={version}").exit_code == 0
+    assert "--k3s-version is 1.34.4, but" in init("--cloud-init", "--k3s-version=1.34.4").output
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_config_file_saved_on_windows_gives_the_same_text(encoding: str) -> None:
+    init("--engine=kubeadm")
+    text = written().text
+    default_path().write_bytes(text.replace("\n", "\r\n").encode(encoding))
+    assert written().text == text
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_user_data_starts_no_cluster_once_the_cluster_was_deployed(nodes: int) -> None:
+    def nodes_to_start(*options: str) -> int:
+        files = yaml.safe_load(init("--cloud-init", *options).stdout)["write_files"]
+        return summarize_config(sorted((each["path"], each["content"]) for each in files)).nodes_to_start
+
+    assert "needs the file of an existing cluster" in init("--cloud-init", "--join").output
+    init("--engine=kubeadm", f"--nodes={nodes}")
+    first = written().summary.nodes_to_start
+    assert (nodes_to_start(), nodes_to_start("--join")) == (first, 1000)
+    written().mark_deployed()
+    assert (nodes_to_start(), nodes_to_start("--no-join")) == (1000, first)

@@ -5,14 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from kairos_core import BinaryUpgrader, EngineError, ReleaseFile
+from kairos_core import BinaryUpgrader, EngineError, ReleaseFile, release_name
 from kairos_engine_k0s.binary import find_program, program_version
 
 BEFORE_ETCD_3_6 = "v1.33.8+k0s.1"
 """The first release of k0s 1.33 with etcd 3.5.26 or later. From an older etcd, removed members can come back in etcd
 3.6, which k0s 1.34 has. Source: embedded-bins/Makefile.variables."""
-
-_RELEASE = re.compile(r"v?(\d+\.\d+\.\d+)(\+k0s\.\d+)?")
 
 
 class K0sUpgrader(BinaryUpgrader):
@@ -21,9 +19,9 @@ class K0sUpgrader(BinaryUpgrader):
     engine, url, programs = "k0s", "https://github.com/k0sproject/k0s/releases/download", ("k0s",)
 
     def release_name(self, version: str) -> str:
-        if not (found := _RELEASE.fullmatch(version)):
+        if not (name := release_name(version, "k0s.0")):
             raise EngineError(f"{version!a} is not a valid k0s version (example: v1.34.3+k0s.0)")
-        return f"v{found[1]}{found[2] or '+k0s.0'}"
+        return name
 
     def release_files(self, version: str, architecture: str) -> Sequence[ReleaseFile]:
         sums, suffix = f"{version}/sha256sums.txt", f"{version}-{architecture}"

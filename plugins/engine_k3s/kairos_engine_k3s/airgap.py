@@ -92,7 +92,7 @@ def _is_same(archive: Path, copy: Path) -> bool:
 def _expected(file: Path, assets: Assets) -> str | None:
     sums = file.with_name(assets.sums)
     try:
-        return parse_sums(sums.read_text(errors="replace")).get(file.name)
+        return parse_sums(sums.read_bytes()).get(file.name)
     except FileNotFoundError:
         return None
     except OSError as error:

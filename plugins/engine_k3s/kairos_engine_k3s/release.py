@@ -10,19 +10,19 @@ import re
 from dataclasses import dataclass
 from urllib.parse import quote, unquote, urlsplit
 
-from kairos_core import keep_old_names
+from kairos_core import keep_old_names, parse_checksums, release_name
 
 keep_old_names(__name__)
 
 RELEASES = "https://github.com/k3s-io/k3s/releases/download"
 CHANNELS = "https://update.k3s.io/v1-release/channels"
+FIRST_BUILD = "k3s1"
 STABLE = "stable"
 """The channel used if a mirror is configured without a version, as in install.sh."""
 
 _VERSION = re.compile(r"v\d+\.\d+\.\d+(-[0-9A-Za-z.-]+)?\+k3s[0-9A-Za-z.-]*\Z")
 _CHANNEL = re.compile(r"[0-9A-Za-z][0-9A-Za-z._-]*\Z")
 _PLACE = re.compile(r"(https?://[^\s/?#]+|file://(localhost)?(?=/))(/[^\s?#]*)?\Z")
-_SUM = re.compile(r"([0-9a-fA-F]{64})[ \t]+\*?(?:\./)?(\S+)\Z")
 
 # By uname machine type: the suffix of the binary's name, and the architecture in the names of the other files.
 _MACHINES = {
@@ -62,10 +62,9 @@ def channel_url(channels: str, channel: str) -> str:
     return f"{channels.rstrip('/')}/{channel}"
 
 
-def parse_sums(text: str) -> dict[str, str]:
+def parse_sums(text: str | bytes) -> dict[str, str]:
     """Return the digest of each file in a checksum file, as sha256sum(1) writes it; other lines are left out."""
-    matches = (_SUM.match(line.strip()) for line in text.splitlines())
-    return {match[2]: match[1].lower() for match in matches if match}
+    return {name: digest for name, digest in parse_checksums(text).items() if name}
 
 
 def parse_channel(answer: str) -> str | None:
@@ -87,7 +86,8 @@ def parse_version(output: str) -> str:
 
 
 def checked_version(value: str) -> str:
-    """Validate and return a k3s version. Raises ValueError."""
+    """Validate a k3s version, and return its full name. Raises ValueError."""
+    value = release_name(value, FIRST_BUILD) or value
     if value and not _VERSION.match(value):
         raise ValueError(f"{value!r} is not a valid k3s version; use a release name like v1.36.3+k3s1")
     return value
@@ -95,6 +95,8 @@ def checked_version(value: str) -> str:
 
 def checked_channel(value: str) -> str:
     """Validate and return the name of a k3s release channel. Raises ValueError."""
+    if re.fullmatch(r"\d+\.\d+", value):
+        return f"v{value}"
     if value and not _CHANNEL.match(value):
         raise ValueError(f"{value!r} is not a valid k3s channel; use stable, latest or a minor version like v1.36")
     return value

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from kairos_core import BinaryUpgrader, EngineError, ReleaseFile
+from kairos_core import BinaryUpgrader, EngineError, ReleaseFile, release_name
 from kairos_engine_k3s.binary import find_program, program_version
 from kairos_engine_k3s.release import RELEASES, assets_of, parse_version
 
@@ -17,8 +17,6 @@ _ETCD_STEPS = {33: (BEFORE_ETCD_3_6, "3.5.26"), 36: ("v1.36.2+k3s1", "3.6.11")}
 """By minor version: its first release from which etcd can take the step to the next, and the etcd that this needs.
 Source: etcd.io, upgrades/upgrade_3_7; docs.k3s.io, release-notes."""
 
-_RELEASE = re.compile(r"v?(\d+\.\d+\.\d+)(\+k3s\d+)?")
-
 
 class K3sUpgrader(BinaryUpgrader):
     """Replaces the k3s binary. k3s migrates its data when it starts."""
@@ -26,9 +24,9 @@ class K3sUpgrader(BinaryUpgrader):
     engine, url, programs = "k3s", RELEASES, ("k3s",)
 
     def release_name(self, version: str) -> str:
-        if not (found := _RELEASE.fullmatch(version)):
+        if not (name := release_name(version, "k3s1")):
             raise EngineError(f"{version!a} is not a valid k3s version (example: v1.34.3+k3s1)")
-        return f"v{found[1]}{found[2] or '+k3s1'}"
+        return name
 
     def release_files(self, version: str, architecture: str) -> Sequence[ReleaseFile]:
         assets = assets_of("armv7l" if architecture == "arm" else architecture)

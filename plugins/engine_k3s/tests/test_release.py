@@ -84,7 +84,7 @@ def test_k3s_release_names_are_accepted_as_the_version_setting(version: str) -> 
     assert checked_version(version) == version
 
 
-@pytest.mark.parametrize("version", ["1.31.4+k3s1", "v1.31", "v1.31.4", "stable", "v1.31.4+k3s1/..", "../x"])
+@pytest.mark.parametrize("version", ["v1.31.4+k0s.0", "v1.31", "stable", "v1.31.4+k3s1/..", "../x"])
 def test_an_invalid_version_is_rejected_with_an_example(version: str) -> None:
     with pytest.raises(ValueError, match=r"is not a valid k3s version.*v1\.36\.3\+k3s1"):
         checked_version(version)
@@ -139,3 +139,8 @@ def test_nothing_is_downloaded_without_a_version_channel_or_mirror() -> None:
     assert not Install.checked({"source": "/mnt/usb", "version": "", "channel": None}).is_download
     for values in ({"version": "v1.31.4+k3s1"}, {"channel": "v1.31"}, {"url": "https://mirror.example"}):
         assert Install.checked(values).is_download
+
+
+@pytest.mark.parametrize("version", ["1.31.4+k3s1", "v1.31.4", "1.31.4", "v1.31.4-k3s1", "V1.31.4%2Bk3s1"])
+def test_a_short_version_gets_its_full_name(version: str) -> None:
+    assert checked_version(version) == "v1.31.4+k3s1"

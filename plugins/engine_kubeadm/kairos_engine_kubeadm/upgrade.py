@@ -21,6 +21,7 @@ from kairos_core import (
     File,
     ReleaseFile,
     format_manifest,
+    release_name,
     run_program,
     version_numbers,
 )
@@ -37,7 +38,6 @@ STATIC_POD_RESTART = 10.0
 
 _log = logging.getLogger(__name__)
 _ANYTHING = re.compile(".*", re.DOTALL)
-_RELEASE = re.compile(r"v?(\d+\.\d+\.\d+)")
 _VERSION = re.compile(r"v\d+\.\d+\.\d+\S*")
 _VERSION_ARGUMENTS = {
     "kubeadm": ("version", "--output=short"),
@@ -62,9 +62,9 @@ class KubeadmUpgrader(BinaryUpgrader):
         self._settings, self._node_name = settings, node_name
 
     def release_name(self, version: str) -> str:
-        if not (found := _RELEASE.fullmatch(version)):
+        if not (name := release_name(version)):
             raise EngineError(f"{version!a} is not a valid Kubernetes version (example: v1.34.3)")
-        return f"v{found[1]}"
+        return name
 
     def release_files(self, version: str, architecture: str) -> Sequence[ReleaseFile]:
         places = {name: f"{version}/bin/linux/{architecture}/{name}" for name in self.programs}

@@ -13,6 +13,7 @@ from kairos_core import (
     ApiClient,
     ControlError,
     GuestAccess,
+    WholeSeconds,
     api_option,
     complete_nodes,
     format_columns,
@@ -128,9 +129,7 @@ def peer() -> None:
     "`default` is DNS, HTTP, HTTPS and NodePorts on all nodes, `all` is everything. "
     "If omitted, an existing guest keeps its rules and a new one gets `default`.",
 )
-@click.option(
-    "--keepalive", type=click.IntRange(0, 3600), default=0, help="Keepalive interval in seconds; use 25 behind NAT."
-)
+@click.option("--keepalive", type=WholeSeconds(0, 3600), default=0, help="Keepalive interval; use 25s behind NAT.")
 @click.option("--output", type=click.Path(path_type=Path, dir_okay=False), help="Write to this file (mode 0600).")
 @_via_option
 @api_option

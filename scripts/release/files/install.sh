@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs or upgrades Kairos from a release. It needs tar, gzip and sha256sum, and for a URL also curl or wget.
+# Installs or upgrades Kairos from a release. It needs tar, gzip, sed, tr and sha256sum, and for a URL also curl or wget.
 # Only the last line does anything, so a partly downloaded copy of this script changes nothing.
 set -eu
 
@@ -52,7 +52,7 @@ check_machine() {
     'Linux aarch64' | 'Linux arm64') architecture=arm64 ;;
     *) fail "there is no archive for $(uname -sm), only for Linux on amd64 and arm64. Install Kairos with pip." ;;
     esac
-    for program in tar gzip sha256sum; do
+    for program in tar gzip sha256sum sed tr; do
         command -v $program >/dev/null || fail "$program is missing. Install it and try again."
     done
 }
@@ -78,15 +78,19 @@ read_checksums() {
     name=${archive##*/}
     if [ -n "$name" ] && [ -n "$expected" ]; then return; fi
     fetch SHA256SUMS "$work/SHA256SUMS"
-    while read -r sum file; do
+    # Accept what `sha256sum -c` accepts, also with a byte-order mark or as UTF-16: rewrite each line as "SUM NAME".
+    LC_ALL=C tr '\r\t' '\n ' <"$work/SHA256SUMS" | LC_ALL=C tr -cd '\n -~' | sed -E \
+        -e 's/^ *\\?SHA(2-)?256 ?\((.*)\) ?= ?([0-9A-Fa-f]{64}) *$/\3 \2/' \
+        -e 's/^ *\\?([0-9A-Fa-f]{64}) +\*?(.*[\\/])?/\1 /' -e t -e d >"$work/sums"
+    while read -r sum file || [ -n "$file" ]; do
         case $file in
         *[!A-Za-z0-9._+-]*) continue ;;
         kairos-*-linux-$architecture.tar.gz) [ -z "$name" ] || [ "$name" = "$file" ] || continue ;;
         *) continue ;;
         esac
-        name=$file expected=${expected:-$sum}
+        name=$file expected=${expected:-$(echo "$sum" | tr A-F a-f)}
         return
-    done <"$work/SHA256SUMS"
+    done <"$work/sums"
     fail "SHA256SUMS lists no ${name:-archive} for $architecture."
 }
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from kairos_core import parse_checksums
 from kairos_fleet.blobs.store import Blob
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest
@@ -98,6 +99,6 @@ def read_archive(path: Path, checksums: Collection[str]) -> Archive:
 
 def _listed_checksums(path: Path) -> list[str]:
     with suppress(FileNotFoundError):
-        lines = (line.partition(" ") for line in path.with_name("SHA256SUMS").read_text(errors="replace").splitlines())
-        return [digest.lower() for digest, _, name in lines if name.strip().removeprefix("*") == path.name]
+        digest = parse_checksums(path.with_name("SHA256SUMS").read_bytes()).get(path.name)
+        return [digest] if digest else []
     return []

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass, field
 from http.client import HTTPException
 from pathlib import Path, PurePosixPath
@@ -12,7 +11,7 @@ from urllib.request import HTTPRedirectHandler, Request, build_opener
 
 import click
 
-from kairos_core import ReleaseFile
+from kairos_core import ReleaseFile, parse_checksums
 from kairos_fleet.blobs.store import Blob
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest
@@ -26,8 +25,6 @@ LARGEST, LARGEST_CHECKSUMS = 4 << 30, 1 << 20
 
 _ELF_MACHINES = {62: "amd64", 183: "arm64", 40: "arm", 243: "riscv64", 21: "ppc64le", 22: "s390x"}
 """By `e_machine`. Source: the System V ABI, "ELF Header"."""
-
-_CHECKSUM = re.compile(r"^([0-9a-f]{64})(?:[ \t]+\*?(?:\S*/)?(\S+))?\s*$", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +75,7 @@ class ReleaseSource:
                 f"{self._place} has no {name} for {architecture}. Put it there, or at {file.path} below it"
             )
         checksums = path.with_name(PurePosixPath(file.checksums).name)
-        return path, _checksum(checksums.read_text(errors="replace"), path.name) if checksums.exists() else None
+        return path, _checksum(checksums, path.name) if checksums.exists() else None
 
     def _find(self, path: str, architecture: str) -> Path | None:
         """Find a release file in a directory: try a mirror's layout, the architecture's subdirectory, then the top."""
@@ -89,7 +86,7 @@ class ReleaseSource:
         name = PurePosixPath(file.path).name
         checksums, path = self._downloads / "checksums", self._downloads / f"{architecture}-{name}"
         _download(self._url(file.checksums), checksums, LARGEST_CHECKSUMS)
-        expected = _checksum(checksums.read_text(errors="replace"), name)
+        expected = _checksum(checksums, name)
         if expected is None:
             raise FleetError(f"{self._url(file.checksums)} has no checksum of {name}, so it cannot be verified")
         click.echo(f"Downloading {self._url(file.path)}", err=True)
@@ -121,8 +118,9 @@ def _download(url: str, path: Path, limit: int) -> None:
         raise FleetError(f"cannot download {url}: {clean(str(error), 200)}. {advice}") from None
 
 
-def _checksum(text: str, name: str) -> str | None:
-    return next((digest for digest, listed in _CHECKSUM.findall(text) if listed in ("", name)), None)
+def _checksum(file: Path, name: str) -> str | None:
+    listed = parse_checksums(file.read_bytes())
+    return listed.get(name) or listed.get("")
 
 
 def _elf_architecture(header: bytes) -> str | None:
