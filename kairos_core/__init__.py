@@ -28,6 +28,7 @@ _EXPORTS = {
     "cli.progress": "Progress WholeSeconds duration_option wait_option",
     "cli.rootless_member": "RootlessMember",
     "cli.signing": "Signer",
+    "cli.sudo": "runnable",
     "cli.token": "new_cloud_config",
     "control.interface": "CORE_BUCKETS Control MachineStatus NodeStatus",
     "crypto.identity": "Identity is_signed_by",

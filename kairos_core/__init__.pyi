@@ -32,6 +32,7 @@ from kairos_core.cli.progress import duration_option as duration_option
 from kairos_core.cli.progress import wait_option as wait_option
 from kairos_core.cli.rootless_member import RootlessMember as RootlessMember
 from kairos_core.cli.signing import Signer as Signer
+from kairos_core.cli.sudo import runnable as runnable
 from kairos_core.cli.token import new_cloud_config as new_cloud_config
 from kairos_core.control.interface import CORE_BUCKETS as CORE_BUCKETS
 from kairos_core.control.interface import Control as Control

@@ -90,6 +90,24 @@ def user_run_directory(environment: Mapping[str, str]) -> Path | None:
     return runtime / "kairos" if runtime.is_absolute() else None
 
 
+def deployed_file() -> Path | None:
+    """Return the default file of `kairos deploy` and `kairos init`, if it exists. Under sudo, also try the user's."""
+    homes = [os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")]
+    if caller := os.environ.get("SUDO_USER"):
+        homes.append(os.path.expanduser(f"~{caller}/.config"))
+    return next(filter(os.path.exists, (Path(home, "kairos/kairos.yaml") for home in homes)), None)
+
+
+def is_laptop() -> bool:
+    """Return True if this machine has a cluster's file for `kairos bridge`, and no configuration of its own."""
+    from kairos_core.host.files import read_documents  # noqa: PLC0415 - commands start faster without it
+
+    try:
+        return deployed_file() is not None and not read_documents()
+    except ConfigError:
+        return False
+
+
 def _address(text: str) -> Address:
     url = urlsplit(text if "://" in text else f"http://{text}")
     if url.scheme != "http" or not url.hostname or url.path.strip("/") or url.query or url.username:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 from urllib.parse import quote, urlencode
 
-from kairos_core.api.agent_address import Endpoint, find_endpoints
+from kairos_core.api.agent_address import Endpoint, find_endpoints, is_laptop
 from kairos_core.errors import ConfigError, ControlError
 
 TOKEN_FILE = "/run/kairos/api.token"  # noqa: S105 - a path
@@ -188,6 +188,9 @@ class ApiClient:
             LEFT_MARK
         ):  # the default endpoints are in use, so the agent would be on this machine
             raise left_error(Path(LEFT_MARK))
+        if len(self._endpoints) > 1 and is_laptop():
+            message = "no agent answers: this machine reaches the cluster through a bridge, and none is running."
+            raise AgentError(f"{message} Start it, and leave it running: kairos bridge", "kairos bridge")
         advice = "Is `kairos start` or `kairos bridge` running here? Set its endpoint with --api or $KAIROS_API."
         raise AgentError(f"no agent answers at {' or '.join(failures)}. {advice}", "kairos start")
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import socket
 import tempfile
 from collections.abc import Callable, Iterator
@@ -14,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from kairos_core.api.agent_address import deployed_file
 from kairos_core.cli.ignored_flags import GoFlags, pass_over
 from kairos_core.cli.local_agent import BRIDGE_RUN, LocalAgent, without_tunnel
 from kairos_core.cli.options import config_option
@@ -100,7 +100,7 @@ def bridge(run_dir: Path | None, api: str | None, lease_dir: Path | None, **give
     ignored = pass_over(given["others"])
     if ignored:
         click.echo(f"Warning: ignoring these EdgeVPN flags: {', '.join(dict.fromkeys(ignored))}", err=True)
-    if not (given["token"] or given["paths"]) and (file := _deployed_file()):
+    if not (given["token"] or given["paths"]) and (file := deployed_file()):
         click.echo(f"Using {file}", err=True)
         given["paths"] = (file,)
     plugins = load_plugins()
@@ -138,14 +138,6 @@ def bridge(run_dir: Path | None, api: str | None, lease_dir: Path | None, **give
             else Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bridge-", dir=run_dir)))
         )
         run_node(config, plugins, state, "operator", listening)
-
-
-def _deployed_file() -> Path | None:
-    """Return the default file of `kairos deploy` and `kairos init`, if it exists. Under sudo, also try the user's."""
-    homes = [os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")]
-    if caller := os.environ.get("SUDO_USER"):
-        homes.append(os.path.expanduser(f"~{caller}/.config"))
-    return next(filter(os.path.exists, (Path(home, "kairos/kairos.yaml") for home in homes)), None)
 
 
 def read_operator_config(command: str, given: dict[str, Any], flags: dict[str, Any], plugins: PluginRegistry) -> Config:

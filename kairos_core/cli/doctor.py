@@ -11,7 +11,7 @@ import click
 from kairos_core.api.client import AgentError, ApiClient, LeftError
 from kairos_core.cli.options import PLACES, api_option, complete_nodes, config_option, json_option
 from kairos_core.cli.output import VERDICT_COLORS, Colored, print_colored, print_json, printable
-from kairos_core.cli.sudo import sudo_command
+from kairos_core.cli.sudo import runnable, sudo_command
 from kairos_core.errors import ConfigError, ControlError, KairosError
 from kairos_core.model import Finding, Severity
 
@@ -56,15 +56,16 @@ def doctor(  # noqa: PLR0913 - the options of the command
     findings = [*machine, *(finding for finding in agent if finding not in machine)]
     if bundle is not None:
         _write(bundle, paths, findings, api)
-    _report(findings, as_json=as_json)
+    _report(findings, as_json=as_json, is_local=True)
 
 
-def _report(findings: list[dict[str, Any]], *, as_json: bool) -> None:
+def _report(findings: list[dict[str, Any]], *, as_json: bool, is_local: bool = False) -> None:
     if as_json:
         print_json(findings)
     else:
         shown = _without_repeats(findings)
-        print_colored("\n".join(line for finding in shown for line in _lines(finding)))
+        text = "\n".join(line for finding in shown for line in _lines(finding))
+        print_colored(runnable(text) if is_local else text)
         click.echo(_summary(shown), err=True)
     if any(finding["verdict"] == "wrong" for finding in findings):
         raise SystemExit(1)

@@ -72,12 +72,13 @@ class LazyGroup(SuggestingGroup):
             advice = "To confirm, add --yes" if _has_yes(ctx, *ctx.meta[_RESOLVED]) else "Run the command in a terminal"
             raise click.ClickException(f"there is no terminal to answer this question. {advice}") from None
         except (KairosError, PermissionError) as error:
-            from kairos_core.cli.sudo import sudo_command
+            from kairos_core.cli.sudo import runnable, sudo_command
 
             if ctx.params.get("verbose"):
                 traceback.print_exc()
             advice = f"\nUse sudo: {command}" if (command := sudo_command(error)) else ""
-            raise click.ClickException(printable_lines(f"{error}{advice}")) from error  # it may quote a peer
+            # The error may quote a peer.
+            raise click.ClickException(printable_lines(runnable(str(error)) + advice)) from error
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         from kairos_core.cli.plugin_commands import plugin_command_sections

@@ -105,23 +105,23 @@ def _rank(kind: str) -> int:
 @plugins.command("install")
 @click.argument("sources", nargs=-1, required=True, metavar="SOURCE...")
 def install_plugins(sources: tuple[str, ...]) -> None:
-    """Install third-party plugins beside the archive, where upgrades keep them.
+    """Install third-party plugins. Upgrades keep them, and Kairos keeps its version.
 
     SOURCE is what pip accepts: a name, a wheel, a directory or a URL. pip's configuration and variables apply.
     """
-    from kairos_core.install.third_party import PluginDirectory
+    from kairos_core.install.third_party import plugin_location
 
-    names = PluginDirectory.of_this_archive("install").install(sources)
+    names = plugin_location().install(sources)
     click.echo(f"installed the plugins {', '.join(names)}. Restart the agent to use the change.")
 
 
 @plugins.command("remove")
 @click.argument("distributions", nargs=-1, required=True, metavar="DISTRIBUTION...")
 def remove_plugins(distributions: tuple[str, ...]) -> None:
-    """Remove third-party plugins that were installed beside the archive."""
-    from kairos_core.install.third_party import PluginDirectory
+    """Remove third-party plugins."""
+    from kairos_core.install.third_party import plugin_location
 
-    PluginDirectory.of_this_archive("uninstall").remove(distributions)
+    plugin_location().remove(distributions)
     click.echo(f"removed the plugins {', '.join(distributions)}. Restart the agent to use the change.")
 
 

@@ -1,8 +1,9 @@
-"""Suggests a `sudo` command line when a command fails because only root may access a file or socket."""
+"""Makes suggested commands run as printed: with `sudo` where it is needed, and where `kairos` is not on the PATH."""
 
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import shutil
 import sys
@@ -14,6 +15,40 @@ SUDO_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 _SECRET_WORDS = ("token", "secret", "password")
 _MAX_ARGUMENT = 100
 """A longer argument is hidden, because it may be a network token."""
+
+_SUGGESTION = re.compile(r"(?:(?<=: )|(?<=`)|(?<=-> )|(?<=[Rr]un )|(?<=^  ))(sudo )?kairos(?= [a-z])")
+_ELSEWHERE = re.compile(r"\b[Oo]n (?!this )|\bthere\b(?! is| are)")
+
+
+def runnable(text: str) -> str:
+    """Replace `kairos` in the commands that a text suggests by its full path, if the shell or sudo would not find it.
+
+    Sentences about other machines ("on node-2, run: ...") stay as they are.
+    """
+    if not sys.argv[0].endswith(("/kairos", "kairos_core/cli/__main__.py")):
+        return text  # another program calls the command line
+
+    def replace(found: re.Match[str]) -> str:
+        if _ELSEWHERE.search(found.string[: found.start()].rpartition(". ")[2]):
+            return found[0]
+        is_found = shutil.which("kairos", path=SUDO_PATH) if found[1] else _is_on_shell_path()
+        return found[0] if is_found else f"{found[1] or ''}{shlex.join(_full_program())}"
+
+    return "\n".join(_SUGGESTION.sub(replace, line) for line in text.split("\n"))
+
+
+def _is_on_shell_path() -> bool:
+    """Return True if the user's shell finds `kairos`. `./run`, `uv run` and `uvx` extend the PATH only for us."""
+    path = os.environ.get("KAIROS_SHELL_PATH") or os.environ.get("PATH", "")
+    if "UV" in os.environ:
+        path = path.removeprefix(os.path.join(sys.prefix, "bin") + os.pathsep)
+    return shutil.which("kairos", path=path) is not None
+
+
+def _full_program() -> tuple[str, ...]:
+    from kairos_core.install.executable import running_program
+
+    return running_program(os.path.abspath(sys.argv[0]), sys.executable)
 
 
 def sudo_command(error: BaseException) -> str | None:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
+import shutil
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
-from kairos_core.errors import ControlError
+from kairos_core.errors import ControlError, KairosError
 
 if TYPE_CHECKING:
     from kairos_core.install.definition import AgentService
@@ -40,7 +42,7 @@ HERE = Path("/")
     help="Remove the service from the image in this directory; not with --purge.",
 )
 @click.option("--relay", is_flag=True, help="Remove only the relay's service.")
-def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: bool) -> None:
+def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: bool, **context: bool) -> None:
     """Remove the agent's service from this machine.
 
     Kubernetes keeps running, and the identity and ledger are kept, so a reinstalled agent is the same node. --purge
@@ -77,9 +79,28 @@ def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: boo
     done += _remove_jobs(agent, state) if root == HERE else []
     click.echo("\n".join(done) if done else "nothing to remove")
     if done and not purge and root == HERE:
-        click.echo("Kubernetes and the agent's state were not removed. To stop Kubernetes: kairos engine stop")
+        stop = _stop_without_kairos(agent) if context.get("removes_command") else "kairos engine stop"
+        advice = f" To stop Kubernetes: {stop}" if stop else ""
+        click.echo(f"Kubernetes and the agent's state were not removed.{advice}")
     if relays and relays.is_installed():
         click.echo("The relay service was not removed. To remove it: kairos uninstall --relay")
+
+
+def _stop_without_kairos(agent: AgentService | None) -> str:
+    """Return the init system's command that stops Kubernetes for good, or "" if there is no Kubernetes."""
+    from kairos_core.cli.engine import configured_engine
+
+    try:
+        engine = configured_engine(agent.configs if agent else ())
+        service = asyncio.run(engine.service()) if engine else None
+    except KairosError:
+        return ""  # this must not stop the removal of a package
+    if service is None:
+        return ""
+    sudo = "sudo " if "SUDO_USER" in os.environ else ""
+    if shutil.which("systemctl"):
+        return f"{sudo}systemctl disable --now {service.name}"
+    return f"{sudo}rc-service {service.name} stop; {sudo}rc-update delete {service.name} default"
 
 
 def _confirm(state: Path) -> None:

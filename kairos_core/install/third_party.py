@@ -1,14 +1,16 @@
-"""Installs third-party plugins beside the self-contained archive, with the archive's own copy of pip."""
+"""Installs third-party plugins: beside the self-contained archive, or into the environment of pip or uv."""
 
 from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
 from collections.abc import Iterable, Sequence
 from importlib.metadata import Distribution, distributions
+from importlib.util import find_spec
 from pathlib import Path
 
 from kairos_core.errors import PluginError
@@ -21,17 +23,6 @@ class PluginDirectory:
 
     def __init__(self, tree: Path) -> None:
         self._tree, self._directory = tree, home_of(tree) / "plugins"
-
-    @classmethod
-    def of_this_archive(cls, pip_command: str) -> PluginDirectory:
-        """Return the plugin directory of this Kairos. If pip or uv installed Kairos, raise PluginError."""
-        tree = running_tree()
-        if tree is None:
-            raise PluginError(
-                "this Kairos was installed with pip or uv, so manage its plugins with the same tool: "
-                f"{sys.executable} -m pip {pip_command} NAME"
-            )
-        return cls(tree)
 
     def install(self, sources: Sequence[str]) -> list[str]:
         """Install plugins and their libraries; return the plugins' names. Raises PluginError.
@@ -87,6 +78,61 @@ class PluginDirectory:
             raise PluginError(f"pip {arguments[0]} failed. See its messages above.")
 
 
+class PluginEnvironment:
+    """The Python environment into which pip or uv has installed Kairos."""
+
+    def install(self, sources: Sequence[str]) -> list[str]:
+        """Install plugins as `PluginDirectory.install` does, and keep the core's version. Raises PluginError."""
+        installed = {plain(each.name): each for each in distributions()}
+        with tempfile.TemporaryDirectory() as work:
+            self._pip("install", "--no-deps", "--target", work, "--", *sources)
+            found = list(distributions(path=[work]))
+            names = [plain(each.name) for each in found]
+            _refuse_core(names)
+            if libraries := _libraries(found, available={*installed, *names}):
+                core = installed[plain("kairos-core")]
+                kept = {plain(core.name), *(_name(each) for each in core.requires or () if "extra" not in each)}
+                pins = Path(work, "constraints.txt")
+                pins.write_text("".join(f"{name}=={installed[name].version}\n" for name in kept & installed.keys()))
+                self._pip("install", "--constraint", str(pins), "--", *libraries)
+        self._pip("install", "--no-deps", "--force-reinstall", "--", *sources)
+        return names
+
+    def remove(self, names: Sequence[str]) -> None:
+        """Uninstall Python packages. Raises PluginError."""
+        _refuse_core(map(plain, names))
+        installed = {plain(each.name) for each in distributions()}
+        for name in names:
+            if plain(name) not in installed:
+                raise PluginError(f"the plugin {name} is not installed. To list the plugins, run: kairos plugins list")
+        self._pip("uninstall", *(["--yes"] if find_spec("pip") else []), "--", *names)
+
+    def _pip(self, action: str, *arguments: str) -> None:
+        if find_spec("pip"):
+            command = [sys.executable, "-P", "-m", "pip", "--disable-pip-version-check", action]
+        elif uv := os.environ.get("UV") or shutil.which("uv"):  # uv creates environments without pip
+            command = [uv, "pip", action, "--python", sys.executable]
+        else:
+            raise PluginError(f"this Python has no pip, and uv is not on the PATH. Run: {sys.executable} -m ensurepip")
+        if subprocess.run([*command, "--quiet", *arguments], umask=0o022, check=False).returncode:
+            raise PluginError(f"pip {action} failed. See its messages above.")
+
+
+def plugin_location() -> PluginDirectory | PluginEnvironment:
+    """Return the place where this installation of Kairos keeps third-party plugins."""
+    tree = running_tree()
+    return PluginEnvironment() if tree is None else PluginDirectory(tree)
+
+
+def _refuse_core(names: Iterable[str]) -> None:
+    if plain("kairos-core") in names:
+        raise PluginError("kairos-core is Kairos itself, not a plugin. Remove it from the command.")
+
+
+def _name(requirement: str) -> str:
+    return plain(re.split(r"[^\w.-]", requirement)[0])
+
+
 def _versions(directories: Iterable[Path]) -> dict[str, str]:
     return {plain(each.name): each.version for each in distributions(path=list(map(str, directories)))}
 
@@ -96,7 +142,7 @@ def _libraries(plugins: Iterable[Distribution], available: set[str]) -> list[str
     libraries = []
     for plugin in plugins:
         for requirement in plugin.requires or ():
-            name = plain(re.split(r"[^\w.-]", requirement)[0])
+            name = _name(requirement)
             if re.search(r";.*\bextra\b", requirement):
                 continue
             if not name.startswith(plain("kairos-")):

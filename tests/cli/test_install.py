@@ -6,11 +6,13 @@ import json
 import os
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner, Result
 
 from kairos_core.cli import kairos
+from kairos_core.cli.uninstall import _stop_without_kairos
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.install.definition import read_record
 
@@ -264,3 +266,18 @@ def test_purge_lists_what_it_deletes_and_asks_for_confirmation(tmp_path: Path) -
     assert f"identity, election state and ledger in {state}" in result.stderr
     assert "nothing was changed" in result.stderr
     assert state.is_dir()
+
+
+@pytest.mark.parametrize(
+    ("init", "command"), [("systemctl", "systemctl disable --now k3s"), ("", "rc-service k3s stop")]
+)
+def test_the_advice_at_a_package_removal_needs_no_kairos(
+    init: str, command: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def service() -> SimpleNamespace:
+        return SimpleNamespace(name="k3s")
+
+    monkeypatch.delenv("SUDO_USER", raising=False)
+    monkeypatch.setattr("kairos_core.cli.engine.configured_engine", lambda _: SimpleNamespace(service=service))
+    monkeypatch.setattr("shutil.which", lambda _: init)
+    assert _stop_without_kairos(None).partition(";")[0] == command

@@ -8,12 +8,13 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 
 from kairos_core.cli import kairos
-from kairos_core.cli.sudo import sudo_command
+from kairos_core.cli.sudo import runnable, sudo_command
 from kairos_core.errors import ControlError
 
 NOBODY = 65534
@@ -63,3 +64,23 @@ def test_sudo_is_not_suggested_for_other_errors_or_for_the_users_own_files() -> 
     with without_root(), tempfile.TemporaryDirectory() as own:
         assert sudo_command(PermissionError(13, "Permission denied", f"{own}/operator.key")) is None
         assert sudo_command(ControlError("no agent answers")) is None
+
+
+@pytest.mark.parametrize("started_by", ["its path", "./run", "uv run", "the PATH"])
+def test_suggested_commands_name_the_full_path_if_the_shell_would_not_find_kairos(
+    started_by: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    program = tmp_path / "bin/kairos"
+    program.parent.mkdir()
+    program.touch(0o755)
+    monkeypatch.setattr(sys, "argv", [str(program)])
+    monkeypatch.setattr(sys, "prefix", str(tmp_path))
+    monkeypatch.setattr("kairos_core.cli.sudo.SUDO_PATH", "/nowhere")
+    monkeypatch.setenv("PATH", "/nowhere" if started_by == "its path" else f"{program.parent}:/nowhere")
+    monkeypatch.setenv("KAIROS_SHELL_PATH", "/nowhere" if started_by == "./run" else "")
+    monkeypatch.delenv("UV", raising=False)
+    if started_by == "uv run":
+        monkeypatch.setenv("UV", "/bin/uv")
+    text = "the kairos cluster is down. See: {} status\n-> sudo {} join\nTo add it, run on node-2: sudo kairos join"
+    expected = text.format("kairos" if started_by == "the PATH" else program, program)
+    assert runnable(text.format("kairos", "kairos")) == expected

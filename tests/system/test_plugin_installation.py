@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import subprocess
+import zipfile
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -142,3 +143,20 @@ def test_the_wheels_contain_the_templates_for_new_plugins(outside_venv: Path) ->
     done = run(outside_venv, "kairos", "plugins", "new", "engine", "owl", str(outside_venv / "owl"))
     assert done.returncode == 0, done.stderr
     assert (outside_venv / "owl/kairos_engine_owl/__init__.py").exists()
+
+
+@pytest.mark.thorough
+def test_a_plugin_for_an_older_core_installs_without_a_downgrade(outside_venv: Path, tmp_path: Path) -> None:
+    wheel, info = tmp_path / "acme_old-1.0-py3-none-any.whl", "acme_old-1.0.dist-info"
+    with zipfile.ZipFile(wheel, "w") as file:
+        file.writestr("acme_old.py", "")
+        needs = "Requires-Dist: kairos-core<0.2\nRequires-Dist: click\n"
+        file.writestr(f"{info}/METADATA", f"Metadata-Version: 2.1\nName: acme-old\nVersion: 1.0\n{needs}")
+        file.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+        file.writestr(f"{info}/RECORD", "")
+    version = run(outside_venv, "kairos", "--version").stdout
+    for action, argument, import_code in (("install", str(wheel), 0), ("remove", "acme-old", 1)):
+        done = run(outside_venv, "kairos", "plugins", action, argument)
+        assert done.returncode == 0, done.stderr
+        assert run(outside_venv, "python", "-c", "import acme_old").returncode == import_code
+        assert run(outside_venv, "kairos", "--version").stdout == version

@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from kairos_core import ConfigError
+from kairos_core import ConfigError, runnable
 from kairos_deploy.config_file import ConfigFile, default_path
 from kairos_deploy.facts import CONFIG
 from kairos_deploy.new_config import Choices, cluster_options, new_config, resolve_k3s_version
@@ -89,7 +89,7 @@ def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool
             click.echo("Without --release-url, the machines' image must already contain Kairos.", err=True)
     else:
         option = "" if path == default_path() else f" --config {shlex.quote(str(path))}"
-        click.echo(f"Next: kairos deploy{option} USER@HOST...", err=True)
+        click.echo(runnable(f"Next: kairos deploy{option} USER@HOST..."), err=True)
 
 
 def user_data(config: ConfigFile, release_url: str | None, *, join: bool = False) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import shlex
 import shutil
 from collections.abc import Sequence
 from contextlib import suppress
@@ -14,6 +15,14 @@ from kairos_core import NetworkError
 from kairos_names.block import MARK, with_block
 
 _ENCODING = "latin-1"  # maps every byte to a character and back
+
+
+class ReadOnlyHostsError(NetworkError):
+    """Not even root can write the hosts file. `remedy` says how to change that."""
+
+    def __init__(self, message: str, remedy: str) -> None:
+        super().__init__(message)
+        self.remedy = remedy
 
 
 class HostsFile:
@@ -35,7 +44,18 @@ class HostsFile:
                 )
             self._rewrite(lines)
         except OSError as error:
-            raise NetworkError(f"cannot write the machines' host names into {self.path}: {error.strerror}") from None
+            message = f"cannot write the machines' host names into {self.path}: {error.strerror}"
+            if error.errno == errno.EROFS or os.geteuid() == 0:
+                raise ReadOnlyHostsError(message, self._remedy(error)) from None
+            raise NetworkError(message) from None
+
+    def _remedy(self, error: OSError) -> str:
+        if error.errno == errno.EROFS and self.path.is_symlink():
+            copy = shlex.join(["cp", "--remove-destination", str(self.path.resolve()), str(self.path)])
+            return f"replace the link by a copy: {copy}"
+        if error.errno == errno.EPERM:
+            return f"if the file is immutable: chattr -i {self.path}"
+        return f"make {self.path} writable, or set p2p.dns: false"
 
     def clear(self) -> bool:
         """Remove Kairos' lines from the hosts file, unless another process holds the lock.

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from kairos_core import Address, ClusterObjects, Finding, JobHost, KairosError, Severity, interface_addresses
 from kairos_names.coredns import OWNER, configure, server_block
-from kairos_names.hosts_file import HostsFile
+from kairos_names.hosts_file import HostsFile, ReadOnlyHostsError
 from kairos_names.patterns import PATTERNS, Patterns
 from kairos_names.redirect import PortRedirect, remove_tables
 from kairos_names.resolved import routing_domain
@@ -117,7 +117,8 @@ class Publisher:
             except KairosError as error:
                 if check not in self._findings:
                     logger.info("%s: %s", check, error)
-                self._findings[check] = Finding(check, Severity.NOTE, str(error), remedy)
+                advice = error.remedy if isinstance(error, ReadOnlyHostsError) else remedy
+                self._findings[check] = Finding(check, Severity.NOTE, str(error), advice)
             with suppress(TimeoutError):
                 async with asyncio.timeout(REPAIR_INTERVAL):
                     await changed.wait()

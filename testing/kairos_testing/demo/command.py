@@ -14,6 +14,8 @@ from typing import Any
 import click
 
 from kairos_core.cli.output import print_table
+from kairos_core.cli.progress import duration_option
+from kairos_core.cli.sudo import runnable
 from kairos_core.errors import ConfigError
 from kairos_testing.agents import Network
 from kairos_testing.demo import DemoEngine, DemoOptions, DemoResult, Progress, choose_engine, run_demo
@@ -37,9 +39,9 @@ _TIMEOUTS = {False: 90.0, True: 300.0}
 
 _NEXT = """
 Next:
-  kairos demo --keep          leaves a cluster running, to look around in it
-  kairos demo --json FILE     writes these measurements and the kubeconfig, with its private key, into a file
-  kairos create-config        creates the file that real machines share; then run kairos install on each of them
+  kairos demo --keep            leaves a cluster running, to look around in it
+  kairos demo --json FILE       writes these measurements and the kubeconfig, with its private key, into a file
+  kairos deploy USER@HOST...    sets up a cluster on your own machines, over SSH
 Tutorial: docs/tutorial/first-cluster.md"""
 
 
@@ -81,7 +83,7 @@ The cluster runs until you press Enter."""
     help="Write the measurements and the kubeconfig here (- for standard output).",
 )
 @click.option("--keep", is_flag=True, help="Leave the cluster running until Enter is pressed.")
-@click.option("--timeout", type=click.FloatRange(1), help="Timeout in seconds.  [default: 300; with the fake: 90]")
+@duration_option("--timeout", help="How long the cluster may take.  [default: 5m; with the fake: 90s]")
 @click.option("--enter", metavar="MACHINE", help="Open a shell, or run COMMAND, on a machine of a demo with --keep.")
 @click.argument("command", nargs=-1, metavar="[-- COMMAND]")
 def demo(  # noqa: PLR0913, PLR0917 - one for each option
@@ -122,7 +124,7 @@ def demo(  # noqa: PLR0913, PLR0917 - one for each option
         if keep:
             await _keep(lab, result)
         elif file is None:
-            click.echo(_NEXT)
+            click.echo(runnable(_NEXT))
 
     network = Network.new(minimum_nodes=nodes, ha_masters=ha, operator=True)
     options = DemoOptions(network, nodes, timeout or _TIMEOUTS[chosen.is_real], sites=sites or 0, engine=chosen)
