@@ -28,6 +28,8 @@ MAX_PHRASE = 4096
 """Maximum number of bytes to read for a phrase; a complete phrase has 69 characters."""
 
 _PLACE = "kairos/operator.key"
+_DECORATION = re.compile(r"(?m)^[ \t]*(?:#|```).*|\x1b\[[0-9;]*[mK]|[\W_]")
+"""Comments, code fences, terminal colours and punctuation. Dropping them is safe, because the phrase has a checksum."""
 _LOOK_ALIKES = str.maketrans("018", "OLB")
 
 
@@ -39,7 +41,7 @@ def format_phrase(seed: bytes) -> str:
 
 def parse_phrase(text: str, source: str = "the recovery phrase") -> bytes:
     """Decode a recovery phrase to the operator key's seed. Raises ConfigError, which never quotes the phrase."""
-    letters = re.sub(r"(?m)^[ \t]*(?:#|```).*|[\W_]", "", text.replace("\r", "\n"))  # the checksum catches mistakes
+    letters = _DECORATION.sub("", text.replace("\r", "\n"))
     try:
         raw = b32decode(letters.upper().translate(_LOOK_ALIKES))
     except ValueError:

@@ -116,7 +116,7 @@ def _require_same(root: Node, new: dict[str, list[dict[str, Any]]], name: str) -
     key = "certificate-authority-data" if "certificate-authority-data" in ours else "server"
     clusters, users, contexts = (_records(root, section) for section in ("clusters", "users", "contexts"))
     same = {_text(each, "name") for each in clusters if _text(each, "cluster", key) == ours.get(key)}
-    foreign = [each for each in contexts if _text(each, "context", "cluster") not in same]
+    foreign = [each for each in contexts if _text(each, "context", "cluster") not in {*same, name}]
     taken = {
         "cluster": name not in same and any(_text(each, "name") == name for each in clusters),
         "context": any(_text(each, "name") == name for each in foreign),

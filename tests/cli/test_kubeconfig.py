@@ -122,3 +122,5 @@ def test_a_merge_hides_no_entry_of_another_file_that_kubectl_reads(
     (tmp_path / "two").write_text("users: [{name: kairos, user: {token: mine}}]")
     assert "another user called 'kairos'" in refused(agent, tmp_path / "one")
     assert get(agent, "--merge", "--context", "edge").exit_code == 0
+    (tmp_path / "two").write_text("contexts: [{name: shop, context: {cluster: edge, user: edge, namespace: shop}}]")
+    assert get(agent, "--merge", "--context", "edge").exit_code == 0

@@ -48,7 +48,7 @@ def test_the_recovery_phrase_never_gets_into_the_cloud_config(operator_key_file)
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "cp1252"])
 def test_an_operator_key_is_read_as_any_editor_saves_it(encoding, operator_key_file):
-    content = f"# Schlüssel\r\n{format_phrase(bytes(32))}\r\n".encode(encoding)
+    content = f"# Schlüssel\r\n\x1b[32m{format_phrase(bytes(32))}\x1b[0m\r\n".encode(encoding)
     recovered = run("operator", "recover", typed=content)
     operator_key_file.write_bytes(content)
     assert (recovered.exit_code, run("operator", "show").stdout) == (0, recovered.stdout)
