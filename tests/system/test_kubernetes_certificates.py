@@ -26,14 +26,14 @@ LEAVES = {
 KUBECONFIGS = ("admin", "controller-manager", "scheduler")
 
 
-def age_certificates(master: Agent) -> None:
-    """Sign all certificates of a master again, so that they expire in two days."""
+def age_certificates(master: Agent, days: float = 2) -> None:
+    """Sign all certificates of a master again, so that they expire in this many days."""
     directory = master.machine.path("/etc/kubernetes")
     for authority, names in LEAVES.items():
         for file in (directory / f"pki/{name}.crt" for name in names):
-            file.write_bytes(about_to_expire(file.read_bytes(), directory / f"pki/{authority}.crt", 2))
+            file.write_bytes(about_to_expire(file.read_bytes(), directory / f"pki/{authority}.crt", days))
     for file in (directory / f"{name}.conf" for name in KUBECONFIGS):
-        aged = about_to_expire(client_certificate(file.read_text()), directory / "pki/ca.crt", 2)
+        aged = about_to_expire(client_certificate(file.read_text()), directory / "pki/ca.crt", days)
         file.write_text(CLIENT.sub(base64.b64encode(aged).decode(), file.read_text()))
 
 

@@ -7,9 +7,11 @@ Source: pkg/certificate/manager.go, pkg/component/controller/workerconfig/reconc
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Sequence
 
-from kairos_core import Certificate, Disk, RenewedAtStart, Supervisor
+from kairos_core import Certificate, Disk, RenewedAtStart, Supervisor, argument_value, read_certificates
+from kairos_engine_k0s.launch import KUBELET_CONFIG, Launch
 
 _NAMES = (
     "ca front-proxy-ca etcd/ca server admin ccm scheduler k0s-api front-proxy-client apiserver-kubelet-client "
@@ -28,3 +30,16 @@ class K0sCertificates(RenewedAtStart):
         found = await super().read()
         is_controller = (await asyncio.to_thread(self._state)).service == "k0scontroller"
         return found if is_controller else [each for each in found if each.name.endswith("/pki/ca.crt")]
+
+
+def is_kubelet_locked_out(disk: Disk, launch: Launch) -> bool:
+    """Return True if the kubelet's certificate has expired, and k0s would get a new one without its kubeconfig.
+
+    k0s uses a token only while that file is missing; a controller issues its own. Source: pkg/component/worker/utils.go
+    """
+    data = launch.data_directory
+    if not (launch.is_controller or launch.token) or not disk.path(f"{data}/{KUBELET_CONFIG}").exists():
+        return False
+    root = argument_value(launch.arguments, "kubelet-root-dir") or f"{data}/kubelet"
+    found = read_certificates(disk, [f"{root}/pki/kubelet-client-current.pem"])
+    return any(each.not_after < time.time() for each in found)

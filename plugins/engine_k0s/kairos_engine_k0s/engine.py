@@ -29,6 +29,7 @@ from kairos_core import (
     SupervisedService,
     Supervisor,
     WantedService,
+    argument_value,
     check_kernel,
     converge_service,
     detect_supervisor,
@@ -46,13 +47,13 @@ from kairos_engine_k0s.binary import (
     program_version,
     reset,
 )
-from kairos_engine_k0s.certificates import K0sCertificates
+from kairos_engine_k0s.certificates import K0sCertificates, is_kubelet_locked_out
 from kairos_engine_k0s.cluster_settings import K0sClusterSettings
 from kairos_engine_k0s.continuity import as_running, controller_facts, has_new_worker_config, worker_config
 from kairos_engine_k0s.following import RESTORED, moved_kubeconfig, restart_kube_proxy
 from kairos_engine_k0s.health import HealthChecker
 from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS, Issuer, invalidate_tokens_of, saved_tokens
-from kairos_engine_k0s.launch import ADMIN, HOME, Launch, launch_of, launch_on
+from kairos_engine_k0s.launch import ADMIN, HOME, KUBELET_CONFIG, Launch, launch_of, launch_on
 from kairos_engine_k0s.log_patterns import JOURNAL
 from kairos_engine_k0s.members import CONTROL_NODE, member_of, members, remove_member
 from kairos_engine_k0s.membership import check_cluster, check_data, has_new_token, rejoin_advice, rejoin_token
@@ -110,6 +111,10 @@ class K0sEngine(Engine):
             if plan.join and not launch.is_controller:
                 await asyncio.to_thread(self._retire_controller, state.data_directory)
         await create_users(self._disk, launch)
+        if await asyncio.to_thread(is_kubelet_locked_out, self._disk, launch):
+            _log.warning("the kubelet's certificate has expired; k0s requests a new one")
+            await self._supervisor.stop(launch.service)
+            await asyncio.to_thread(self._disk.remove, f"{launch.data_directory}/{KUBELET_CONFIG}")
         if moved := await asyncio.to_thread(moved_kubeconfig, self._disk, launch, plan):
             await self._supervisor.stop(launch.service)  # pods keep running
             await asyncio.to_thread(self._disk.write, moved)
@@ -237,6 +242,19 @@ class K0sEngine(Engine):
 
     def certificates(self) -> Certificates:
         return K0sCertificates(self._disk, self._supervisor, self._changing)
+
+    def etcd_credentials(self) -> Sequence[Path] | None:
+        data = self._disk.path(self._disk.state().data_directory or "/")
+        files = [data / "pki" / n for n in ("etcd/ca.crt", "apiserver-etcd-client.crt", "apiserver-etcd-client.key")]
+        return files if (data / "etcd/member").exists() and files[1].exists() else None
+
+    def kubelet_settings(self) -> tuple[dict[str, object], Sequence[str]] | None:
+        """k0s writes the worker profile into the kubelet's configuration file, whose place depends on the release."""
+        if self._applied is None or not (launch := self._applied[1]).runs_pods:
+            return None
+        files = (f"{launch.data_directory}/kubelet-config.yaml", "/run/k0s/kubelet/config.yaml")
+        given = (argument_value(launch.arguments, "kubelet-extra-args") or "").split()
+        return {}, (*(f"--config={self._disk.path(name)}" for name in files), *given)
 
     def cluster_settings(self) -> ClusterSettings:
         return self._cluster

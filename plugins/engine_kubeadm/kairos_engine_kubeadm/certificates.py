@@ -34,7 +34,7 @@ class KubeadmCertificates(Certificates):
         return await asyncio.to_thread(read_certificates, self._disk, _FILES)
 
     async def renew(self) -> None:
-        if not await self._supervisor.is_running(SERVICE):  # nothing would start the control plane again
+        if await self._supervisor.is_stopped(SERVICE):  # nothing would start the control plane again
             raise EngineError("the kubelet is not running on this machine. To start it: kairos engine start")
         await run_kubeadm(self._disk, "certs", "renew", "all")
         await restart_control_plane(self._disk)

@@ -31,6 +31,7 @@ from kairos_engine_kubeadm.bootstrap import Bootstrap
 from kairos_engine_kubeadm.endpoint import ApiEndpoint
 from kairos_engine_kubeadm.kubelet import SERVICE, wanted_service
 from kairos_engine_kubeadm.kubelet_config import KubeletConfig
+from kairos_engine_kubeadm.kubelet_credentials import KubeletCredentials
 from kairos_engine_kubeadm.membership import Action
 from kairos_engine_kubeadm.nodes import NodeWatch
 from kairos_engine_kubeadm.pod_network import PodNetwork
@@ -74,6 +75,7 @@ class Reconciler:
         self.pod_network = PodNetwork(disk, settings.pod_range, self._kernel)
         self._disk, self._supervisor = disk, supervisor
         self._endpoint = ApiEndpoint(disk, self._kernel)
+        self._credentials = KubeletCredentials(disk, supervisor)
         self._nodes = NodeWatch(disk, self.wake)
         self._is_member = asyncio.Event()
         self._wakers: list[asyncio.Event] = []
@@ -160,6 +162,7 @@ class Reconciler:
         await self._endpoint.point_at(
             None if self.plan.role.is_master else await self._endpoint.choose(self._masters())
         )
+        await self._credentials.converge(self.secrets.bootstrap_token)
         if not self._is_member.is_set():
             self._is_member.set()
             self.wake()

@@ -94,6 +94,10 @@ class Renewal:
             self._error = ""
         if time.monotonic() < self._retry_at or not await self._should_renew(certificates):
             return
+        if self._is_master() and self._own.ends < time.time() and self._host.engine_state is not EngineState.READY:
+            # It serves nothing, so it needs no turn. And it becomes ready only after most masters have renewed theirs.
+            await self._renew(certificates)
+            return
         delay = 0.0 if self._is_master() else self._share * self._part_of_remaining(WORKER_DELAY, SHORTEST_PAUSE)
         if not self._error:  # a retry must not hide the earlier failure from other machines
             self._publish(replace(self._own, planned=int(time.time() + delay)))

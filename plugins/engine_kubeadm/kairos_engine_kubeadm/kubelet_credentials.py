@@ -1,0 +1,59 @@
+"""Gets a new certificate for a kubelet whose own has expired, as on a machine that was off for months.
+
+A kubelet renews its certificate only while that is valid. After that it needs a bootstrap token, but kubeadm has
+deleted the file with the token. Source: kubernetes.io, reference/access-authn-authz/kubelet-tls-bootstrapping.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+
+import yaml
+
+from kairos_core import Disk, EngineError, File, Supervisor, format_manifest, load_yaml, read_certificates
+from kairos_engine_kubeadm import paths
+from kairos_engine_kubeadm.kubelet import SERVICE
+
+_log = logging.getLogger(__name__)
+
+
+class KubeletCredentials:
+    """Keeps a bootstrap token on the disk exactly while the kubelet's certificate is expired."""
+
+    def __init__(self, disk: Disk, supervisor: Supervisor) -> None:
+        self._disk, self._supervisor = disk, supervisor
+        self._valid_until = 0.0
+
+    async def converge(self, token: str) -> None:
+        """Restart the kubelet with the token if it needs one. Its pods keep running. Raises EngineError."""
+        if time.time() < self._valid_until:
+            return
+        found = read_certificates(self._disk, (paths.KUBELET_KUBECONFIG, paths.KUBELET_CERTIFICATE))
+        if not found:
+            return
+        if time.time() < found[0].not_after:
+            self._disk.remove(paths.BOOTSTRAP_KUBECONFIG)
+            self._valid_until = found[0].not_after
+            return
+        wanted = self._bootstrap_kubeconfig(token)
+        if self._disk.read(wanted.path) != wanted.content:
+            _log.warning("the kubelet's certificate has expired; requesting a new one with the join token")
+            self._disk.write(wanted)
+            await self._supervisor.restart(SERVICE)
+
+    def _bootstrap_kubeconfig(self, token: str) -> File:
+        try:
+            server = load_yaml(self._disk.read(paths.KUBELET_KUBECONFIG) or "")["clusters"][0]["cluster"]["server"]
+        except (yaml.YAMLError, LookupError, TypeError):
+            raise EngineError(f"{paths.KUBELET_KUBECONFIG} is damaged. Restore the file.") from None
+        name = "bootstrap"
+        config = {
+            "apiVersion": "v1",
+            "kind": "Config",
+            "clusters": [{"name": name, "cluster": {"server": server, "certificate-authority": paths.CA_CERTIFICATE}}],
+            "users": [{"name": name, "user": {"token": token}}],
+            "contexts": [{"name": name, "context": {"cluster": name, "user": name}}],
+            "current-context": name,
+        }
+        return File(paths.BOOTSTRAP_KUBECONFIG, format_manifest([config]))
