@@ -3,6 +3,8 @@
 A master, two workers and a laptop form the demo's cluster. ConfigMaps fill the datastore; their text compresses to
 about half. For each size, the master takes backups and copies them to both workers, while the laptop keeps reading and
 writing one ConfigMap. The latencies during the backups are compared with those in the pauses between them.
+
+Then `backup_files` measures up to 2 GB without the cluster, whose etcd accepts no more than that.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from contextlib import closing, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 
+import backup_files
 import click
 from kairos_fleet.backup.client import BackupClient
 
@@ -180,6 +183,7 @@ def main(engine: str, sizes: tuple[int, ...]) -> None:
         asyncio.run(run_demo(options, lambda _: None, lambda lab, result: run(lab, result, sizes)))
     except KairosError as error:
         raise click.ClickException(str(error)) from None
+    backup_files.report(backup_files.SIZES)
 
 
 if __name__ == "__main__":

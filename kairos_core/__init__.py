@@ -66,8 +66,9 @@ _EXPORTS = {
         "PeerLink RendezvousNames StoreBatch Stream Transport TransportHost"
     ),
     "interfaces.action": "ActionParameter DashboardAction",
+    "interfaces.backup_test": "BackupTest Sandbox",
     "interfaces.certificates": "Certificate Certificates",
-    "interfaces.cluster_settings": "ClusterSetting ClusterSettings SettingScope",
+    "interfaces.cluster_settings": "ClusterSetting ClusterSettings SettingScope files_in_option",
     "interfaces.datastore": "Datastore Snapshot",
     "interfaces.drainer": "Drainer",
     "interfaces.job": "ClusterInfo Job JobHost Member Metric",

@@ -107,11 +107,14 @@ from kairos_core.interfaces import Transport as Transport
 from kairos_core.interfaces import TransportHost as TransportHost
 from kairos_core.interfaces.action import ActionParameter as ActionParameter
 from kairos_core.interfaces.action import DashboardAction as DashboardAction
+from kairos_core.interfaces.backup_test import BackupTest as BackupTest
+from kairos_core.interfaces.backup_test import Sandbox as Sandbox
 from kairos_core.interfaces.certificates import Certificate as Certificate
 from kairos_core.interfaces.certificates import Certificates as Certificates
 from kairos_core.interfaces.cluster_settings import ClusterSetting as ClusterSetting
 from kairos_core.interfaces.cluster_settings import ClusterSettings as ClusterSettings
 from kairos_core.interfaces.cluster_settings import SettingScope as SettingScope
+from kairos_core.interfaces.cluster_settings import files_in_option as files_in_option
 from kairos_core.interfaces.datastore import Datastore as Datastore
 from kairos_core.interfaces.datastore import Snapshot as Snapshot
 from kairos_core.interfaces.drainer import Drainer as Drainer

@@ -23,6 +23,7 @@ from kairos_core.interfaces.upgrade import Upgrader
 from kairos_core.model import Address, Attachment, EngineStatus, Finding, NodePlan, PeerId, PodNetworks, Preview
 
 if TYPE_CHECKING:
+    from kairos_core.interfaces.backup_test import BackupTest
     from kairos_core.interfaces.certificates import Certificates
     from kairos_core.interfaces.cluster_settings import ClusterSettings
     from kairos_core.interfaces.drainer import Drainer
@@ -413,6 +414,10 @@ class Engine(ABC):
 
     def datastore(self) -> Datastore | None:
         """Return the object that takes and restores snapshots, or None if the engine cannot. Works on any node."""
+        return None
+
+    def backup_test(self) -> BackupTest | None:
+        """Return the object that starts an API server on a backup, or None if the engine cannot."""
         return None
 
     async def describe_node(self) -> Mapping[str, Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -10,6 +11,13 @@ from typing import Any
 
 from kairos_core.model import Role
 from kairos_core.settings import SecretStr
+
+_READS_FILE = re.compile(r"(.*(?<!log-)(file|config|-ca|certificate|authority|-key)|auth-token)", re.IGNORECASE)
+
+
+def files_in_option(name: str, value: str) -> list[str]:
+    """Return the absolute paths that a component reads because of an option, such as `client-ca-file`."""
+    return re.findall(r"(?:^|[,=])(/[^,:]+)", value) if _READS_FILE.fullmatch(name) else []
 
 
 class SettingScope(StrEnum):
@@ -26,8 +34,11 @@ class ClusterSetting:
     """One setting, such as `--service-cidr`. `name` is how a user writes it, and is unique for each `role`.
 
     `value` is any text that `ClusterSettings.inherit` understands. `shown` is the value without secrets, which every
-    member may read; two values count as equal if it is. `files` are the absolute paths that the value names. `role`
-    is the role of the machines that read the setting, or None for all machines.
+    member may read; two values count as equal if it is. `role` is the role of the machines that read the
+    setting, or None for all machines.
+
+    `files` are the absolute paths of the files and directories that the value makes Kubernetes read. Backups contain
+    them. A path that ends in a slash is a directory that must exist, but whose content is not needed.
     """
 
     name: str
@@ -58,6 +69,10 @@ class ClusterSettings(ABC):
 
         The keys are the dotted paths of lists and single values. Needs no installed engine.
         """
+
+    def is_generated(self, path: str) -> bool:
+        """Return True if the engine creates or restores the file at this absolute path by itself. No I/O."""
+        return False
 
     @abstractmethod
     def inherit(self, values: Mapping[str, SecretStr]) -> None:

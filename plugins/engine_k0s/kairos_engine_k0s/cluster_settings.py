@@ -20,6 +20,7 @@ from kairos_core import (
     Role,
     SettingScope,
     argument_value,
+    files_in_option,
     leaves_of,
 )
 from kairos_engine_k0s.arguments import KUBELET, is_on, parse_arguments
@@ -63,7 +64,9 @@ _DEFAULTS = {
     f"{_SPEC}network.serviceCIDR": "10.96.0.0/12",
     f"{_SPEC}storage.type": "etcd",
 }
-_READS_FILE = re.compile(r".*(?<!log-)(file|config)", re.IGNORECASE)
+_MADE_BY_K0S = re.compile(
+    r".*/k0s/pki/(etcd/.*|(ca|sa|server|admin|ccm|scheduler|konnectivity|k0s-api|front-proxy-\w+|apiserver-[\w-]+)\.\w+)"
+)
 
 
 class K0sClusterSettings(NestedSettings):
@@ -82,7 +85,10 @@ class K0sClusterSettings(NestedSettings):
         return SettingScope.PERMANENT if key == _ENCRYPTION else SettingScope.SHARED
 
     def files_of(self, name: str, value: Any) -> Sequence[str]:
-        return [value] if _READS_FILE.fullmatch(name) and isinstance(value, str) and value.startswith("/") else []
+        return [path for path in _files(name, value) if not self.is_generated(path)]
+
+    def is_generated(self, path: str) -> bool:
+        return bool(_MADE_BY_K0S.fullmatch(path))
 
     def own(self) -> Sequence[ClusterSetting]:
         return [each for each in self.settings_in(self._tree()) if each.scope is not SettingScope.REGISTRATION]
@@ -119,6 +125,16 @@ class K0sClusterSettings(NestedSettings):
         path = _own_file(block)
         config = parsed_yaml(self._disk.read(path) or "") if path else block.config
         return {"k0s": {"config": config if isinstance(config, Mapping) else {}}, **_flags(block.args)}
+
+
+def _files(name: str, value: Any) -> list[str]:
+    """Return the files in a value, which may be a list, a mapping, or flags as in `rawArgs`."""
+    if isinstance(value, Mapping):
+        return [path for key, each in value.items() for path in _files(str(key), each)]
+    if isinstance(value, list):
+        return [path for each in value for path in _files(name, each)]
+    flags = re.findall(r"--([\w-]+)[= ](\S+)", str(value)) if name.lower().endswith("args") else [(name, str(value))]
+    return [path for flag in flags for path in files_in_option(*flag)]
 
 
 def _own_file(block: ControllerSettings) -> str | None:

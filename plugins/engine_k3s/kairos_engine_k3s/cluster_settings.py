@@ -22,6 +22,7 @@ from kairos_core import (
     Role,
     SecretStr,
     SettingScope,
+    files_in_option,
     shown_value,
 )
 from kairos_engine_k3s.arguments import parse_arguments
@@ -77,8 +78,11 @@ _VARIABLES = {variable: flag for flag, variable in SECRET.items()} | {
     f"K3S_{flag.upper().replace('-', '_')}": flag
     for flag in ("datastore-cafile", "datastore-certfile", "datastore-keyfile", "system-default-registry")
 }
-_READS_FILE = re.compile(r".*(?<!log-)(file|config|-ca)")
-_MADE_BY_K3S = re.compile(r".*/server/(tls|cred)/.*")
+_MADE_BY_K3S = re.compile(
+    r".*/server/(tls/((client|server|serving|request-header|service|dynamic)[-.].*|(etcd|kube-[^/]*|temporary-certs)/.*)"
+    r"|cred/(passwd|ipsec\.psk|encryption-(config|state)\.json"
+    r"|(admin|api-server|cloud-controller|controller|scheduler|supervisor)\.kubeconfig)|db/.*|(agent-|node-)?token)"
+)
 
 
 class K3sClusterSettings(ClusterSettings):
@@ -110,6 +114,9 @@ class K3sClusterSettings(ClusterSettings):
             for name in sorted(values)
             if _scope(name) not in (None, SettingScope.REGISTRATION)
         }
+
+    def is_generated(self, path: str) -> bool:
+        return bool(_MADE_BY_K3S.fullmatch(path))
 
     def missing(self, configured: Sequence[Argument]) -> list[Argument]:
         """Return the inherited flags that this server lacks. `configured` are the flags from k3s' config.yaml."""
@@ -146,8 +153,7 @@ class K3sClusterSettings(ClusterSettings):
 
 def files_of(arguments: Iterable[Argument]) -> tuple[str, ...]:
     """Return the user's files that the flags make k3s read."""
-    options = map(_option, arguments)
-    paths = (value for key, value in options if _READS_FILE.fullmatch(key) and value.startswith("/"))
+    paths = (path for argument in arguments for path in files_in_option(*_option(argument)))
     return tuple(path for path in paths if not _MADE_BY_K3S.fullmatch(path))
 
 

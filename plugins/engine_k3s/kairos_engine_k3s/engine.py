@@ -12,6 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from kairos_core import (
+    BackupTest,
     Certificates,
     ClusterSettings,
     Datastore,
@@ -283,6 +284,11 @@ class K3sEngine(Engine):
                 launch_of=self._launch_of,
             )
         )
+
+    def backup_test(self) -> BackupTest:
+        from kairos_engine_k3s.backup_test import K3sBackupTest  # noqa: PLC0415 - loads SQLite
+
+        return K3sBackupTest(self._disk)
 
     def upgrader(self) -> Upgrader:
         return self._installer.upgrader

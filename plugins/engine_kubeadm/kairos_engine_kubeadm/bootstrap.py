@@ -9,8 +9,9 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from kairos_core import ClusterObjects, Disk, EngineError, File, NodePlan, run_program
+from kairos_core import ClusterObjects, Disk, EngineError, File, NodePlan, datastore_errors, run_program, sync_to_disk
 from kairos_engine_kubeadm import etcd, paths
+from kairos_engine_kubeadm.cluster_settings import GENERATED
 from kairos_engine_kubeadm.configuration import init_config, join_config
 from kairos_engine_kubeadm.membership import Action, FoundFiles, Membership, check_is_ours, next_action
 from kairos_engine_kubeadm.programs import kubectl_command, require, run_kubeadm
@@ -18,6 +19,7 @@ from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets, ca_hash_of
 
 _RECORD = f"{paths.HOME.state}/membership.json"
+_USERS_FILES = f"{paths.HOME.state}/kept-pki"
 _CONFIG = f"--config={paths.KUBEADM_CONFIG}"
 _log = logging.getLogger(__name__)
 
@@ -65,10 +67,15 @@ class Bootstrap:
         before = self.record()
         known = before.ca_hash if before is not None and before.is_same_cluster(secrets) else ""
         if before is not None:
+            if plan.role.is_master:
+                self._copy_users_files(paths.PKI, _USERS_FILES)
             if before.is_master and before.is_complete:
                 for kept in filter(None, map(self._disk.retire, (self._etcd_data, paths.PKI))):
                     _log.warning("the files of this machine's previous control plane are kept in %s", kept)
             await self._reset()
+        if plan.role.is_master:
+            self._copy_users_files(_USERS_FILES, paths.PKI)
+        shutil.rmtree(self._disk.path(_USERS_FILES), ignore_errors=True)
         self._disk.remove(paths.KUBELET_KEYS)
         address = plan.attachment.node_ip or ""
         self.save(
@@ -80,6 +87,17 @@ class Bootstrap:
                 revocations=plan.revocations,
             )
         )
+
+    def _copy_users_files(self, source: str, target: str) -> None:
+        """Copy the files that a user has put beside kubeadm's keys, such as encryption keys. A reset deletes them."""
+        top = self._disk.path(source)
+        with datastore_errors(f"keep the files in {paths.PKI}"):
+            for name in [path.relative_to(top) for path in top.rglob("*") if path.is_file()]:
+                if not GENERATED.fullmatch(f"{paths.PKI}/{name}"):
+                    copy = self._disk.path(target) / name
+                    copy.parent.mkdir(0o700, parents=True, exist_ok=True)
+                    shutil.copy2(top / name, copy)
+                    sync_to_disk(copy, copy.parent)
 
     async def init(self, plan: NodePlan, secrets: JoinSecrets) -> None:
         await self._write_init_config(plan, secrets)
@@ -133,6 +151,7 @@ class Bootstrap:
             f"{self._etcd_data}.until-*",
             f"{paths.PKI}.until-*",
             f"{etcd_directory}/kairos-restore",
+            _USERS_FILES,
         ):
             pattern = self._disk.path(name)
             for directory in list(pattern.parent.glob(pattern.name)):

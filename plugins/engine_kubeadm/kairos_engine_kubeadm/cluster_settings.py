@@ -6,11 +6,13 @@ master needs the same values.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from pathlib import PurePosixPath
 from typing import Any
 
-from kairos_core import ClusterSetting, NestedSettings, SettingScope
+from kairos_core import ClusterSetting, NestedSettings, SettingScope, files_in_option, leaves_of
 from kairos_engine_kubeadm.settings import KubeadmSettings
 
 _DEFAULTS = {
@@ -31,6 +33,13 @@ _REGISTRATION = (
 )
 _VERSION = "kubeadm.cluster.kubernetesVersion"
 
+GENERATED = re.compile(
+    r"/etc/kubernetes/((manifests|tmp)(/.*)?|((super-)?admin|(bootstrap-)?kubelet|controller-manager|scheduler)\.conf"
+    r"|pki/(ca|sa|front-proxy-(ca|client)|apiserver(-(etcd|kubelet)-client)?|etcd/(ca|server|peer|healthcheck-client))"
+    r"\.(crt|key|pub))|/var/lib/(etcd|kubelet)(/.*)?"
+)
+"""The files that kubeadm writes. Source: kubernetes.io, setup/best-practices/certificates."""
+
 
 class KubeadmClusterSettings(NestedSettings):
     """The cluster's settings in the section `kubeadm`, which the callback `settings` returns."""
@@ -45,14 +54,23 @@ class KubeadmClusterSettings(NestedSettings):
         return SettingScope.REGISTRATION if name in _REGISTRATION else None
 
     def files_of(self, name: str, value: Any) -> Sequence[str]:
-        """Return the paths of the volumes that must exist. A writable one without a type, as for logs, is created."""
-        volumes = value if name.endswith(".extraVolumes") and isinstance(value, list) else ()
-        return [
-            str(each["hostPath"])
-            for each in volumes
-            if isinstance(each, dict) and "hostPath" in each
-            if each.get("readOnly") or each.get("pathType") in ("File", "Directory")
-        ]
+        """Return the volumes that must exist, and the files in the arguments. A volume for logs is created."""
+        items = [each for each in value if isinstance(each, dict)] if isinstance(value, list) else []
+        found = []
+        if name.endswith(".extraVolumes"):
+            for each in (each for each in items if "hostPath" in each):
+                if each.get("readOnly") or each.get("pathType") == "File":
+                    found.append(str(each["hostPath"]).rstrip("/"))
+                elif each.get("pathType") == "Directory":
+                    found.append(f"{each['hostPath']}/")
+        elif name.endswith(".extraArgs"):
+            volumes = leaves_of(self._tree()).get((*name.split(".")[:-1], "extraVolumes"), ())
+            options = ((str(each.get("name")), str(each.get("value"))) for each in items)
+            found = [_on_host(path, volumes) for option in options for path in files_in_option(*option)]
+        return [path for path in found if path and not self.is_generated(path)]
+
+    def is_generated(self, path: str) -> bool:
+        return bool(GENERATED.fullmatch(path))
 
     def own(self) -> Sequence[ClusterSetting]:
         found = self.settings_in(self._tree())
@@ -72,3 +90,15 @@ class KubeadmClusterSettings(NestedSettings):
         settings = self._settings()
         network = {} if settings.pod_network == "bridge" else {"pod_network": settings.pod_network}
         return {"kubeadm": {"cluster": settings.cluster, "proxy": settings.proxy, **network}}
+
+
+def _on_host(path: str, volumes: Any) -> str:
+    """Return the machine's path for a path in a container with these volumes."""
+    mounts = {
+        PurePosixPath(str(each["mountPath"])): str(each["hostPath"])
+        for each in (volumes if isinstance(volumes, list) else ())
+        if isinstance(each, dict) and {"mountPath", "hostPath"} <= each.keys()
+    }
+    inner = PurePosixPath(path)
+    mount = next((each for each in (inner, *inner.parents) if each in mounts), None)
+    return str(mounts[mount] / inner.relative_to(mount)) if mount else path

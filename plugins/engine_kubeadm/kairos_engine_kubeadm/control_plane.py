@@ -56,6 +56,15 @@ async def restart_control_plane(disk: Disk) -> None:
         await asyncio.sleep(1)
 
 
+def running_program(disk: Disk, name: str) -> Path:
+    """Return a path to the binary of a running static pod, in its container's files. Raises EngineError, OSError."""
+    proc = disk.path("/proc")
+    for pid in _pids(proc):
+        if _program(proc, pid) == name:
+            return proc / f"{pid}/root" / (proc / f"{pid}/exe").readlink().relative_to("/")
+    raise EngineError(f"{name} does not run on this master. See: kairos status")
+
+
 def _programs(proc: Path) -> set[str]:
     return {_program(proc, pid) for pid in _pids(proc)}
 

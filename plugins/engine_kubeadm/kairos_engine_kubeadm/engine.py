@@ -11,6 +11,7 @@ from secrets import token_hex
 
 from kairos_core import (
     Address,
+    BackupTest,
     Certificates,
     ClusterSettings,
     Datastore,
@@ -189,6 +190,11 @@ class KubeadmEngine(Engine):
         from kairos_engine_kubeadm.datastore import KubeadmDatastore  # noqa: PLC0415 - keeps the agent's start fast
 
         return KubeadmDatastore(self._disk, self._cluster.of_master(), self._supervisor, self._stop_work)
+
+    def backup_test(self) -> BackupTest:
+        from kairos_engine_kubeadm.backup_test import KubeadmBackupTest  # noqa: PLC0415 - keeps the agent's start fast
+
+        return KubeadmBackupTest(self._disk)
 
     def upgrader(self) -> KubeadmUpgrader:
         return KubeadmUpgrader(self._disk, self._settings, lambda: self._work.plan.node_name if self._work else "")

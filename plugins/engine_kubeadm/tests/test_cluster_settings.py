@@ -65,3 +65,19 @@ def test_only_a_master_inherits_and_also_after_going_back_to_earlier_arguments(t
     assert "10.77.0.0/16" in engine.preview(plan_of(Role.MASTER, NETWORKS["vpn"])).inbound.networks
     assert "10.77.0.0/16" not in engine.preview(worker).inbound.networks
     assert engine.cluster_settings().own() == []
+
+
+def test_files_in_arguments_are_named_by_their_path_on_the_machine(tmp_path):
+    options = {
+        "audit-policy-file": "/policy/audit.yaml",
+        "audit-log-path": "/var/log/audit.log",
+        "client-ca-file": "/etc/kubernetes/pki/ca.crt",
+        "tls-sni-cert-key": "/etc/kubernetes/pki/a.crt,/etc/kubernetes/pki/a.key:example.com",
+    }
+    server = {
+        "extraArgs": [{"name": name, "value": value} for name, value in options.items()],
+        "extraVolumes": [{"name": "policy", "hostPath": "/srv/audit", "mountPath": "/policy", "pathType": "Directory"}],
+    }
+    own = KubeadmEngine(KubeadmSettings(cluster={"apiServer": server}), root=tmp_path).cluster_settings().own()
+    keys = ["/etc/kubernetes/pki/a.crt", "/etc/kubernetes/pki/a.key"]
+    assert [path for each in own for path in each.files] == ["/srv/audit/audit.yaml", *keys, "/srv/audit/"]

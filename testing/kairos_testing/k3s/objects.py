@@ -25,13 +25,22 @@ from kairos_testing.k3s.store import Store
 _PATH = re.compile(
     r"/(?:api|apis/(?:discovery|rbac\.authorization)\.k8s\.io)/v1(?:/namespaces/([^/]+))?"
     r"/(clusterrolebindings|configmaps|endpointslices|namespaces|persistentvolumes|pods|rolebindings"
-    r"|serviceaccounts|services)"
+    r"|secrets|serviceaccounts|services)"
     r"(?:/([^/]+)(/token)?)?"
 )
 _NAMES = {"services": r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?", "namespaces": r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"}
 _SUBDOMAIN = r"[a-z0-9]([-.a-z0-9]{0,251}[a-z0-9])?"
 _CLUSTER_WIDE = ("namespaces", "clusterrolebindings", "persistentvolumes")
 _BUILT_IN = ("default", "kube-system")
+_CORE = ("configmaps", "namespaces", "nodes", "persistentvolumes", "pods", "secrets", "serviceaccounts", "services")
+_RBAC = "rbac.authorization.k8s.io"
+_DISCOVERY = {
+    "/apis": {"groups": [{"name": _RBAC, "versions": [{"groupVersion": f"{_RBAC}/v1"}]}]},
+    **{
+        path: {"resources": [{"name": name, "verbs": ["list", "watch"]} for name in names]}
+        for path, names in (("/api/v1", _CORE), (f"/apis/{_RBAC}/v1", ("clusterrolebindings", "rolebindings")))
+    },
+}
 _MAX_TOKEN_LIFETIME = 365 * 86400
 """Seconds, as if the API server had the flag --service-account-max-token-expiration."""
 
@@ -39,6 +48,8 @@ _MAX_TOKEN_LIFETIME = 365 * 86400
 def answer(store: Store, method: str, target: str, body: Mapping[str, Any]) -> Any:
     """Answer a request for an object or a collection. Raises ErrorAnswer."""
     path, _, query = target.partition("?")
+    if path in _DISCOVERY:
+        return _DISCOVERY[path]
     match = _PATH.fullmatch(path)
     if match is None:
         raise ErrorAnswer(HTTPStatus.NOT_FOUND)

@@ -84,13 +84,13 @@ def pack(directory: Path, output: Path, public_key: bytes, manifest: dict[str, A
     return str(key)
 
 
-def read(path: Path, keys: Sequence[str], directory: Path | None = None) -> dict[str, Any]:
+def read(path: Path, keys: Sequence[str], directory: Path | None = None, *, room: int | None = None) -> dict[str, Any]:
     """Decrypt and check a whole backup, and return its description (the manifest).
 
     `keys` are private keys for the encryption tool `age`, or OpenSSH private keys.
 
     With `directory`, which must not exist or be empty, also unpack the snapshot. The files appear there only if the
-    whole backup is intact. Raises FleetError.
+    whole backup is intact, and has at most `room` bytes. Raises FleetError.
     """
     if directory is None:
         return _read(path, keys, None)
@@ -99,14 +99,14 @@ def read(path: Path, keys: Sequence[str], directory: Path | None = None) -> dict
         with disk_errors(f"unpack the backup into {directory}"):
             shutil.rmtree(draft, ignore_errors=True)
             make_directory(draft)
-            manifest = _read(path, keys, draft)
+            manifest = _read(path, keys, draft, room)
             commit(draft, directory)
         return manifest
     finally:
         shutil.rmtree(draft, ignore_errors=True)
 
 
-def _read(path: Path, keys: Sequence[str], directory: Path | None) -> dict[str, Any]:
+def _read(path: Path, keys: Sequence[str], directory: Path | None, room: int | None = None) -> dict[str, Any]:
     try:
         identities = [
             pyrage.x25519.Identity.from_str(key)
@@ -131,7 +131,7 @@ def _read(path: Path, keys: Sequence[str], directory: Path | None) -> dict[str, 
     with _produced(produce) as pipe:
         try:
             with gzip.open(pipe) as unpacked, tarfile.open(fileobj=unpacked, mode="r|", tarinfo=_RegularFile) as tar:
-                manifest = _extract(tar, directory)
+                manifest = _extract(tar, directory, room)
                 unpacked.read(1 << 20)  # gzip verifies its checksum at the end
         except (tarfile.TarError, gzip.BadGzipFile, zlib.error, EOFError, ValueError, RecursionError):
             pipe.read(1 << 20)
@@ -153,7 +153,7 @@ def _explain(reason: str) -> str:
     return _DAMAGED
 
 
-def _extract(tar: tarfile.TarFile, directory: Path | None) -> dict[str, Any]:
+def _extract(tar: tarfile.TarFile, directory: Path | None, room: int | None = None) -> dict[str, Any]:
     """Read all files in a backup's tar archive, and return its description. Raises ValueError for invalid content."""
     first = tar.next()
     if first is None or first.name != MANIFEST or first.size > MAX_MANIFEST:
@@ -164,7 +164,7 @@ def _extract(tar: tarfile.TarFile, directory: Path | None) -> dict[str, Any]:
     if manifest.get("format") != 1:
         raise FleetError("a newer version of Kairos wrote this backup. Upgrade Kairos")
     left, names = manifest["size"], set[str]()
-    if directory is not None and left > shutil.disk_usage(directory).free:
+    if directory is not None and left > (shutil.disk_usage(directory).free if room is None else room):
         raise FleetError(
             f"the backup needs {left // 1000000 + 1} MB in {directory.parent}. Free some space in that directory"
         )
@@ -222,7 +222,8 @@ def main() -> None:
             read(path, [key])
             result = {"key": key, "digest": file_digest(path), "size": path.stat().st_size}
         else:
-            result = {"snapshot": read(path, [request["key"]], Path(request["directory"])).get("snapshot")}
+            manifest = read(path, [request["key"]], Path(request["directory"]), room=request.get("room"))
+            result = {"snapshot": manifest.get("snapshot")}
     except (FleetError, OSError) as error:
         result = {"error": str(error)}
     json.dump(result, sys.stdout)

@@ -71,6 +71,10 @@ class Backups:
         """
         return await self._master_duties().create(final=final)
 
+    async def note_passed_test(self) -> None:
+        """Show in the status that a backup has passed `kairos backup test` on this master."""
+        await self._master_duties().note_passed_test()
+
     async def request(self, after: int, signature: str = "") -> Record:
         """Ask a master for a backup, and wait for its copies; see `record.request_to_sign`. Raises FleetError."""
         seen, me = self.announcements, self.host.me.peer
@@ -156,6 +160,8 @@ class Backups:
             copies=sorted(name(peer) for peer in holders if peer != master),
             error=next(errors, ""),
             copy_error=clean(entries.get(master, {}).get("copy_error"), 400) if master else "",
+            tested=max((at for e in seen.of_masters.values() if type(at := e.get("tested")) is int), default=0),
+            is_external=any(entry.get("external") is True for entry in entries.values()),
             is_reachable=bool(holders),
             is_expected=any(entry.get("interval") for entry in entries.values()),
             is_enabled=self.settings.enable and not (entries and not any(e.get("interval") for e in entries.values())),

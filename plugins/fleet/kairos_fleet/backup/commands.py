@@ -12,6 +12,7 @@ import click
 from kairos_core import ApiClient, api_option, format_columns, json_option, print_json
 from kairos_fleet.backup.client import BackupClient, BackupFile, MissingKeyError
 from kairos_fleet.backup.record import Record
+from kairos_fleet.backup_test.command import backup_test
 from kairos_fleet.errors import FleetError
 from kairos_fleet.text import format_age, format_size
 
@@ -20,7 +21,10 @@ VOLUMES = "Backups contain the cluster's objects and keys. Volumes are not inclu
 
 @click.group("backup", epilog=VOLUMES)
 def group() -> None:
-    """List, create, verify and download backups of the cluster."""
+    """List, create, verify, test and download backups of the cluster."""
+
+
+group.add_command(backup_test)
 
 
 @group.command("list")
@@ -58,7 +62,9 @@ def create(api: str | None, as_json: bool) -> None:
     text = f"Backup {record.id}: {format_size(record.blob.size)}, stored on {', '.join(listed.names)}. {VOLUMES}"
     copies = [{"peer": str(peer), "name": name} for peer, name in zip(listed.copies, listed.names, strict=True)]
     document = {"id": record.id, "time": record.time, "size": record.blob.size, "copies": copies}
-    _print_result(text, document, as_json=as_json)
+    _print_result(text, document | ({"omitted": record.omitted} if record.omitted else {}), as_json=as_json)
+    if record.omitted:
+        click.echo(f"Warning: the backup does not include {record.omitted}. Keep your own copy.", err=True)
     if not set(listed.copies) - {record.master}:
         click.echo(
             "Warning: the backup is stored only on the master so far. Save a copy with: kairos backup download",

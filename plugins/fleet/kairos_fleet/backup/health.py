@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -32,6 +33,8 @@ class Health:
     is_expected: bool = False  # a master takes backups
     is_enabled: bool = True
     is_starting: bool = False
+    is_external: bool = False  # the data is in an external database
+    tested: int = 0  # the Unix time of the last passed `kairos backup test`
     has_other_machines: bool = True  # that could hold a copy
 
     @property
@@ -44,11 +47,18 @@ class Health:
 
     def facts(self) -> Mapping[str, str]:
         """Return the line about backups for `kairos status`."""
+        if self.is_external:
+            return {CHECK: "none, because the cluster's data is in an external database"}
         if self.newest is None:
             return {CHECK: "none yet"} if self.is_expected else {}
         age = self._age(self.newest) + (" (too old)" if self.is_old and self.is_enabled else "")
         where = f"copies on {', '.join(self.copies)}" if self.copies else "no copy off the master"
-        return {CHECK: f"{age}, {where if self.is_reachable else 'no holder answers'}; volumes are not included"}
+        text = f"{age}, {where if self.is_reachable else 'no holder answers'}; volumes are not included"
+        if self.newest.omitted:
+            text += f", nor {self.newest.omitted}"
+        if 0 < self.tested < 1 << 35:
+            text += f"; last passed test: {time.strftime('%Y-%m-%d', time.gmtime(self.tested))}"
+        return {CHECK: text}
 
     def metrics(self) -> Sequence[Metric]:
         """Return the Prometheus gauges for backups. Before the first backup, only the number of copies is reported."""
@@ -80,6 +90,9 @@ class Health:
             )
         if newest is None:
             return
+        if newest.omitted:
+            remedy = "keep your own copy, because a restore on another machine needs it"
+            yield Finding(CHECK, Severity.NOTE, f"the newest backup does not include {newest.omitted}", remedy)
         if self.is_old and not self.is_starting:
             message = f"the newest backup is too old: it was taken {self._age(newest)}"
             yield Finding(CHECK, Severity.WRONG, message, "kairos backup create")

@@ -14,10 +14,10 @@ from kairos_core import ClusterInfo, Datastore, EngineState, ExternalDatastoreEr
 from kairos_fleet.backup import packing
 from kairos_fleet.backup.copying import Copier
 from kairos_fleet.backup.holdings import Holdings
-from kairos_fleet.backup.record import KEY_CONTEXT, Record
+from kairos_fleet.backup.record import KEY_CONTEXT, Record, describe_omitted
 from kairos_fleet.blobs.store import spare_space
 from kairos_fleet.errors import FleetError, disk_errors
-from kairos_fleet.files import make_directory
+from kairos_fleet.files import make_directory, write_file
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.settings import BackupSettings
 from kairos_fleet.text import format_size
@@ -55,6 +55,9 @@ class MasterDuties:
         self._ready_since: float | None = None
         self._newest: Record | None = None
         self._newest_since = -math.inf
+        self._is_external, self._tested, self._tested_file = False, 0, holdings.work_directory.with_name("tested")
+        with suppress(OSError, ValueError):
+            self._tested = int(self._tested_file.read_text())
 
     async def run(self) -> None:
         """Take and copy backups until cancelled. Returns if the engine has no datastore."""
@@ -64,11 +67,20 @@ class MasterDuties:
                 tasks.create_task(self._schedule())
                 tasks.create_task(self._copy())
 
+    async def note_passed_test(self) -> None:
+        """Remember and announce that a backup has passed `kairos backup test` now."""
+        self._tested = int(time.time())
+        self._announce()
+        with suppress(OSError):
+            await asyncio.to_thread(write_file, self._tested_file, str(self._tested).encode())
+
     def _announce(self) -> None:
         report = {
             "interval": self._settings.interval if self._is_scheduled else 0,
             "error": self._error[:400] if self._failures > TOLERATED_FAILURES else "",
             "copy_error": self._copier.error[:400],
+            **({"tested": self._tested} if self._tested else {}),
+            **({"external": True} if self._is_external else {}),
         }
         self._holdings.master_report = report
         self._holdings.announce()
@@ -80,7 +92,7 @@ class MasterDuties:
                     await self.create()
                 except ExternalDatastoreError as error:
                     logger.info("no backups: %s", error)
-                    self._is_scheduled = False
+                    self._is_scheduled, self._is_external = False, True
                     self._announce()
                 except KairosError as error:
                     logger.warning("the backup failed: %s", error)
@@ -171,6 +183,7 @@ class MasterDuties:
             snapshot=snapshot,
             recipient=recipient,
             targets=targets,
+            omitted=describe_omitted(getattr(holdings.definition, "omitted", {})),
             sealed_key=seal_for(recipient, key.encode(), KEY_CONTEXT, os.urandom(32)),
         ).sign(self._host.identity)
         holdings.catalogue.make_room(record)

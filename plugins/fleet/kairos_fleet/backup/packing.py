@@ -28,12 +28,12 @@ async def pack(
     return Blob(result["digest"], result["size"]), result["key"]
 
 
-async def unpack(path: Path, key: str, directory: Path) -> Snapshot:
+async def unpack(path: Path, key: str, directory: Path, *, room: int | None = None) -> Snapshot:
     """Decrypt a backup with its own key into a new or empty directory. Raises KairosError.
 
-    The files appear in `directory` only if the whole backup is intact.
+    The files appear in `directory` only if the whole backup is intact, and has at most `room` bytes.
     """
-    return Snapshot.from_json((await _run(path, directory, key=key))["snapshot"])
+    return Snapshot.from_json((await _run(path, directory, key=key, room=room))["snapshot"])
 
 
 async def _run(path: Path, directory: Path, **arguments: object) -> Mapping[str, Any]:

@@ -8,17 +8,20 @@ Any member may pass a record on, so it stays valid after its master and the mast
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
+from itertools import accumulate
 from typing import Any
 
 from kairos_core import Drop, EngineError, Identity, PeerId, ProtocolError, Snapshot, is_signed_by
 from kairos_fleet.blobs.store import Blob
 from kairos_fleet.definition.record import read_targets
 from kairos_fleet.messages import number
+from kairos_fleet.text import clean
 
-MAX_TEXT, MAX_HOLDERS = 4096, 8
+MAX_TEXT, MAX_HOLDERS, MAX_OMITTED = 4096, 8, 400
 
 KEY_CONTEXT = b"kairos backup key 1"
 """The context with which a record's `sealed_key` is sealed."""
@@ -34,6 +37,7 @@ class Record:
     each backup, even if a clock goes back. `scope` identifies the network and its network ID. `sealed_key` is the
     backup's own age key, sealed for `recipient`. `holders` are the members that the master has given a copy.
     `targets` are those of the cluster's definition, or None if an older Kairos has taken the backup.
+    `omitted` names what the masters' settings need and the backup lacks.
     """
 
     blob: Blob
@@ -48,6 +52,7 @@ class Record:
     sealed_key: bytes = field(repr=False)
     holders: tuple[PeerId, ...] = ()
     targets: Mapping[str, Any] | None = field(default=None, hash=False, repr=False)
+    omitted: str = ""
     text: str = field(default="", repr=False)
     signature: str = field(default="", repr=False)
 
@@ -76,6 +81,7 @@ class Record:
             "sealed_key": self.sealed_key.hex(),
             "holders": [str(peer) for peer in self.holders],
             **({} if self.targets is None else {"targets": self.targets}),
+            **({"omitted": self.omitted} if self.omitted else {}),
         }
         text = json.dumps(content, separators=(",", ":"))
         return replace(self, text=text, signature=identity.sign(_RECORD_CONTEXT + text.encode()).hex())
@@ -121,6 +127,7 @@ def _verified(text: str, signature: str) -> Record | None:
             sealed_key=bytes.fromhex(content["sealed_key"]),
             holders=tuple(map(PeerId.parse, content["holders"][:MAX_HOLDERS])),
             targets=read_targets(content["targets"]) if "targets" in content else None,
+            omitted=clean(content.get("omitted"), MAX_OMITTED),
             text=text,
             signature=signature,
         )
@@ -128,6 +135,13 @@ def _verified(text: str, signature: str) -> Record | None:
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError, EngineError, ProtocolError):
         return None
     return record if is_valid else None
+
+
+def describe_omitted(reasons: Mapping[str, str]) -> str:
+    """Return the text for `Record.omitted`, from the reason for each path. It stays short in JSON too."""
+    items = [re.sub(r'[^ -~]|["\\]', "?", f"{path[-150:]} ({reason[:60]})") for path, reason in reasons.items()]
+    count = sum(total <= MAX_OMITTED - 20 for total in accumulate(len(each) + 2 for each in items))
+    return ", ".join(items[:count]) + (f", and {len(items) - count} more" if items[count:] else "")
 
 
 def request_to_sign(scope: str, after: int) -> bytes:

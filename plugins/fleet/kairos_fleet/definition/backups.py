@@ -1,6 +1,7 @@
 """Puts the cluster's definition into a backup.
 
-kairos-definition.json   {"definition", "master_settings"}; the restoring machine adds the "version" to install
+kairos-definition.json   {"definition", "master_settings", "files", "omitted"}; a restore adds the "version" to install
+kairos-file-*            the files that the settings name; see `named_files`
 kairos-settings.json     the encrypted file of applied settings
 """
 
@@ -10,12 +11,14 @@ import asyncio
 import json
 import shutil
 from collections.abc import Mapping
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 from kairos_fleet.blobs.store import Blob, BlobStore
 from kairos_fleet.definition.keeper import Definitions
 from kairos_fleet.definition.master_settings import encode
+from kairos_fleet.definition.named_files import add_to_backup
 from kairos_fleet.definition.record import KUBERNETES, Definition
 from kairos_fleet.errors import disk_errors
 from kairos_fleet.files import write_file
@@ -32,6 +35,8 @@ class BackupDefinition:
 
     def __init__(self, definitions: Definitions, store: BlobStore) -> None:
         self._definitions, self._store = definitions, store
+        self.omitted: Mapping[str, str] = {}
+        """What the settings name and the last backup lacks, with the reasons."""
 
     def targets(self) -> Mapping[str, Any]:
         """Return the version and the applied settings, as the metadata of a backup names them."""
@@ -40,10 +45,15 @@ class BackupDefinition:
     async def add_to(self, directory: Path) -> Mapping[str, Any]:
         """Add the definition to the files of a snapshot, and return its `targets`. Raises KairosError."""
         definition, store = self._definitions.current(), self._store
-        table = await asyncio.to_thread(self._definitions.observer.master_settings.effective)
-        content = json.dumps({"definition": definition.to_json(), "master_settings": encode(table)}, indent=2)
+        masters = self._definitions.observer.master_settings
+        table, found = await asyncio.to_thread(masters.effective), await asyncio.to_thread(masters.files)
         with disk_errors(f"write to {directory}"):
-            await asyncio.to_thread(write_file, directory / DEFINITION, content.encode())
+            files, omitted = await asyncio.to_thread(add_to_backup, found, directory)
+            external = (name for name, each in table.items() if "etcd-servers" in name + each.shown)
+            self.omitted = omitted | dict.fromkeys(external, "an external datastore")
+            content = {"definition": definition.to_json(), "master_settings": encode(table), "omitted": self.omitted}
+            text = json.dumps({**content, "files": [*map(asdict, files)]}, indent=2)
+            await asyncio.to_thread(write_file, directory / DEFINITION, text.encode())
             if (settings := definition.settings) and store.has(blob := Blob(settings["sha256"], settings["size"])):
                 await asyncio.to_thread(shutil.copyfile, store.path(blob), directory / SETTINGS_FILE)
         return _targets(definition)

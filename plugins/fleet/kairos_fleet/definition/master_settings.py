@@ -5,13 +5,14 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from itertools import islice
 from pathlib import Path
 from typing import Any, TypeAlias
 
 from kairos_core import Engine, SecretStr, SettingScope
+from kairos_fleet.definition.named_files import Found, find, is_of_the_system
 from kairos_fleet.definition.record import INVALID, MAX_NAME, MAX_SHARED, MAX_SHOWN, Shared
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
@@ -95,8 +96,17 @@ class MasterSettings:
         if self._engine is not None:
             self._engine.inherit({name: each.value for name, each in self.effective().items()})
 
-    def check(self, theirs: Table) -> None:
-        """Raise KairosError if this machine cannot be a master of a cluster with these settings."""
+    def files(self) -> Found:
+        """Read the files that this machine's settings as a master name. Raises KairosError."""
+        paths = (path for each in self.effective().values() for path in each.files)
+        return find(paths, self.is_generated)
+
+    def is_generated(self, path: str) -> bool:
+        """Return True if the engine creates this file by itself."""
+        return self._engine is not None and self._engine.is_generated(path)
+
+    def check(self, theirs: Table, provided: Collection[str] = ()) -> None:
+        """Raise KairosError if this machine, with the `provided` files, cannot be a master with these settings."""
         if self._engine is None:
             return
         try:  # the engine names a setting that has its default value only if it has inherited that setting
@@ -112,8 +122,8 @@ class MasterSettings:
                     f"this machine's configuration sets {name} to {mine.shown}, but the cluster was created "
                     f"{created}. Remove that setting, and restart the agent"
                 )
-            for path in wanted.files if wanted and not mine else ():
-                if not os.path.exists(path):
+            for path in (own if mine else theirs)[name].files:
+                if not (os.path.normpath(path) in provided or os.path.exists(path) or is_of_the_system(path)):
                     raise FleetError(f"the masters' setting {name} needs the file {path}. Copy it to this machine")
 
     def take_over(self, theirs: Table) -> None:

@@ -12,7 +12,7 @@ from kairos_fleet.definition.inheritance import ask_masters
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
-from kairos_fleet.restore.preparation import read_staged
+from kairos_fleet.restore.preparation import put_files_back, read_staged
 from kairos_fleet.rollout.state import Step
 
 if TYPE_CHECKING:
@@ -40,6 +40,9 @@ async def before_kubernetes(fleet: Fleet, plan: NodePlan) -> None:
             with suppress(FleetError), disk_errors(f"write {file}"):  # a full disk must not stop Kubernetes
                 await asyncio.to_thread(write_file, file, place.encode())
         if is_master:
+            if staged := await asyncio.to_thread(read_staged, host.state_directory, cluster.origin):
+                # The engine's restore may have moved a directory with some of them aside.
+                await asyncio.to_thread(put_files_back, masters, staged, replaces=False)
             await asyncio.to_thread(masters.use)
     except FleetError as error:
         raise EngineError(f"this machine cannot follow the cluster's definition: {error}") from None
@@ -57,6 +60,8 @@ async def _adopt(fleet: Fleet, cluster: ClusterInfo, plan: NodePlan) -> None:
             if cluster.masters != {fleet.host.me.peer}:
                 raise FleetError(f"{str(error).rstrip('.')}. To send the settings again: kairos apply") from None
             logger.error("starting without the applied settings, because only a master can change them: %s", error)
+    if staged:
+        await asyncio.to_thread(put_files_back, masters, staged, replaces=True)
     if staged or (is_master and (plan.join or plan.rejoin)):
         if (
             theirs := staged.master_settings if staged else await ask_masters(fleet.host, fleet.definitions)
@@ -67,6 +72,8 @@ async def _adopt(fleet: Fleet, cluster: ClusterInfo, plan: NodePlan) -> None:
     upgrader = fleet.host.engine.upgrader() if fleet.host.engine else None
     if staged and staged.version and upgrader:
         await upgrader.switch(staged.version)
+    elif staged and upgrader and await upgrader.installed() is None:
+        upgrader.cluster_version = staged.kubernetes  # a download of the newest release could be too new
     elif not staged and (release := definition.kubernetes) and upgrader and KUBERNETES in fleet.settings.accepts:
         action = cast("KubernetesUpgrade", await fleet.rollouts.actions.load(KUBERNETES))
         await action.install_before_start(release)

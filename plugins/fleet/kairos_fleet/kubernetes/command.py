@@ -42,16 +42,7 @@ def kubernetes(version: str, place: str | None, images: bool, backup: bool, api:
         raise FleetError(f"nothing was changed, because {version} does not fit this cluster. {'. '.join(problems[:5])}")
     with tempfile.TemporaryDirectory(prefix="kairos-upgrade-") as downloads:
         source = ReleaseSource(place or upgrader.url, Path(downloads))
-        files = {
-            architecture: {
-                file.name: source.get(file, architecture)
-                for file in upgrader.release_files(version, architecture)
-                if not file.is_images or images or source.has(file, architecture)
-            }
-            for architecture in _architectures(machines)
-        }
-        blobs = {arch: {name: file.blob for name, file in found.items()} for arch, found in files.items()}
-        target = Target(upgrader.engine, version, blobs)
+        target, files = _get_release(source, upgrader, version, _architectures(machines), images=images)
         previous = _previous(client, machines, target)
         proposal = Proposal(
             kind=KIND,
@@ -67,6 +58,39 @@ def kubernetes(version: str, place: str | None, images: bool, backup: bool, api:
             needs_backup=backup,
         )
         client.start(proposal, Options(**options))
+
+
+def send_release(client: RolloutClient, wanted: Target, place: str | None) -> Target:
+    """Get a release from `place` or the engine's server, and store it where the machines can fetch it.
+
+    Return the release with its files. Raises KairosError.
+    """
+    upgrader = load_engine(wanted.engine).upgrader()
+    if upgrader is None:
+        raise FleetError(f"the engine {wanted.engine} cannot change its version. Install {wanted.version} by hand")
+    with tempfile.TemporaryDirectory(prefix="kairos-upgrade-") as downloads:
+        source, version = ReleaseSource(place or upgrader.url, Path(downloads)), upgrader.release_name(wanted.version)
+        architectures = _architectures([each for each in client.machines() if each.is_alive])
+        target, files = _get_release(source, upgrader, version, architectures, images=False)
+        for line in _details((), version, files):
+            click.echo(line, err=True)
+        _upload(client.api, files)
+    return target
+
+
+def _get_release(
+    source: ReleaseSource, upgrader: Upgrader, version: str, architectures: Sequence[str], *, images: bool
+) -> tuple[Target, Files]:
+    files = {
+        architecture: {
+            file.name: source.get(file, architecture)
+            for file in upgrader.release_files(version, architecture)
+            if not file.is_images or images or source.has(file, architecture)
+        }
+        for architecture in architectures
+    }
+    blobs = {arch: {name: file.blob for name, file in found.items()} for arch, found in files.items()}
+    return Target(upgrader.engine, version, blobs), files
 
 
 def _upgrader_of(masters: Sequence[Machine]) -> Upgrader:
@@ -105,7 +129,8 @@ def _previous(client: RolloutClient, machines: Sequence[Machine], target: Target
 
 def _details(machines: Sequence[Machine], version: str, files: Files) -> Iterator[str]:
     known = [each for each in machines if minor_of(each.kubernetes) is not None]
-    yield f"Installed now: {', '.join(sorted({each.kubernetes for each in known}, key=sort_key)[:5])}"
+    if machines:
+        yield f"Installed now: {', '.join(sorted({each.kubernetes for each in known}, key=sort_key)[:5])}"
     for architecture, found in files.items():
         for name, file in found.items():
             advice = f"NOT VERIFIED: put the release's {file.checksums} in the same directory"

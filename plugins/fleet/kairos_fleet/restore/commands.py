@@ -19,6 +19,10 @@ from kairos_fleet.text import clean, format_age
 
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 
+from_option = click.option(
+    "--from", "place", metavar="DIRECTORY|URL", help="Get the backup's version of Kubernetes here, if it is missing."
+)
+
 _PROBE = "0"
 """The origin in a dry run."""
 
@@ -44,12 +48,13 @@ class _Consent:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Choice:
-    """The backup and the machine that the user has named, if any. For `needs_version`, see `Rollback`."""
+    """The backup and the machine that the user has named, if any. For the other fields, see `Rollback`."""
 
     backup: str | None = None
     node: str | None = None
     force: bool = False
     needs_version: bool = False
+    place: str | None = None
 
 
 @click.command("restore")
@@ -57,10 +62,18 @@ class _Choice:
 @click.option("--to", "node", metavar="NODE", help="The new master. Default: an online master, a spare, or a worker.")
 @click.option("--force", is_flag=True, help="Accept the backup of another cluster. All running pods are replaced.")
 @click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
+@from_option
 @yes_option
 @api_option
 def restore(  # noqa: PLR0913 - one parameter for each option
-    backup: str | None, node: str | None, force: bool, yes: bool, api: str | None, *, dry_run: bool = False
+    backup: str | None,
+    node: str | None,
+    force: bool,
+    yes: bool,
+    api: str | None,
+    *,
+    dry_run: bool = False,
+    place: str | None = None,
 ) -> None:
     """Restore the cluster after its master is lost. Workers keep their pods.
 
@@ -68,7 +81,8 @@ def restore(  # noqa: PLR0913 - one parameter for each option
     `kairos backup list`, or a downloaded file. Without it, the data of a remaining etcd member is used, or else the
     newest backup.
     """
-    _restore(ApiClient(api), _Choice(backup=backup, node=node, force=force), _Consent(yes=yes, dry_run=dry_run))
+    choice = _Choice(backup=backup, node=node, force=force, place=place)
+    _restore(ApiClient(api), choice, _Consent(yes=yes, dry_run=dry_run))
 
 
 def restore_version(client: ApiClient, backup: str, *, yes: bool, dry_run: bool) -> None:
@@ -90,7 +104,7 @@ def _restore(client: ApiClient, choice: _Choice, consent: _Consent) -> None:
     is_same_cluster, colleagues = True, Colleagues(session)
     if backup is None and cluster.survivors:
         survivor = target if target in cluster.survivors else cluster.survivors[0]
-        rollback = _rebuild(session, survivor, target if node else survivor, consent)
+        rollback = _rebuild(session, survivor, target if node else survivor, consent, choice.place)
     else:
         rollback, is_same_cluster = _restore_backup(session, choice, target, consent)
     _finish(session, "The cluster is restored")
@@ -116,7 +130,7 @@ def _restore_backup(session: Session, choice: _Choice, target: Machine, consent:
         name, made, snapshot = listed.record.id, listed.record.time, listed.record.snapshot
         source = session.source(listed)
     newest = next(iter(backups.listing()), None)
-    rollback = Rollback(session, source, needs_version=choice.needs_version)
+    rollback = Rollback(session, source, needs_version=choice.needs_version, place=choice.place)
     uid = rollback.current.uid or (newest.record.snapshot.cluster_uid if newest else "")
     is_foreign = uid not in ("", snapshot.cluster_uid)
     if is_foreign and not choice.force:
@@ -146,7 +160,7 @@ def _restore_backup(session: Session, choice: _Choice, target: Machine, consent:
     return _hand_over(session, source, target, rollback), bool(uid) and not is_foreign
 
 
-def _rebuild(session: Session, survivor: Machine, target: Machine, consent: _Consent) -> Rollback:
+def _rebuild(session: Session, survivor: Machine, target: Machine, consent: _Consent, place: str | None) -> Rollback:
     """Restore the data of a remaining master, which is newer than any backup."""
     lines = [
         f"This makes {target.name} the only master, with the data that is now on {survivor.name}.",
@@ -160,15 +174,16 @@ def _rebuild(session: Session, survivor: Machine, target: Machine, consent: _Con
             source = session.final_backup(survivor)
         except ControlError as error:
             raise ControlError(f"{error}\nTo restore a backup instead, name one from: kairos backup list") from None
-        return _hand_over(session, source, target, Rollback(session, source))
+        return _hand_over(session, source, target, Rollback(session, source, place=place))
 
 
 @click.command("move-master")
 @click.argument("node", required=False, shell_complete=complete_nodes)
 @click.option("--cancel", is_flag=True, help="End an interrupted move, and start the old master again.")
+@from_option
 @yes_option
 @api_option
-def move_master(node: str | None, cancel: bool, yes: bool, api: str | None) -> None:
+def move_master(node: str | None, cancel: bool, yes: bool, api: str | None, *, place: str | None = None) -> None:
     """Move the only master to another node. No write is lost: the API pauses meanwhile. Workers keep their pods."""
     if cancel == (node is not None):
         raise click.UsageError("give either NODE or --cancel.")
@@ -188,13 +203,13 @@ def move_master(node: str | None, cancel: bool, yes: bool, api: str | None) -> N
         )
     colleagues = Colleagues(session)
     if target.peer not in cluster.master_peers or cluster.is_paused:
-        _move(session, target, yes=yes)
+        _move(session, target, place, yes=yes)
     _finish(session, "The cluster runs")
     _print(colleagues.settle(is_restore=False))
     click.echo(_FETCH_KUBECONFIG)
 
 
-def _move(session: Session, target: Machine, *, yes: bool) -> None:
+def _move(session: Session, target: Machine, place: str | None, *, yes: bool) -> None:
     cluster = session.cluster
     masters = cluster.survivors if cluster.is_paused else cluster.ready_masters
     if not masters:
@@ -206,15 +221,18 @@ def _move(session: Session, target: Machine, *, yes: bool) -> None:
         *_side_effects(session, target),
     ]
     _Consent(yes=yes).ask(lines, "Move the master?")
+    checked = None
     if not cluster.is_paused:
         _say(f"Checking with a backup that {target.name} can take over.")
         with session.waiting(f"{masters[0].name} to take a backup"):
             trial = session.source(session.backups.create())
-        session.stage(target, trial, Rollback(session, trial).release_json)
+        checked = Rollback(session, trial, place=place)
+        checked.stage(target, trial)
     with session.paused():
         _say("The API is paused. Taking the final backup.")
         source = session.final_backup(masters[0])
-        _hand_over(session, source, target, Rollback(session, source))
+        rollback = checked.continue_with(source) if checked else Rollback(session, source, place=place)
+        _hand_over(session, source, target, rollback)
 
 
 @click.command("grow")
@@ -254,7 +272,7 @@ def grow(nodes: tuple[str, ...], masters: int, yes: bool, api: str | None) -> No
 
 def _hand_over(session: Session, source: Source, target: Machine, rollback: Rollback) -> Rollback:
     _say(f"Preparing the backup on {target.name}.")
-    origin = session.stage(target, source, rollback.release_json)
+    origin = rollback.stage(target, source)
     rollback.order(origin, PeerId.parse(target.peer))
     session.order(restore=target.peer, origin=origin)
     _say(f"{target.name} takes over. It continues if you stop this command.")

@@ -17,7 +17,10 @@ from kairos_fleet.apply.files import SettingsFile, open_layers
 from kairos_fleet.apply.layers import with_successors
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.errors import FleetError
+from kairos_fleet.kubernetes.command import send_release
 from kairos_fleet.kubernetes.target import Target, minor_of
+from kairos_fleet.restore.choices import Machine
+from kairos_fleet.restore.requests import NEEDS_RELEASE
 from kairos_fleet.restore.session import Session, Source
 from kairos_fleet.rollout.client import POLL, Proposal, RolloutClient, order_for
 from kairos_fleet.rollout.drain_losses import general_warning
@@ -31,27 +34,67 @@ START = 25.0
 class Rollback:
     """The way from the cluster's definition to that of a backup. All methods raise KairosError.
 
-    Nothing changes with a backup of an older Kairos, or without an operator key. With `needs_version`, the restore is
-    refused unless it returns to the version of Kubernetes that wrote the backup.
+    Nothing changes without an operator key. With `needs_version`, or a `place` that has its files, the restore is
+    refused unless it returns to the version of Kubernetes that wrote the backup. A backup of an older Kairos changes
+    the version only if the new master could not restore it otherwise.
     """
 
-    def __init__(self, session: Session, source: Source, *, needs_version: bool = False) -> None:
-        self._session, self._client, self._needs_version = session, RolloutClient(session.client), needs_version
+    def __init__(
+        self, session: Session, source: Source, *, needs_version: bool = False, place: str | None = None
+    ) -> None:
+        self._session, self._client, self._place = session, RolloutClient(session.client), place
+        self._needs_version = needs_version or place is not None
+        if place is not None and session.signer is None:
+            raise ControlError("--from needs an operator key. Without one, install the version on the new master")
         self.current = Definition.from_json(self._client.definition) or Definition()
         targets = source.targets if session.signer and self._client.definition else None
         self._settings = None if targets is None else targets.get(SETTINGS, {})
         self._orders: list[Order] = []
         self._release: Target | None = None
-        if (snapshot := source.snapshot) and (targets is not None or needs_version):
+        self._known: Target | None = None
+        if (snapshot := source.snapshot) and session.signer:
             last = self._client.orders().get(KUBERNETES)
             known = (*((last.target, last.previous) if last else ()), (targets or {}).get(KUBERNETES))
             found = [Target.from_json(each) for each in known if each and each["version"] == snapshot.version]
-            self._release = max((Target(snapshot.engine, snapshot.version), *found), key=lambda each: len(each.files))
+            self._known = max((Target(snapshot.engine, snapshot.version), *found), key=lambda each: len(each.files))
+            self._release = self._known if targets is not None or self._needs_version else None
 
-    @property
-    def release_json(self) -> Mapping[str, Any] | None:
-        """The release of Kubernetes that the new master should get."""
-        return self._release.to_json() if self._release else None
+    def stage(self, target: Machine, source: Source) -> str:
+        """Make a node prepare the backup, as `Session.stage` does. Get the backup's Kubernetes for it if necessary."""
+        if (origin := self._try_stage(target, source)) is None and self._release is None:
+            self._release = self._known  # a machine may still have it
+            origin = self._try_stage(target, source)
+        if origin is not None:
+            return origin
+        assert self._release is not None
+        self._session.say(f"{target.name} needs Kubernetes {self._release.version}, of which it has no copy.")
+        try:
+            self._release = send_release(self._client, self._release, self._place)
+        except FleetError as error:
+            raise ControlError(f"cannot get Kubernetes {self._release.version} for the restore: {error}") from None
+        self._needs_version = True
+        return self._session.stage(target, source, self._release.to_json())
+
+    def _try_stage(self, target: Machine, source: Source) -> str | None:
+        """Return the ID of the prepared backup, or None if the node lacks the files of a release that it needs."""
+        release = self._release
+        try:
+            origin = self._session.stage(target, source, release.to_json() if release else None)
+        except ControlError as error:
+            if self._known is None or NEEDS_RELEASE not in str(error):
+                raise
+            return None
+        if release and self._needs_version and self._session.staged_version != release.version:
+            self._session.withdraw()
+            return None
+        return origin
+
+    def continue_with(self, source: Source) -> Rollback:
+        """Return the way to a later backup of the same cluster, which keeps the files that `stage` has fetched."""
+        later = Rollback(self._session, source, place=self._place)
+        if self._release and later._known and later._known.version == self._release.version:
+            later._release = self._release
+        return later
 
     def plan(self) -> list[str]:
         """Return the lines for the plan of the restore."""

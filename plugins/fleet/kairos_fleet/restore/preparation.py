@@ -5,20 +5,24 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import os
 import platform
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import KairosError, Snapshot, check_restorable
+from kairos_core import EngineError, KairosError, Snapshot, check_restorable
 from kairos_fleet.blobs.store import Blob
 from kairos_fleet.definition.backups import DEFINITION, SETTINGS_FILE
-from kairos_fleet.definition.master_settings import Table, decode
+from kairos_fleet.definition.master_settings import MasterSettings, Table, decode
+from kairos_fleet.definition.named_files import NamedFile, changes, put_back, read_list
 from kairos_fleet.definition.record import KUBERNETES
 from kairos_fleet.errors import FleetError
 from kairos_fleet.files import file_digest, write_file
 from kairos_fleet.kubernetes.target import Target, architecture_of
+from kairos_fleet.restore.requests import NEEDS_RELEASE
 from kairos_fleet.restore.staging import data_directory
 
 if TYPE_CHECKING:
@@ -29,10 +33,17 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Staged:
-    """The parts of a backup that a master needs before the restore. An older backup has no `master_settings`."""
+    """The parts of a backup that a master needs before the restore. An older backup has no `master_settings`.
+
+    `version` is the Kubernetes to install first, if any, and `kubernetes` the one that wrote the backup.
+    """
 
     master_settings: Table | None = None
     version: str = ""
+    kubernetes: str = field(default="", kw_only=True)
+    directory: Path = field(default=Path(), kw_only=True)
+    files: Sequence[NamedFile] = field(default=(), kw_only=True)
+    omitted: Mapping[str, str] = field(default_factory=dict, kw_only=True)
 
 
 async def prepare_restore(fleet: Fleet, directory: Path, snapshot: Snapshot, release: Target | None) -> str:
@@ -41,37 +52,76 @@ async def prepare_restore(fleet: Fleet, directory: Path, snapshot: Snapshot, rel
     Nothing that runs is changed. Return the version that this machine will run, which is the installed one if it
     cannot get `release`. Raises KairosError, OSError.
     """
-    host, content = fleet.host, await asyncio.to_thread(_read, directory)
-    datastore = host.engine.datastore() if host.engine else None
+    host, masters = fleet.host, fleet.definitions.observer.master_settings
     assert host.engine is not None
+    datastore, upgrader = host.engine.datastore(), host.engine.upgrader()
     assert datastore is not None
-    if (theirs := decode(content.get("master_settings"))) is not None:
-        await asyncio.to_thread(fleet.definitions.observer.master_settings.check, theirs)
+    await asyncio.to_thread(_check_settings, masters, await asyncio.to_thread(read_backup, directory))
     if (file := directory / SETTINGS_FILE).exists():  # the operator encrypts these settings for the new machines
         await fleet.blobs.store.add(Blob(file_digest(file), file.stat().st_size), file)
-    upgrader = host.engine.upgrader()
-    version = installed = (await upgrader.installed() if upgrader else None) or ""
-    if upgrader and release and release.version != installed and KUBERNETES in fleet.settings.accepts:
+    installed = (await upgrader.installed() if upgrader else None) or ""
+    size, misfit = await asyncio.to_thread(_size, directory), None
+    try:
+        await datastore.check(snapshot, host.master_plan, size)
+    except EngineError as error:
+        if not (upgrader and host.operator and KUBERNETES in fleet.settings.accepts):
+            raise
+        other = await host.engine.installed() or snapshot.version
+        await datastore.check(replace(snapshot, version=other), host.master_plan, size)
+        misfit = error  # only the version is wrong
+    version = ""
+    if upgrader and release and (misfit or release.version != installed) and KUBERNETES in fleet.settings.accepts:
         check_restorable(snapshot, upgrader.engine, release.version)
         try:
             await upgrader.stage(release.version, await _fetch(fleet, release))
             version = release.version
         except KairosError as error:
             logger.warning("cannot get Kubernetes %s for the restore: %s", release.version, error)
-    if version != installed:  # the engine compares the backup with the version that is still installed
-        snapshot = replace(snapshot, version=installed or version)
-    await datastore.check(snapshot, host.master_plan, await asyncio.to_thread(_size, directory))
-    content["version"] = version if version != installed else ""
+            misfit = misfit and EngineError(f"{misfit} ({error})")
+    if misfit and not version:
+        raise FleetError(f"{NEEDS_RELEASE}: {misfit}")
+    content = await asyncio.to_thread(_read, directory) | {"version": version, "kubernetes": snapshot.version}
     await asyncio.to_thread(write_file, directory / DEFINITION, json.dumps(content).encode())
-    return version
+    return version or installed
+
+
+def read_backup(directory: Path) -> Staged:
+    """Read the definition in an unpacked backup. Blocks. Raises FleetError."""
+    content = _read(directory)
+    omitted = content.get("omitted")
+    return Staged(
+        decode(content.get("master_settings")),
+        str(content.get("version", "")),
+        kubernetes=str(content.get("kubernetes", "")),
+        directory=directory,
+        files=read_list(content.get("files"), directory),
+        omitted=omitted if isinstance(omitted, dict) else {},
+    )
 
 
 def read_staged(state_directory: Path, origin: str) -> Staged | None:
     """Return what `prepare_restore` has left for the restore with this ID, or None if that is not on this machine."""
     if not origin or not (directory := data_directory(state_directory, origin)).is_dir():
         return None
-    content = _read(directory)
-    return Staged(decode(content.get("master_settings")), str(content.get("version", "")))
+    return read_backup(directory)
+
+
+def put_files_back(masters: MasterSettings, backup: Staged, *, replaces: bool) -> None:
+    """Write the files that a backup's settings name. Without `replaces`, only missing ones. Raises KairosError."""
+    for file in _changes(masters, backup, replaces=replaces):
+        put_back(file, backup.directory, Path(file.path))
+
+
+def _changes(masters: MasterSettings, backup: Staged, *, replaces: bool = True) -> list[NamedFile]:
+    files = [each for each in backup.files if not masters.is_generated(each.path)]
+    files = [each for each in files if replaces or not os.path.lexists(each.path)]
+    return changes(files, backup.directory, masters.files().contents) if files else []
+
+
+def _check_settings(masters: MasterSettings, backup: Staged) -> None:
+    _changes(masters, backup)
+    if backup.master_settings is not None:
+        masters.check(backup.master_settings, {each.path for each in backup.files})
 
 
 async def _fetch(fleet: Fleet, release: Target) -> dict[str, Path]:

@@ -18,6 +18,9 @@ TOPIC = "fleet-restore"
 
 MAX_MESSAGE = 1000
 
+NEEDS_RELEASE = "it needs another version of Kubernetes"
+"""The start of a node's error if it could restore a backup once it has the files of the backup's release."""
+
 
 class Task(StrEnum):
     """The kind of work that a restore, move or grow command requests from a node."""
@@ -43,6 +46,7 @@ class Request:
 
     STAGE also has the backup's file (`digest`, `size`), the peers that hold it, and its key, encrypted for the node.
     The node also tries to get the Kubernetes `release`, and answers with the version that it will run.
+    With `is_test`, it runs a backup test instead, deletes the backup, and answers with the result.
     """
 
     id: str
@@ -54,6 +58,7 @@ class Request:
     sources: tuple[str, ...] = ()
     sealed_key: str = field(default="", repr=False)
     release: Mapping[str, Any] | None = field(default=None, hash=False)
+    is_test: bool = False
 
     def to_json(self) -> dict[str, Any]:
         return asdict(self) | {"task": self.task.value, "sources": list(self.sources)}
@@ -76,7 +81,8 @@ class Request:
                 head = {"id": id, "node": node, "digest": digest, "sealed_key": key}
                 peers = tuple(map(str, sources[:16]))
                 release = found if isinstance(found := rest.get("release"), dict) else None
-                return cls(task=Task(task), generation=generation, size=size, sources=peers, release=release, **head)
+                more: dict[str, Any] = {"release": release, "is_test": rest.get("is_test") is True, **head}
+                return cls(task=Task(task), generation=generation, size=size, sources=peers, **more)
         return None
 
     @property

@@ -107,13 +107,23 @@ class Session:
 
         The node also tries to get this `release` of Kubernetes. `staged_version` is then the one that it will run.
         """
-        request = replace(self._request(Task.STAGE, target), release=release)
-        sealed = seal_for(PeerId.parse(target.peer), source.key.encode(), request.context, secrets.token_bytes(32))
-        holders, key = tuple(map(str, source.holders)), b64encode(sealed).decode()
-        request = replace(request, digest=source.blob.digest, size=source.blob.size, sources=holders, sealed_key=key)
+        request = replace(self._stage_request(target, source), release=release)
         self.staged_version = self._send(request, f"{target.name} cannot restore this backup")
         self._has_staged = True
         return request.id
+
+    def test(self, master: Machine, source: Source) -> str:
+        """Make a master test a backup, and return its answer."""
+        request = replace(self._stage_request(master, source), is_test=True)
+        answer = self._send(request, f"the backup {source.blob.digest[:8]} did not pass the test on {master.name}")
+        self.withdraw()  # the request has the backup's key
+        return answer
+
+    def _stage_request(self, target: Machine, source: Source) -> Request:
+        request = self._request(Task.STAGE, target)
+        sealed = seal_for(PeerId.parse(target.peer), source.key.encode(), request.context, secrets.token_bytes(32))
+        holders, key = tuple(map(str, source.holders)), b64encode(sealed).decode()
+        return replace(request, digest=source.blob.digest, size=source.blob.size, sources=holders, sealed_key=key)
 
     def final_backup(self, master: Machine) -> Source:
         """Take a last backup of a master whose API server has been stopped."""

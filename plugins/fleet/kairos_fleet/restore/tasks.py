@@ -52,6 +52,12 @@ async def _stage(request: Request, host: JobHost, staging: Staging) -> str:
     fleet = await fleet_of(host)
     file = await fleet.backups.fetch(blob, sources)
     directory = staging.directory(request.id)
+    if request.is_test:
+        from kairos_fleet.backup_test.master import run_backup_test  # noqa: PLC0415 - rarely needed
+
+        result = await run_backup_test(fleet, file, key, directory)
+        await staging.discard(request.id)
+        return result
     snapshot = await unpack(file, key, directory)
     version = await prepare_restore(fleet, directory, snapshot, release)
     await staging.commit(request.id, snapshot)

@@ -20,6 +20,7 @@ STEPS: dict[str, Callable[[World], Awaitable[None]]] = {
     "write": objects.write,
     "access": objects.access,
     "backup": backups.back_up,
+    "backup-test": backups.prove,
     "restore-in-place": backups.restore_in_place,
     "restore-elsewhere": backups.restore_elsewhere,
     "restore-on-new": backups.restore_on_new_machines,

@@ -24,6 +24,17 @@ async def back_up(world: World) -> None:
     world.model.backups.append(Backup(id=name, file=file, contents=world.model.contents))
 
 
+async def prove(world: World) -> None:
+    """The operator tests a backup of the running version, by its file. The cluster must not notice."""
+    version = world.model.definition.version
+    if not any(each.contents.definition.version == version for each in world.model.backups):
+        fault, world.fault = world.fault, None
+        await back_up(world)
+        world.fault = fault
+    backup = world.random.choice([each for each in world.model.backups if each.contents.definition.version == version])
+    await perform(world, "backup", "test", str(backup.file), seconds=4)
+
+
 async def restore_in_place(world: World) -> None:
     """A running cluster goes back to a backup."""
     backup = await _any_backup(world)

@@ -1,0 +1,129 @@
+"""Tests a backup on a master."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from kairos_core import BackupTest, EngineError, EngineState, Snapshot, check_restorable, finish_in_thread
+from kairos_fleet.backup.packing import unpack
+from kairos_fleet.backup_test.sandbox import NamespaceSandbox
+from kairos_fleet.blobs.store import spare_space
+from kairos_fleet.definition.master_settings import Table
+from kairos_fleet.definition.named_files import SOCKET, NamedFile, is_of_the_system, put_back
+from kairos_fleet.errors import FleetError
+from kairos_fleet.restore.preparation import read_backup
+from kairos_fleet.text import clean, format_size
+
+if TYPE_CHECKING:
+    from kairos_fleet.fleet import Fleet
+
+MEMORY, DISK = 600_000_000, 600_000_000
+"""Bytes that a test needs whatever the size of the data: for the API server; for programs and etcd's logs."""
+
+COPIES = 4
+"""Copies of the data that are on the disk at the same time."""
+
+LONGEST = 3600.0
+"""Seconds after which a test is abandoned."""
+
+MAX_KINDS = 100
+"""The kinds of objects whose counts fit into the answer, which is a ledger entry."""
+
+
+async def run_backup_test(fleet: Fleet, file: Path, key: str, directory: Path) -> str:
+    """Test a backup's file, and return the result in JSON. Raises KairosError, OSError.
+
+    The backup is unpacked into `directory`. The caller deletes its parent, which also has the sandbox's files.
+    """
+    host, scratch = fleet.host, directory.parent
+    test, upgrader = (host.engine.backup_test(), host.engine.upgrader()) if host.engine else (None, None)
+    if test is None:
+        raise FleetError("its Kubernetes engine cannot test backups. Check the files instead: kairos backup verify")
+    if host.cluster is None or host.me.peer not in host.cluster.masters or host.engine_state is not EngineState.READY:
+        raise FleetError("it is not a master that is ready. See: kairos status")
+    require_resources(scratch, 0)
+    snapshot = await unpack(file, key, directory, room=max(0, spare_space(scratch) - DISK))
+    require_resources(scratch, sum(path.stat().st_size for path in directory.iterdir()))  # noqa: ASYNC240
+    if upgrader is not None:
+        _require_version(snapshot, upgrader.engine, await upgrader.installed())
+    try:
+        async with asyncio.timeout(LONGEST):
+            result = await _restore_and_read(fleet, test, directory, snapshot)
+    except TimeoutError:
+        raise FleetError(f"the test did not finish within {LONGEST / 60:.0f} minutes") from None
+    except ValueError as error:
+        raise FleetError(str(error)) from None
+    if result["uid"] != snapshot.cluster_uid:
+        raise FleetError("the API server has started with an empty cluster, not with the backup's data")
+    if fleet.definitions.current().uid in ("", snapshot.cluster_uid):
+        await fleet.backups.note_passed_test()
+    counts = result["counts"]
+    shown = sorted(filter(counts.get, counts), key=lambda name: ("." in name, -counts[name]))[:MAX_KINDS]
+    summary = {"objects": sum(counts.values()), "kinds": len(counts), "skipped": [*map(clean, result["skipped"][:20])]}
+    return json.dumps(summary | {"counts": {clean(name): counts[name] for name in shown}})
+
+
+def require_resources(scratch: Path, size: int) -> None:
+    """Raise FleetError unless a test of `size` unpacked bytes leaves the running cluster its memory and disk."""
+    needed, available = MEMORY + size, available_memory()
+    if available < needed:
+        raise FleetError(
+            f"the test was not started: it needs {format_size(needed)} of memory, and {format_size(available)} are "
+            "available. Free some memory, or use another master with --on"
+        )
+    if (missing := DISK + (COPIES - 1) * size - spare_space(scratch)) > 0:
+        raise FleetError(f"the test was not started: it needs {format_size(missing)} more on the disk of {scratch}")
+
+
+def available_memory() -> int:
+    """Return the bytes that new programs can use without swapping. Source: proc_meminfo(5)."""
+    found = re.search(r"MemAvailable:\s*(\d+)", Path("/proc/meminfo").read_text())
+    return int(found[1]) * 1024 if found else 0
+
+
+def _require_version(snapshot: Snapshot, engine: str, installed: str | None) -> None:
+    try:
+        check_restorable(snapshot, engine, installed)
+    except EngineError:
+        raise FleetError(
+            f"the test was not started: the master's {engine} {installed} cannot read a backup of {snapshot.engine} "
+            f"{snapshot.version}. Test a new backup: kairos backup create"
+        ) from None
+
+
+async def _restore_and_read(fleet: Fleet, test: BackupTest, directory: Path, snapshot: Snapshot) -> dict[str, Any]:
+    masters = fleet.definitions.observer.master_settings
+    backup = await asyncio.to_thread(read_backup, directory)
+    if sockets := [path for path, reason in backup.omitted.items() if reason == SOCKET]:
+        raise FleetError(f"the test was not started: its API server could not reach the socket {sockets[0]}")
+    table = await asyncio.to_thread(masters.effective) if backup.master_settings is None else backup.master_settings
+    sandbox = NamespaceSandbox(directory.parent)
+    try:
+        for path in (str(fleet.host.state_directory), *(await asyncio.to_thread(masters.files)).contents):
+            sandbox.path(path)
+        await finish_in_thread(_provide_files, sandbox, table, backup.files, directory)
+        settings = {name: each.value for name, each in table.items()}
+        kubeconfig = await test.start(sandbox, (directory, snapshot), fleet.host.master_plan, settings)
+        return await sandbox.read_cluster(kubeconfig)
+    finally:
+        await sandbox.close()
+
+
+def _provide_files(sandbox: NamespaceSandbox, table: Table, files: Sequence[NamedFile], directory: Path) -> None:
+    for file in files:
+        put_back(file, directory, sandbox.path(file.path))
+    for name, path in ((name, path) for name, each in table.items() for path in each.files):
+        if is_of_the_system(path):
+            if Path(path).is_file():
+                sandbox.path(path).parent.mkdir(parents=True, exist_ok=True)
+                sandbox.path(path).write_bytes(Path(path).read_bytes())
+        elif not sandbox.path(path).exists():
+            raise FleetError(
+                f"the backup lacks {path}, which the setting {name} names. Make sure that the master has this file, "
+                "then run: kairos backup create"
+            )
