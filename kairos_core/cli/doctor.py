@@ -28,6 +28,7 @@ _STATE = Path("/var/lib/kairos")
     type=click.Path(path_type=Path, dir_okay=False),
     help="Write a support bundle (tar.gz) with logs and diagnostics, without secrets.",
 )
+@click.option("--machine-only", is_flag=True, help="Check only whether this machine can be a node; ask no agent.")
 @api_option
 @json_option
 def doctor(  # noqa: PLR0913 - the options of the command
@@ -38,6 +39,7 @@ def doctor(  # noqa: PLR0913 - the options of the command
     *,
     node: str | None = None,
     all_nodes: bool = False,
+    machine_only: bool = False,
 ) -> None:
     """Check this node and its network, and suggest fixes.
 
@@ -45,13 +47,15 @@ def doctor(  # noqa: PLR0913 - the options of the command
     other machines run the same checks; that needs the operator key.
     """
     if node is not None or all_nodes:
+        if machine_only:
+            raise click.UsageError("--machine-only checks this machine; omit NODE and --all.")
         if paths or (node is not None and all_nodes):
             raise click.UsageError("use only one of NODE, --all and --config.")
         _report_others(node, bundle, api, as_json=as_json)
         return
-    answer = _agent(api)
+    answer = [] if machine_only else _agent(api)
     agent = [_document(answer)] if isinstance(answer, Finding) else answer
-    machine = [] if api and not paths else _machine(paths, has_agent=answer is agent)
+    machine = [] if api and not paths and not machine_only else _machine(paths, has_agent=answer is agent)
     # The agent repeats these findings for a network that it could not start.
     findings = [*machine, *(finding for finding in agent if finding not in machine)]
     if bundle is not None:

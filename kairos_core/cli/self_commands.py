@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -89,7 +90,8 @@ def _versions(directory: Path | None, prefix: Path | None) -> Iterator[tuple[Ver
     try:
         yield Versions(home, prefix), tree
     except OSError as error:
-        raise ServiceError(
-            f"cannot change {error.filename or home}: {error.strerror or 'copying failed'}. "
-            "Check the free space, and run as root."
-        ) from error
+        advice = "Check the free space, and run as root."
+        if error.errno == errno.EROFS:
+            advice = "Name writable places with --prefix and --directory, such as: --prefix /opt"
+        place = error.filename2 or error.filename or home
+        raise ServiceError(f"cannot change {place}: {error.strerror or 'copying failed'}. {advice}") from error

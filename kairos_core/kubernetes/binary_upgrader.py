@@ -21,6 +21,7 @@ from kairos_core.datastore.operations import datastore_errors, finish_in_thread
 from kairos_core.errors import EngineError
 from kairos_core.host.files import sync_to_disk
 from kairos_core.interfaces.upgrade import Upgrader
+from kairos_core.kubernetes.kernel_checks import has_cgroup_v1
 from kairos_core.service.definition import File, Home
 from kairos_core.service.installed_files import Disk
 
@@ -29,6 +30,14 @@ BINARIES = "/usr/local/bin"
 
 _NAME = re.compile(r"\w[\w.+-]{0,63}", re.ASCII)
 _IMAGES = "kairos-upgrade-"
+_NEEDS_CGROUP_V2 = re.compile(r"v1\.(3[5-9]|[4-9]\d)\.")
+_CGROUP_V1 = (
+    "it has cgroup v1, on which Kubernetes 1.35 and later do not start. Boot it with "
+    "systemd.unified_cgroup_hierarchy=1, or give its kubelet the flag --fail-cgroupv1=false"
+)
+_ALLOWS_CGROUP_V1 = re.compile(r"^[^#\n]*fail-?cgroupv1\W{1,4}false", re.IGNORECASE | re.MULTILINE)
+_KUBELET_SETTINGS = ("etc/rancher/k3s/config.yaml", "etc/rancher/k3s/config.yaml.d/*", "var/lib/kubelet/config.yaml")
+"""The files, besides those that Kairos writes, in which users configure the kubelet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,8 +90,13 @@ class BinaryUpgrader(Upgrader):
         path = await asyncio.to_thread(self.find, self.programs[0])
         return await self.version_of(self.programs[0], path) if path else None
 
+    def minor_upgrade_problem(self, installed: str) -> str:
+        with datastore_errors("read the kubelet's settings"):
+            return _CGROUP_V1 if installed.startswith("v1.34.") and self._refuses_cgroups() else ""
+
     async def stage(self, version: str, files: Mapping[str, Path]) -> None:
         with datastore_errors(f"store {self.engine} {version}"):
+            await self._check_cgroups(version)
             await finish_in_thread(self._copy, version, files)
         for name, path in self._sources(version).items():
             try:
@@ -115,6 +129,23 @@ class BinaryUpgrader(Upgrader):
         for directory in (self._binaries, self._images):
             shutil.rmtree(directory, ignore_errors=True)
         self.disk.remove(self._file)
+
+    async def _check_cgroups(self, version: str) -> None:
+        """Refuse the step to Kubernetes 1.35 or later on cgroup v1. A worker may skip minor versions."""
+        if not _NEEDS_CGROUP_V2.match(version):
+            return
+        if await asyncio.to_thread(self._refuses_cgroups):
+            installed = await self.installed()
+            if installed and not _NEEDS_CGROUP_V2.match(installed):
+                raise EngineError(f"this machine cannot run {version}: {_CGROUP_V1}.")
+
+    def _refuses_cgroups(self) -> bool:
+        """Return True if a kubelet of 1.35 would not start: this machine has cgroup v1, and no setting allows it."""
+        if not has_cgroup_v1(self.disk.root):
+            return False
+        files = [*map(self.disk.path, self.disk.state().files)]
+        files += [file for pattern in _KUBELET_SETTINGS for file in self.disk.root.glob(pattern)]
+        return not any(_ALLOWS_CGROUP_V1.search(each.read_text(errors="replace")) for each in files if each.is_file())
 
     def _copy(self, version: str, files: Mapping[str, Path]) -> None:
         for name in self.programs:

@@ -21,7 +21,15 @@ def check_kernel(root: Path, modules: Mapping[str, str]) -> Iterator[Finding]:
     yield _modules(root, {**MODULES, **modules})
 
 
+def has_cgroup_v1(root: Path) -> bool:
+    """Return True if the machine has not booted with the unified hierarchy of cgroup v2."""
+    return (root / "sys/fs/cgroup").exists() and not (root / "sys/fs/cgroup/cgroup.controllers").exists()
+
+
 def _cgroups(root: Path) -> Finding:
+    if (root / "run/openrc").exists() and not any(root.glob("sys/fs/cgroup/*")):
+        remedy = "rc-update add cgroups boot && rc-service cgroups start"
+        return Finding("cgroups", Severity.WRONG, "no cgroups are mounted, and the kubelet needs them", remedy)
     missing = [name for name in CONTROLLERS if name not in _controllers(root)]
     if missing:
         message = f"the kernel has no cgroup controller {', '.join(missing)}, which the kubelet needs"

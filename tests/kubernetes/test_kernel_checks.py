@@ -59,3 +59,8 @@ def test_a_missing_kernel_module_is_reported_with_its_purpose(tmp_path: Path) ->
 
 def test_without_module_information_no_module_is_reported_as_missing(tmp_path: Path) -> None:
     assert "kernel modules" not in wrong(machine(tmp_path, proc__cgroups=V1.format(1)))
+
+
+def test_cgroups_that_openrc_has_not_mounted_are_reported(tmp_path: Path) -> None:
+    machine(tmp_path, proc__cgroups=V1.format(1), run__openrc__softlevel="default")
+    assert "no cgroups are mounted" in wrong(tmp_path)["cgroups"]

@@ -10,7 +10,6 @@ import signal
 import socket
 import struct
 import subprocess
-import sys
 import time
 from contextlib import suppress
 from ipaddress import ip_address
@@ -20,7 +19,7 @@ from urllib.parse import urlsplit
 
 from kairos_core import ApiClient, ControlError, load_yaml, printable
 from kairos_deploy.config_file import ConfigFile
-from kairos_deploy.processes import KAIROS, DeployError, run
+from kairos_deploy.processes import KAIROS, DeployError, own_command, run
 
 START_TIMEOUT = 90.0
 STOP_TIMEOUT = 20.0
@@ -66,9 +65,13 @@ class Bridge:
 
     @property
     def command(self) -> str:
-        """The shell command that starts `kairos bridge`. A Git clone's virtual environment is not on the PATH."""
-        program = str(Path(sys.prefix, "bin/kairos")) if sys.prefix != sys.base_prefix else "kairos"
-        return shlex.join([program, "bridge", "--config", str(self._config.path)])
+        """The shell command that starts `kairos bridge`."""
+        return own_command(f"bridge --config {shlex.quote(str(self._config.path))}")
+
+    def shell_command(self, arguments: str) -> str:
+        """Return a `kairos` command that the user can run against this bridge."""
+        api = "" if self.is_found_by_commands else f" --api {shlex.quote(self.api)}"
+        return own_command(f"{arguments}{api}")
 
     @property
     def systemctl(self) -> list[str]:
@@ -149,6 +152,18 @@ class Bridge:
             deadline = time.monotonic() + STOP_TIMEOUT
             while os.path.exists(f"/proc/{pid}/fd/0") and time.monotonic() < deadline:  # noqa: ASYNC110, ASYNC240
                 await asyncio.sleep(POLL)
+
+    async def restart(self) -> None:
+        """Replace `kairos bridge` by a new process, which remembers nothing of the network. Raises DeployError."""
+        await self.stop()
+        if self.is_service:
+            await self._systemctl("stop", self.unit)
+        if await self.get("status"):
+            raise DeployError(
+                "the `kairos bridge` that you have started remembers the erased cluster, and would bring it back. Stop "
+                "it, and run the command again."
+            )
+        await self.start()
 
     async def can_be_service(self) -> bool:
         """Return True if systemd is running and can run services for this user."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import platform
 import signal
 import tempfile
 from collections.abc import Sequence
@@ -40,6 +41,7 @@ def _checked_hosts(_context: click.Context, _parameter: click.Parameter, hosts: 
 @click.option("--bring-k3s", is_flag=True, help="Copy k3s and its images even to machines that can download them.")
 @click.option("--update", is_flag=True, help="Also replace the file and Kairos on installed machines, one at a time.")
 @click.option("--yes", "-y", is_flag=True, help="Let a blank machine replace its offline namesake, without asking.")
+@click.option("--open-firewall", is_flag=True, help="Let the cluster through the machines' firewalls, without asking.")
 @click.option(
     "--bridge",
     type=click.Choice(["service", "background", "none"]),
@@ -60,12 +62,15 @@ def deploy(hosts: list[str], path: Path | None, **given: Any) -> None:
     none, installs Kairos, waits for Kubernetes, and sets up kubectl on this machine. Running the command again
     continues an interrupted run, and otherwise changes nothing.
     """
+    if platform.system() != "Linux":
+        raise DeployError("this command needs Linux. Run it in a Linux virtual machine, or on one of the machines.")
     if path is None and not default_path().exists() and Path("kairos.yaml").exists():
         raise ConfigError(
             f"this directory has a kairos.yaml. To use it, add --config kairos.yaml; for a new cluster, add --config "
             f"{default_path()}"
         )
-    own = {name: given.pop(name) for name in ("release", "bring_k3s", "update", "bridge", "timeout", "yes")}
+    names = ("release", "bring_k3s", "update", "bridge", "timeout", "yes", "open_firewall")
+    own = {name: given.pop(name) for name in names}
     options = Options(path=path or default_path(), choices=Choices(**given), **own)
     try:
         asyncio.run(_run(hosts, options))

@@ -19,6 +19,7 @@ from kairos_core import KairosError, printable
 from kairos_deploy.archives import Archive, find_archive
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.config_file import ConfigFile
+from kairos_deploy.doctor import examine_machines
 from kairos_deploy.facts import CONFIG
 from kairos_deploy.k3s_supply import K3sSupply, choose_version
 from kairos_deploy.kubectl_access import set_up_kubectl
@@ -52,6 +53,7 @@ class Options:
     bridge: str | None
     timeout: float
     yes: bool = False
+    open_firewall: bool = False
 
 
 class Deployment:
@@ -95,6 +97,7 @@ class Deployment:
                     "--bridge."
                 )
             await bridge.start()
+            await self._forget_erased_cluster(bridge)
             has_cluster = not is_new and await self._has_cluster(bridge)
             config = await self._pin_k3s(config, has_cluster=has_cluster) if not is_new else config
             changing = [machine for machine in self._machines if self._needs_change(machine, config)]
@@ -133,6 +136,27 @@ class Deployment:
         config.save()
         click.echo(f"Wrote {config.path}. You need this file to reach the cluster and to add machines.")
         return config
+
+    async def _forget_erased_cluster(self, bridge: Bridge) -> None:
+        """Restart a bridge whose cluster had only machines that are blank now. It would teach them that cluster."""
+        blank = {each.facts.get("hostname").lower() for each in self._machines if not each.facts.all("election")}
+        blank |= {name.partition(".")[0] for name in blank}
+        deadline = time.monotonic() + SEARCH_TIME
+        while not bridge.is_new and not any(each.facts.all("election") for each in self._machines):
+            status = await bridge.get("status")
+            nodes = [each for each in status.get("machines", ()) if each["kind"] == "node"]
+            if not status.get("cluster_id") or any(each["name"].lower() not in blank for each in nodes):
+                return
+            if not any(each["alive"] for each in nodes):
+                await bridge.restart()
+                click.echo(
+                    "All machines of the earlier cluster were erased or reinstalled, so a new, empty cluster forms. To "
+                    f"get the old one back from a backup, run later: {bridge.shell_command('restore FILE --force')}"
+                )
+                return
+            if time.monotonic() > deadline:  # other machines have the same names
+                return
+            await asyncio.sleep(0.2)
 
     async def _has_cluster(self, bridge: Bridge) -> bool:
         deadline = time.monotonic() + SEARCH_TIME
@@ -178,7 +202,12 @@ class Deployment:
                 files["kairos_join.yaml"] = _JOIN.format(len(newcomers) + 1)
             await machine.stage_config(files)
 
-        if errors := await on_each(machines, stage):
+        # A node that works is not refused for what the doctor finds.
+        doubtful = [machine for machine in self._machines if not machine.status.is_ready]
+        errors = await on_each(machines, stage) or await examine_machines(
+            doubtful, machines, open_firewall=self._options.open_firewall
+        )
+        if errors:
             await on_each(machines, lambda machine: _step(machine, "discard"))
             raise_for(errors, UNCHANGED)
 
@@ -201,8 +230,8 @@ class Deployment:
         clusters = {machine.status.cluster_id for machine in self._machines}
         if len(clusters) > 1:
             raise DeployError(
-                f"the machines are in {len(clusters)} clusters instead of one. Run on one of the machines: kairos "
-                "doctor"
+                f"the machines are in {len(clusters)} clusters instead of one. For details: "
+                f"{self._machines[0].doctor_command}"
             )
         return clusters.pop()
 

@@ -17,9 +17,14 @@ CONFIG = "/etc/kairos/kairos.yaml"
 
 ARCHITECTURES = {"x86_64": "amd64", "amd64": "amd64", "aarch64": "arm64", "arm64": "arm64"}
 
-NEEDED_MB = {"/opt/kairos": 200, "/var/lib/kairos": 600, "/usr/local/bin": 100, "/etc/kairos": 1}
-"""Free space by directory: Kairos, packed and unpacked; the least that Kubernetes unpacks; the k3s binary; files."""
+NEEDED_MB = {"/opt/kairos": 200, "/var/lib/kairos": 2000, "/usr/local/bin": 100, "/etc/kairos": 1}
+"""Free space by directory: Kairos, packed and unpacked; Kubernetes and its own images; the k3s binary; files."""
 
+_WRITABLE_BINARIES = (
+    "Kairos and Kubernetes install their programs there. To keep them in /opt instead, run there as root: mkdir -p "
+    "/opt/local-bin && cp -a /usr/local/bin/. /opt/local-bin && echo '/opt/local-bin /usr/local/bin none bind 0 0' "
+    ">>/etc/fstab && mount --bind /opt/local-bin /usr/local/bin"
+)
 _TOOLS = ("tar", "gzip", "sha256sum", "sed", "df")
 _ENGINE_PROGRAMS = {"kubeadm": ("kubeadm", "kubelet"), "k0s": ("k0s",)}
 _TOKEN = re.compile(r"^[^#\n]*network_token[\"']?\s*:(?!\s*(\"\"|'')\s*$)", re.MULTILINE)
@@ -44,6 +49,11 @@ class Facts:
     def arch(self) -> str:
         """The machine's CPU architecture: amd64, arm64, or "" for any other CPU."""
         return ARCHITECTURES.get(self.get("machine"), "")
+
+    @property
+    def kairos(self) -> str:
+        """The machine's `kairos` command. It is a path, because sudo may not search /usr/local/bin."""
+        return self.get("kairos") if self.get("kairos").startswith("/") else "/opt/kairos/current/bin/kairos"
 
     @property
     def files(self) -> dict[str, str]:
@@ -78,7 +88,7 @@ def find_problems(facts: Facts, engine: str, config: ConfigFile | None) -> Itera
     if conflict := _other_network(facts, config):
         yield conflict
     elif facts.has("left"):
-        yield "it has left its network. To let it join again, run there: kairos join"
+        yield f"it has left its network. To let it join again, run there as root: {facts.kairos} join"
     elif facts.get("kubernetes") and not facts.all("election"):
         yield (
             f"it already has a Kubernetes that Kairos did not set up ({facts.get('kubernetes')}). Uninstall that "
@@ -92,7 +102,7 @@ def find_problems(facts: Facts, engine: str, config: ConfigFile | None) -> Itera
 def disk_problems(facts: Facts, extra_mb: int = 0) -> Iterator[str]:
     """Yield a problem for each read-only or too full file system. `extra_mb` is additional space needed in /opt."""
     for path in dict.fromkeys(facts.all("read-only")):
-        yield f"{path} is read-only. Make it writable."
+        yield f"{path} is read-only. {_WRITABLE_BINARIES if path == '/usr/local/bin' else 'Make it writable.'}"
     needed: Counter[str] = Counter()
     free = {}
     for directory, size in NEEDED_MB.items():
@@ -109,8 +119,16 @@ def _system_problems(facts: Facts, engine: str, config: ConfigFile | None) -> It
     if not facts.has("init"):
         yield "it runs neither systemd nor OpenRC. In a container, use kairos start as the entry point."
     if not facts.has("tun") and (config is None or config.summary.vpn_subnet):
-        yield "it has no /dev/net/tun, which the VPN needs. Run there: modprobe tun"
-    if not facts.has("memory-cgroup"):
+        yield "it has no /dev/net/tun, which the VPN needs. Run there as root: modprobe tun"
+    programs = ("/opt/kairos", "/usr/local/bin", *(["/var/lib/rancher"] if engine == "k3s" else []))
+    for mount in dict.fromkeys(filter(None, (facts.get(f"noexec.{directory}") for directory in programs))):
+        yield (
+            f"{mount} is mounted noexec, and programs must run from there. Remove that option from /etc/fstab, and "
+            f"run there as root: mount -o remount,bind,exec {mount}"
+        )
+    if facts.has("unmounted-cgroups"):
+        yield "no cgroups are mounted. Run there as root: rc-update add cgroups boot && rc-service cgroups start"
+    elif not facts.has("memory-cgroup"):
         yield (
             "its memory cgroup is off, and Kubernetes needs it. Add cgroup_enable=memory cgroup_memory=1 to the kernel "
             "command line (Raspberry Pi OS: /boot/firmware/cmdline.txt), and reboot."
@@ -123,8 +141,8 @@ def _system_problems(facts: Facts, engine: str, config: ConfigFile | None) -> It
 def _other_network(facts: Facts, config: ConfigFile | None) -> str:
     """Return a problem if the machine has the token or the state of another Kairos network."""
     advice = (
-        "To use that network, name its file with --config. To erase it from the machine, run there: "
-        "kairos uninstall --purge"
+        "To use that network, name its file with --config. To erase it from the machine, run there as root: "
+        f"{facts.kairos} uninstall --purge"
     )
     ours = [(str(config.path), config.text)] if config else []
     for path, text in facts.files.items():

@@ -14,7 +14,7 @@ import click
 
 from kairos_core import printable
 from kairos_deploy.bridge import Bridge
-from kairos_deploy.processes import DeployError, interruptible, run, run_kairos
+from kairos_deploy.processes import DeployError, interruptible, own_command, run, run_kairos
 
 CONNECT_TIMEOUT = 90.0
 """Seconds for the bridge to reach a ready cluster. Finding it through the DHT may take a minute."""
@@ -70,7 +70,9 @@ async def _merge(bridge: Bridge, cluster_id: str) -> str:
 async def _list_nodes() -> str:
     output = await run(["kubectl", "get", "nodes", "--request-timeout=20s"], timeout=CONNECT_TIMEOUT)
     if output.code:
-        raise DeployError(f"the cluster is ready, but kubectl get nodes fails: {output.reason}. See: kairos doctor")
+        raise DeployError(
+            f"the cluster is ready, but kubectl get nodes fails: {output.reason}. See: {own_command('doctor')}"
+        )
     return "\n".join(map(printable, output.stdout.splitlines()))
 
 
@@ -87,7 +89,7 @@ async def _describe(bridge: Bridge) -> str:
             text += "\nTo run it as a service, repeat this command with: --bridge service"
     else:
         text = f"{_THROUGH_BRIDGE}, which you have started. Leave it running."
-    text += "\nTo open the dashboard: kairos dashboard"
+    text += f"\nTo open the dashboard: {bridge.shell_command('dashboard')}"
     return text if bridge.is_found_by_commands else f"{text}\nFor kairos commands: export KAIROS_API={bridge.api}"
 
 

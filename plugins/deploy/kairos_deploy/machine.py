@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import click
@@ -38,6 +38,9 @@ class AgentStatus:
     cluster_id: str = ""
     problem: str = ""  # the agent's own summary and its fix, if something is wrong
     nodes: int = 0  # the live nodes that the agent sees, including itself
+    name: str = field(default="", kw_only=True)
+    lost_masters: tuple[str, ...] = field(default=(), kw_only=True)  # not answering, if too few others are online
+    has_master: bool = field(default=True, kw_only=True)  # online or not
 
     @classmethod
     def parse(cls, text: str) -> AgentStatus:
@@ -49,7 +52,17 @@ class AgentStatus:
             values = (me["peer"], me["role"], me["engine"], status["phase"], me["message"], status["cluster_id"])
             nodes = sum(1 for each in status["machines"] if each["alive"] and each["kind"] == "node")
             peer, role, engine, phase, message, cluster_id = (str(value or "") for value in values)
-            return cls(peer, role, engine, phase, message, cluster_id, problem, nodes)
+            known = [each for each in status["machines"] if each.get("state") != "removed"]
+            masters = [each for each in known if str(each.get("role")).startswith("master")]
+            lost = tuple(str(each["name"]) for each in masters if not each["alive"])
+            return cls(
+                *(peer, role, engine, phase, message, cluster_id),
+                problem,
+                nodes,
+                name=str(me.get("name", "")),
+                lost_masters=lost if 2 * len(lost) >= len(masters) else (),
+                has_master=bool(masters),
+            )
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
             return cls()
 
@@ -85,6 +98,11 @@ class Machine:
 
     async def refresh_status(self) -> None:
         self.status = AgentStatus.parse(Facts(await self.ssh.step("status", timeout=STATUS_TIMEOUT)).get("status"))
+
+    @property
+    def doctor_command(self) -> str:
+        """The command with which the user can run the doctor on this machine."""
+        return self.ssh.shell_command(f"{self.facts.kairos} doctor", as_root=True)
 
     async def stage_kairos(self, archive: Archive) -> None:
         """Copy, verify and test Kairos in the staging directory, unless the machine already has this build."""

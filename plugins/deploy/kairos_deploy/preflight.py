@@ -18,6 +18,8 @@ from kairos_deploy.ssh import PromptNeededError, SudoPasswordError
 
 UNCHANGED = "nothing was changed, because these machines are not ready:"
 
+PASSWORD_ATTEMPTS = 3
+
 GOSSIP_PORT = 7373
 MAX_SEEDS = 5
 """Machines whose addresses a new file lists. One reachable seed is enough, and every agent dials all of them."""
@@ -75,7 +77,17 @@ async def _log_in_with_prompts(machine: Machine, error: KairosError) -> None:
         await machine.ssh.open(may_prompt=True)
         await machine.ssh.check_sudo()
     except SudoPasswordError:
-        # Asked for each machine: a password must not be sent to a machine that it does not belong to.
+        await _ask_for_password(machine)
+
+
+async def _ask_for_password(machine: Machine) -> None:
+    """Ask for one machine's sudo password: it must not be sent to a machine that it does not belong to."""
+    for _ in range(PASSWORD_ATTEMPTS):
         with interruptible():
             password = click.prompt(f"sudo password on {machine.name}", hide_input=True, err=True)
-        await machine.ssh.check_sudo(password)
+        try:
+            return await machine.ssh.check_sudo(password)
+        except SudoPasswordError as error:
+            machine.say(error)
+    check = machine.ssh.shell_command("true", as_root=True)
+    raise DeployError(f"the password is wrong, or this user may not run sudo. Check that this works: {check}")

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 
-from kairos_core import KairosError, printable
+from kairos_core import KairosError, printable, runnable
 
 KAIROS = (sys.executable, "-P", "-m", "kairos_core.cli")
 """The command line of this installation of Kairos."""
@@ -86,6 +86,11 @@ async def run_kairos(*arguments: str) -> Output:
     if output.code:
         raise DeployError(output.reason)
     return output
+
+
+def own_command(arguments: str) -> str:
+    """Return a `kairos` command for the user's shell, whose PATH may lack the program of a clone or of uv."""
+    return runnable(f"run kairos {arguments}").removeprefix("run ")
 
 
 @contextmanager

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Sequence
 
@@ -19,11 +20,18 @@ MEETING_TIME = 30.0
 FAILED_FOR = 45.0
 """Seconds that an agent may fail or be silent before the deployment gives up. Kubernetes recovers from short faults."""
 
+LOST_FOR = 30.0
+"""Seconds for which the masters may not answer. A new agent cannot tell a dead master from one that it has not met."""
+
+REMINDER = 30.0
+"""Seconds after which a machine without progress is shown again, with its agent's own finding."""
+
 
 async def wait_until_ready(machines: Sequence[Machine], bridge: Bridge, timeout: float) -> None:
     """Print each machine's progress until it is ready. Raises DeployError with a line for each one that is not."""
-    deadline = time.monotonic() + timeout
-    healthy_at = dict.fromkeys(machines, time.monotonic())
+    start = time.monotonic()
+    obstacles = dict.fromkeys(machines, ("", start))  # the kind of each machine's obstacle, and since when
+    shown = dict.fromkeys(machines, ("", start))
     errors: dict[Machine, object] = {}
     admitted: set[str] = set()
 
@@ -31,13 +39,23 @@ async def wait_until_ready(machines: Sequence[Machine], bridge: Bridge, timeout:
         if not machine.status.is_ready:
             await machine.refresh_status()
         status, now = machine.status, time.monotonic()
-        machine.say(status)
+        finding = f" ({status.problem})" if status.problem and status.message not in status.problem else ""
+        if str(status) != shown[machine][0]:
+            machine.say(status)
+            shown[machine] = str(status), now
+        elif now > shown[machine][1] + REMINDER:
+            machine.say(f"after {now - start:.0f} s: {status}{finding}")
+            shown[machine] = str(status), now
         if status.peer and not status.cluster_id and status.peer not in admitted and await admit(machine, bridge):
             admitted.add(status.peer)
-        if status.peer and "failed" not in (status.engine, status.phase):
-            healthy_at[machine] = now
-        if not status.is_ready and (now > deadline or now > healthy_at[machine] + FAILED_FOR):
-            raise DeployError(f"{str(status).rstrip('.')}. For details: ssh {machine.name} sudo kairos doctor")
+        if status.is_ready:
+            return
+        kind, patience, explanation = _obstacle(machine, bridge)
+        if kind != obstacles[machine][0]:
+            obstacles[machine] = kind, now
+        if now > start + timeout or now > obstacles[machine][1] + patience:
+            details = f"{str(status).rstrip('.')}{finding}. For details: {machine.doctor_command}"
+            raise DeployError(explanation or details)
 
     waiting = list(machines)
     while True:
@@ -50,9 +68,38 @@ async def wait_until_ready(machines: Sequence[Machine], bridge: Bridge, timeout:
     raise_for(errors, "Kairos is installed and keeps trying, but Kubernetes is not ready on:")
 
 
+def _obstacle(machine: Machine, bridge: Bridge) -> tuple[str, float, str]:
+    """Return the kind of state that keeps a machine from becoming ready, how long it may last, and any explanation."""
+    status = machine.status
+    if status.cluster_id and (status.lost_masters or not status.has_master):
+        cause = "the cluster's master does not answer. Start it. If it is lost,"
+        if status.name in status.lost_masters:
+            cause = "this machine was a master, and was reinstalled, so the cluster has lost its data or quorum. Now"
+        elif status.lost_masters:
+            cause = f"the cluster needs its master {', '.join(status.lost_masters)}. Start it. If it is lost,"
+        advice = (
+            f"{cause} run `{bridge.shell_command('restore')}`; or, for an empty cluster, "
+            f"`{bridge.shell_command('cluster new-generation')}`. Then run this command again."
+        )
+        if status.name in status.lost_masters:  # the name is further evidence
+            return "reinstalled", LOST_FOR / 3, advice
+        return ("lost", LOST_FOR, advice) if status.lost_masters else ("no master", FAILED_FOR, advice)
+    if not status.peer or "failed" in (status.engine, status.phase):
+        return "failed", FAILED_FOR, ""
+    if not status.cluster_id and status.nodes == 1:
+        advice = (
+            "it has found no other machine. Allow TCP and UDP port 7373 between the machines, also in a router or a "
+            f"cloud's security group. For details: {machine.doctor_command}"
+        )
+        return "alone", FAILED_FOR, advice
+    return "", math.inf, ""
+
+
 async def wait_for_other_machines(machines: Sequence[Machine], needed: int) -> None:
     """Wait until the deployed machines, too few to form a cluster, have discovered more. Raises DeployError."""
     deadline = time.monotonic() + MEETING_TIME
+    for machine in machines:
+        machine.say("looking for the other machines")
     while True:
         await on_each(machines, Machine.refresh_status)
         if any(machine.status.cluster_id or machine.status.nodes >= needed for machine in machines):

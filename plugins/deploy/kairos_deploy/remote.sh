@@ -17,12 +17,14 @@ fail() {
     exit 1
 }
 
-installed_kairos() {
+installed_program() {
     for program in "$ROOT/current/bin/kairos" "$ROOT/bin/kairos" "$(command -v kairos)"; do
         if [ -x "$program" ]; then break; fi
     done
-    "${program:-kairos}" "$@"
+    echo "${program:-kairos}"
 }
+
+installed_kairos() { "$(installed_program)" "$@"; }
 
 staged_kairos() {
     if [ -d "$STAGE/kairos" ]; then "$STAGE/kairos/bin/kairos" "$@"; else "$ROOT/current/bin/kairos" "$@"; fi
@@ -37,6 +39,7 @@ service_control() {
 inspect() {
     say system "$(uname -s)"
     say machine "$(uname -m)"
+    say hostname "$(uname -n)"
     say boot "$(cat /proc/sys/kernel/random/boot_id 2>/dev/null)"
     for program in tar gzip sha256sum sed df k3s k0s kubeadm kubelet; do
         if has "$program"; then say "program.$program" "$(command -v "$program")"; fi
@@ -44,9 +47,11 @@ inspect() {
     if [ -d /run/systemd/system ] || [ -d /run/openrc ]; then say has init; fi
     if [ -c /dev/net/tun ]; then say has tun; fi
     if has_memory_cgroup; then say has memory-cgroup; fi
+    if [ -d /run/openrc ] && [ -z "$(ls /sys/fs/cgroup 2>/dev/null)" ]; then say has unmounted-cgroups; fi
     if has k3s; then say k3s "$(k3s --version 2>/dev/null | sed -n '1s/.* version \([^ ]*\).*/\1/p')"; fi
     while read -r _ network _ _ _ _ _ mask _; do say route "$network/$mask"; done </proc/net/route || true
     for directory in "$ROOT" /var/lib/kairos /etc/kairos /usr/local/bin; do inspect_disk "$directory"; done
+    for directory in "$ROOT" /var/lib/rancher /usr/local/bin; do inspect_mount "$directory"; done
     inspect_kubernetes
     inspect_kairos
 }
@@ -56,9 +61,23 @@ has_memory_cgroup() {
     case " $(cat /sys/fs/cgroup/cgroup.controllers 2>/dev/null) " in *" memory "*) ;; *) return 1 ;; esac
 }
 
-inspect_disk() {
+find_existing() {
     existing=$1
     while [ ! -d "$existing" ]; do existing=$(dirname "$existing"); done
+}
+
+# inspect_mount DIRECTORY: the last mount at or above a directory hides the earlier ones.
+inspect_mount() {
+    find_existing "$1"
+    real=$(cd -P "$existing" && pwd) found=''
+    while read -r _ point _ options _; do
+        case $real/ in "${point%/}"/*) found=",$options, $point" ;; esac
+    done </proc/mounts || true
+    case $found in *,noexec,*) say "noexec.$1" "${found#* }" ;; esac
+}
+
+inspect_disk() {
+    find_existing "$1"
     if [ ! -w "$existing" ]; then say read-only "$existing"; fi
     say "disk.$1" "$(df -Pk "$existing" | sed -n 2p)"
 }
@@ -73,6 +92,7 @@ inspect_kubernetes() {
 
 inspect_kairos() {
     if has_service; then say has service; fi
+    say kairos "$(installed_program)"
     if [ -e /var/lib/kairos/left ]; then say has left; fi
     if [ -e "$STAGE/installing" ]; then say has unfinished; fi
     if [ -d "$ROOT/k3s" ]; then say has brought-k3s; fi
@@ -93,6 +113,14 @@ inspect_kairos() {
 }
 
 status() { say status "$(installed_kairos status --json --api unix:///run/kairos/api.sock | tr -d '\n')"; }
+
+# findings KAIROS [OPTION...]: the doctor's findings on this machine. Kairos 0.2.0 lacks the option, and reports none.
+findings() {
+    program=$1 && shift
+    say findings "$("$program" doctor --machine-only --json "$@" | tr -d '\n')"
+}
+
+examine_installed() { findings "$(installed_program)"; }
 
 # -- Steps that change only the staging directory --------------------------------------------------------------
 
@@ -148,6 +176,15 @@ validate() {
     staged_kairos validate "$@" >/dev/null
 }
 
+# Runs after `validate`.
+examine_staged() {
+    set -- --config "$STAGE/config/merged"
+    for directory in /usr/local/cloud-config /oem; do
+        if [ -d "$directory" ]; then set -- "$@" --config "$directory"; fi
+    done
+    findings staged_kairos "$@"
+}
+
 discard() {
     if [ -e "$STAGE/installing" ]; then return; fi
     rm -rf "$STAGE"
@@ -157,6 +194,9 @@ discard() {
 # -- Steps that change the machine -----------------------------------------------------------------------------
 
 start() { service_control start >/dev/null; }
+
+# open_firewall COMMANDS: those that the doctor on this machine has suggested.
+open_firewall() { sh -ec "$1" >/dev/null; }
 
 # commit: installs what is staged. If that fails on a new machine, nothing stays behind.
 commit() {

@@ -34,7 +34,8 @@ async def replace_namesakes(blank: Sequence[Machine], bridge: Bridge, *, yes: bo
                 await run_kairos(*command, "--yes", f"--wait={timeout:.0f}s", "--", name)
                 await machine.refresh_status()
             else:
-                machine.say(f"joins as a new machine. To replace the offline one later: kairos node replace {name}")
+                later = bridge.shell_command(f"node replace {name}")
+                machine.say(f"joins as a new machine. To replace the offline one later: {later}")
 
 
 async def _shared_name(machine: Machine, bridge: Bridge) -> str | None:

@@ -30,10 +30,13 @@ Report = list[tuple[str, str]]
 _MARK = "kairos:"
 # No part starts with a hyphen or has a shell's special characters: ssh puts both parts into a ProxyCommand.
 _DESTINATION = re.compile(r"(ssh://)?(\w[\w.+@-]*@)?[\w:\[][\w.:%+\[\]-]*", re.ASCII)
+_IPV6_URL = re.compile(r"ssh://(.*@)?\[(.+)\](?::(\d+))?")
 _OPTIONS = ("ClearAllForwardings=yes", "RemoteCommand=none", "ConnectTimeout=15", "ServerAliveInterval=15")
+_SHARED = ("BatchMode=yes", "ControlMaster=no")
 _NO_PASSWORDS = ("PasswordAuthentication=no", "KbdInteractiveAuthentication=no")
 # The session ends with our standard input, so the connection cannot outlive this process.
 _HOLD = f"sh -c 'echo; echo {_MARK}`id -u` $SSH_CONNECTION; exec cat >/dev/null'"
+_TRY_SUDO = "sh -c 'echo; sudo -n true 2>&1'"
 
 
 class PromptNeededError(DeployError):
@@ -41,15 +44,16 @@ class PromptNeededError(DeployError):
 
 
 class SudoPasswordError(DeployError):
-    """sudo needs a password."""
+    """sudo has refused, and a password, or another one, may help."""
 
 
 def checked_destination(text: str) -> str:
     """Return an SSH destination after checking that ssh cannot read it as an option or command. Raises ValueError."""
     if not _DESTINATION.fullmatch(text):
         raise ValueError(f"{text!a} is not a valid host. Write HOST, USER@HOST or ssh://USER@HOST:PORT.")
-    if re.fullmatch(r"[^:/]+:\d+", text):
+    if re.fullmatch(r"([^:/]+|[^/]*\]):\d+", text):
         raise ValueError(f"ssh accepts a port only in a URL. Write ssh://{text}.")
+    _target_of(text)
     return text
 
 
@@ -60,7 +64,14 @@ class Connection:
         self.destination = checked_destination(destination)
         self.server_address = ""  # the address at which the machine received the login
         self._socket, self._stack = control_socket, AsyncExitStack()
-        self._sudo, self._password = "", b""
+        self._sudo, self._password, self._uid = "", b"", 0
+        self._target = _target_of(destination)
+
+    def shell_command(self, command: str = "", *, as_root: bool = False) -> str:
+        """Return a command line with which the user can run a shell command on the machine, or log in there."""
+        if as_root and self._uid:  # sudo may ask for a password
+            return shlex.join(["ssh", "-t", *self._target, "sudo", *command.split()])
+        return shlex.join(["ssh", *self._target, *command.split()])
 
     async def open(self, *, may_prompt: bool = False) -> None:
         """Log in over SSH. If `may_prompt` is set, ssh may ask about a host key or passphrase. Raises DeployError."""
@@ -75,13 +86,14 @@ class Connection:
                 async for line in master.stdout:
                     if line.startswith(_MARK.encode()):
                         uid, *connection = line.decode(errors="replace").split()
-                        self._sudo = "" if uid == f"{_MARK}0" else "sudo -n "
+                        self._uid = int(uid.removeprefix(_MARK))
+                        self._sudo = "sudo -n " if self._uid else ""
                         self.server_address = "".join(connection[2:3])
                         return
-                raise _login_error(self.destination, Output(await master.wait(), "", await errors))
-        except (TimeoutError, ValueError):  # ValueError: an endless line
+                raise _login_error(shlex.join(self._target), Output(await master.wait(), "", await errors))
+        except (TimeoutError, ValueError):  # ValueError: an endless line, or no user id
             raise DeployError(
-                f"the SSH login did not start a shell. Check that this works: ssh {self.destination} id"
+                f"the SSH login did not start a shell. Check that this works: {self.shell_command('id')}"
             ) from None
 
     async def close(self) -> None:
@@ -97,17 +109,34 @@ class Connection:
             return
         if output.code == 127:
             raise DeployError("sudo is not installed. Install it, or log in as root.")
-        if password is None and "password" in output.stderr:
-            raise SudoPasswordError(
-                "sudo needs a password. Run this command on a terminal, allow this user to run sudo with NOPASSWD, "
-                "or log in as root."
+        if password is not None:
+            raise SudoPasswordError(f"sudo refused: {output.reason}")
+        if await self._sudo_needs_terminal():
+            fix = rf"echo Defaults:#{self._uid} \!requiretty | sudo tee /etc/sudoers.d/kairos"
+            raise DeployError(
+                "sudo works only on a terminal there (requiretty), and files cannot be copied through one. Log in as "
+                f"root, or turn that off for this user: {shlex.join(['ssh', '-t', *self._target, fix])}"
             )
-        raise DeployError(f"sudo failed: {output.reason}. Allow this user to run sudo, or log in as root.")
+        raise SudoPasswordError(
+            f"sudo needs a password ({output.reason}). Run this command on a terminal, allow this user to run sudo "
+            "with NOPASSWD, or log in as root."
+        )
+
+    async def _sudo_needs_terminal(self) -> bool:
+        """Return True if sudo answers differently on a terminal. Its words depend on its maker and the language."""
+        answers = []
+        for terminal in ("-T", "-tt"):
+            output = await run(self._ssh(_SHARED, _TRY_SUDO, terminal), timeout=LOGIN_TIMEOUT)
+            if output.code == 255:  # the server gives no terminal
+                return False
+            answers.append((output.code, output.stdout.split()[-3:]))
+        return answers[0] != answers[1]
 
     async def step(self, *call: str, timeout: float = STEP_TIMEOUT) -> Report:
         """Call a function of remote.sh as root. Raises DeployError."""
-        # The braces keep the shell from running a call that a broken connection has cut short.
-        script = f"{files(__package__).joinpath('remote.sh').read_text()}\n{{ {shlex.join(call)}; }} </dev/null\n"
+        # The braces keep the shell from running a call that a broken connection has cut short. The echo ends
+        # the line that a shell's start-up file may have begun.
+        script = f"{files(__package__).joinpath('remote.sh').read_text()}\n{{ echo; {shlex.join(call)}; }} </dev/null\n"
         output = await self._as_root("sh -s", [script.encode()], timeout)
         if output.code:
             raise DeployError(output.reason)
@@ -123,7 +152,7 @@ class Connection:
 
     async def dialed_address(self) -> str:
         """Return the IP address that ssh connects to, or "" if it uses a jump host or a proxy."""
-        output = await run(["ssh", "-G", "--", self.destination], timeout=LOGIN_TIMEOUT)
+        output = await run(["ssh", "-G", *self._target], timeout=LOGIN_TIMEOUT)
         settings = dict(line.partition(" ")[::2] for line in output.stdout.splitlines())
         if "hostname" in settings and not settings.keys() & {"proxyjump", "proxycommand"}:
             with suppress(OSError, UnicodeError):
@@ -132,15 +161,23 @@ class Connection:
         return ""
 
     async def _as_root(self, command: str, stdin: Iterable[bytes], timeout: float | None) -> Output:
-        ssh = self._ssh(("BatchMode=yes", "ControlMaster=no"), f"{self._sudo}{command}")
+        ssh = self._ssh(_SHARED, f"{self._sudo}{command}")
         output = await run(ssh, chain([self._password], stdin), timeout)
         if output.code == 255:
             raise DeployError(f"the SSH connection was lost ({output.reason}). Run the command again to continue.")
         return output
 
-    def _ssh(self, options: Iterable[str], command: str) -> list[str]:
+    def _ssh(self, options: Iterable[str], command: str, terminal: str = "-T") -> list[str]:
         flags = (f"-o{option}" for option in (*options, *_OPTIONS))
-        return ["ssh", "-T", "-x", "-S", str(self._socket), *flags, "--", self.destination, command]
+        *port, host = self._target
+        return ["ssh", terminal, "-x", "-S", str(self._socket), *flags, *port, "--", host, command]
+
+
+def _target_of(destination: str) -> list[str]:
+    """Return the arguments that name a destination to ssh, which accepts no IPv6 address in a URL."""
+    if url := _IPV6_URL.fullmatch(destination):
+        return [*(["-p", url[3]] if url[3] else []), checked_destination(f"{url[1] or ''}{url[2]}")]
+    return [destination]
 
 
 def _chunks(file: Path) -> Iterator[bytes]:

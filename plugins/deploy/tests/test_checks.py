@@ -55,13 +55,16 @@ def test_a_host_that_ssh_could_misread_is_rejected_before_anything_runs(host: st
         ([], ("has", "memory-cgroup"), "cgroup_enable=memory"),
         ([], ("program.tar", "/bin/tar"), "it lacks tar"),
         ([("read-only", "/opt")] * 2, None, "/opt is read-only"),
+        ([("read-only", "/usr/local/bin")], None, "mount --bind /opt/local-bin /usr/local/bin"),
+        ([("noexec./opt/kairos", "/"), ("noexec./var/lib/rancher", "/")], None, "/ is mounted noexec"),
+        ([("has", "unmounted-cgroups")], ("has", "memory-cgroup"), "rc-service cgroups start"),
         ([("has", "left")], None, "kairos join"),
         ([("election", "00000000-kairos.json")], None, "state of another network"),
         (file(CONFIG.text + "  network_id: other"), None, "token of another network"),
         (file("p2p:\n  network_token: x"), None, "its configuration is invalid"),
         ([(f"disk.{path}", "/dev/a 9999999 1 716800 9% /") for path in NEEDED_MB], None, "/ has 700 MB free"),
     ],
-    ids=range(10),
+    ids=range(13),
 )
 def test_each_unmet_requirement_of_a_machine_is_reported_as_one_problem(
     more: list, without: tuple | None, message: str
@@ -80,6 +83,10 @@ def test_deploy_accepts_an_existing_cluster_node_or_a_config_file_without_a_toke
 def test_deploy_requires_kubeadm_to_be_installed_already() -> None:
     [problem] = find_problems(Facts(FIT), "kubeadm", None)
     assert "lacks kubeadm and kubelet" in problem
+
+
+def test_an_ipv6_address_with_a_port_is_passed_to_ssh_without_a_url() -> None:
+    assert Connection("ssh://pi@[fd00::1]:2222", Path("socket")).shell_command("id") == "ssh -p 2222 pi@fd00::1 id"
 
 
 def test_routes_are_read_without_default_routes_and_invalid_lines() -> None:

@@ -28,7 +28,7 @@ class Reporting(Machine):
 
 @pytest.fixture(autouse=True)
 def no_patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("POLL", "FAILED_FOR", "MEETING_TIME"):
+    for name in ("POLL", "FAILED_FOR", "MEETING_TIME", "LOST_FOR"):
         monkeypatch.setattr(readiness, name, 0.001)
 
 
@@ -41,7 +41,7 @@ async def test_deploy_stops_waiting_and_prints_the_sanitized_error_if_a_master_f
     with pytest.raises(DeployError) as caught:
         await readiness.wait_until_ready([master, worker], bridge, timeout=3600)
     assert str(caught.value).splitlines()[1:] == [
-        r"  master: failed: no \x1b[2Jdisk. For details: ssh master sudo kairos doctor"
+        r"  master: failed: no \x1b[2Jdisk. For details: ssh master /opt/kairos/current/bin/kairos doctor"
     ]
     assert capsys.readouterr().out.splitlines() == [r"master  failed: no \x1b[2Jdisk", "worker  waiting"]
 
@@ -50,3 +50,38 @@ async def test_deploy_fails_if_a_new_cluster_has_too_few_machines() -> None:
     with pytest.raises(DeployError, match="a new cluster needs 2 machines"):
         await readiness.wait_for_other_machines([Reporting("alone", phase="discovering")], 2)
     await readiness.wait_for_other_machines([Reporting("added", cluster_id="one")], 2)
+
+
+@pytest.mark.parametrize(
+    ("status", "message"),
+    [
+        ({"cluster_id": "one", "name": "new", "lost_masters": ("new",)}, "was reinstalled.* restore"),
+        ({"cluster_id": "one", "name": "new", "lost_masters": ("old",)}, "needs its master old.* restore"),
+        ({"cluster_id": "one", "has_master": False}, "master does not answer.* restore"),
+        ({"nodes": 1}, "found no other machine.* port 7373"),
+    ],
+    ids=range(4),
+)
+async def test_deploy_stops_when_waiting_cannot_help(status: dict, message: str) -> None:
+    machine = Reporting("new")
+    machine.status = AgentStatus(peer="new", phase="waiting", **status)
+    bridge = Bridge(ConfigFile.parse(Path("kairos.yaml"), Network.new(3).cloud_config()))
+    with pytest.raises(DeployError, match=message):
+        await readiness.wait_until_ready([machine], bridge, timeout=3600)
+
+
+async def test_a_machine_without_progress_is_shown_again_with_its_own_finding(
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    monkeypatch.setattr(readiness, "REMINDER", 0)
+    machine = Reporting("slow", phase="starting", message="pulling", cluster_id="one", problem="no VPN peer answers")
+    bridge = Bridge(ConfigFile.parse(Path("kairos.yaml"), Network.new(3).cloud_config()))
+    polls = iter([machine.status, machine.status, AgentStatus(peer="slow", engine="ready", cluster_id="one")])
+
+    async def refresh() -> None:
+        machine.status = next(polls)
+
+    machine.refresh_status = refresh
+    await readiness.wait_until_ready([machine], bridge, timeout=3600)
+    assert " s: starting: pulling (no VPN peer answers)" in capsys.readouterr().out

@@ -36,7 +36,7 @@ class K0sUpgrader(BinaryUpgrader):
         is_old = installed.startswith("v1.33.") and _numbers(installed) < _numbers(BEFORE_ETCD_3_6)
         if is_old and self.disk.path(f"{self.disk.state().data_directory}/etcd/member").exists():
             return f"k0s 1.34 needs etcd 3.5.26 first. Upgrade to {BEFORE_ETCD_3_6} or a later 1.33 release"
-        return ""
+        return super().minor_upgrade_problem(installed)
 
     def find(self, name: str) -> str | None:
         return find_program(self.disk.root)

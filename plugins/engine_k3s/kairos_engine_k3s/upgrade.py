@@ -41,7 +41,7 @@ class K3sUpgrader(BinaryUpgrader):
             is_old = installed.startswith(f"v1.{minor}.") and _numbers(installed) < _numbers(release)
             if is_old and self.disk.path(f"{self.disk.state().data_directory}/server/db/etcd/member").exists():
                 return f"k3s 1.{minor + 1} needs etcd {etcd} first. Upgrade to {release} or a later 1.{minor} release"
-        return ""
+        return super().minor_upgrade_problem(installed)
 
     def find(self, name: str) -> str | None:
         return find_program(self.disk.root)

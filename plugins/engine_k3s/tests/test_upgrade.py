@@ -86,3 +86,18 @@ def test_a_master_with_etcd_needs_etcd_3_6_11_before_k3s_1_37(upgrader, tmp_path
     (tmp_path / "data/server/db/etcd/member").mkdir(parents=True)
     assert "v1.36.2+k3s1" in upgrader.minor_upgrade_problem("v1.36.1+k3s1")
     assert not any(map(upgrader.minor_upgrade_problem, ("v1.36.2+k3s1", "v1.36.10+k3s1", "v1.37.0+k3s1")))
+
+
+@pytest.mark.parametrize("fix", ["sys/fs/cgroup/cgroup.controllers", "etc/rancher/k3s/config.yaml"])
+async def test_the_step_to_kubernetes_1_35_is_refused_on_cgroup_v1(upgrader, tmp_path, fix):
+    for directory in ("sys/fs/cgroup", "etc/rancher/k3s"):
+        (tmp_path / directory).mkdir(parents=True)
+    version = "v1.35.0+k3s1"
+    files = {"k3s": program(tmp_path / "new", version)}
+    assert upgrader.minor_upgrade_problem(OLD) == ""
+    assert "cgroup v1" in upgrader.minor_upgrade_problem(NEW)
+    with pytest.raises(EngineError, match="cgroup v1"):
+        await upgrader.stage(version, files)
+    (tmp_path / fix).write_text("kubelet-arg: [fail-cgroupv1=false]")
+    assert upgrader.minor_upgrade_problem(NEW) == ""
+    await upgrader.stage(version, files)

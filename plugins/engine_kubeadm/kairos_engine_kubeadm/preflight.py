@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from kairos_core import API_PORT, Finding, Inbound, NodePlan, Port, Severity, check_kernel, check_ports
+from kairos_engine_kubeadm.containerd import examine_config, read_config
 from kairos_engine_kubeadm.pod_network import CNI_PLUGINS
 from kairos_engine_kubeadm.programs import PROGRAMS, find
 from kairos_engine_kubeadm.settings import KubeadmSettings
@@ -23,8 +24,11 @@ def examine(root: Path, settings: KubeadmSettings, plans: Sequence[NodePlan]) ->
     """Check this machine against kubeadm's requirements, and yield one finding for each requirement."""
     yield _programs(root)
     yield _runtime(root)
+    plugins_in = ""
     if settings.pod_network == "bridge":
-        yield _cni_plugins(root)
+        plugins_in = _cni_directory(root)
+        yield _cni_plugins(plugins_in)
+    yield from examine_config(root, read_config(root), settings, plugins_in)
     yield from check_kernel(root, {})
     yield from _host(root, settings)
     ports = [Port("tcp", _KUBELET_PORT, "the kubelet")]
@@ -63,10 +67,14 @@ def _runtime(root: Path) -> Finding:
     return Finding("container runtime", Severity.WRONG, "neither containerd nor CRI-O is running", remedy)
 
 
-def _cni_plugins(root: Path) -> Finding:
-    for directory in _CNI_DIRECTORIES:
-        if all((root / directory / name).exists() for name in CNI_PLUGINS):
-            return Finding("CNI plugins", Severity.OK, f"installed in /{directory}")
+def _cni_directory(root: Path) -> str:
+    complete = (each for each in _CNI_DIRECTORIES if all((root / each / name).exists() for name in CNI_PLUGINS))
+    return next((f"/{each}" for each in complete), "")
+
+
+def _cni_plugins(directory: str) -> Finding:
+    if directory:
+        return Finding("CNI plugins", Severity.OK, f"installed in {directory}")
     message = f"/{_CNI_DIRECTORIES[0]} must have {', '.join(CNI_PLUGINS)}"
     return Finding("CNI plugins", Severity.WRONG, message, "install the package kubernetes-cni")
 

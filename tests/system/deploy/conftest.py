@@ -26,7 +26,7 @@ ROOT = Path(__file__).parents[3]
 ARCH = {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()]
 UID = 4242
 TIMEOUT = 600.0
-K3S = "v1.99.1+k3s1"
+K3S = "v1.34.99+k3s1"  # a later minor version would be refused on a host with cgroup v1
 
 # Gives the user a way to these paths through a closed directory such as /root, and to nothing else there.
 _EXPOSE = """\

@@ -212,7 +212,8 @@ async def test_an_interrupted_deployment_can_be_resumed(site):
     assert first.path("/etc/kairos/kairos.yaml").stat().st_mode & 0o777 == 0o600
     config = yaml.safe_load(site.file(CONFIG).read_text())
     assert (config["k3s"]["install"]["version"], config["p2p"]["peers"]) == (version, [f"{first.ipv4}:7373"])
-    assert "server: https://127.0.0.1:" in site.file(".kube/config").read_text()
+    [cluster] = yaml.safe_load(site.file(".kube/config").read_text())["clusters"]
+    assert cluster["cluster"]["server"].startswith("https://127.0.0.1:")
 
     await site.sh("kairos rotate --yes")
     (site.mirror / "stable").write_text("v2.0.0+k3s1")
