@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from kairos_core import ConfigError
+from kairos_core import ConfigError, WholeSeconds
 from kairos_deploy.config_file import default_path
 from kairos_deploy.deployment import Deployment, Options
 from kairos_deploy.machine import Machine
@@ -49,10 +49,10 @@ def _checked_hosts(_context: click.Context, _parameter: click.Parameter, hosts: 
 )
 @click.option(
     "--timeout",
-    type=click.IntRange(1),
-    default=900,
+    type=WholeSeconds(1),
+    default="15m",
     show_default=True,
-    metavar="SECONDS",
+    metavar="DURATION",
     help="How long to wait for Kubernetes.",
 )
 def deploy(hosts: list[str], path: Path | None, **given: Any) -> None:

@@ -117,6 +117,7 @@ class Deployment:
             blank = [machine for machine in changing if not _is_installed(machine)]
             await replace_namesakes(blank, bridge, yes=self._options.yes, timeout=self._options.timeout)
         await wait_until_ready(self._machines, bridge, self._options.timeout)
+        config.mark_deployed()
         await set_up_kubectl(bridge, self._cluster_id(), self._options.bridge)
 
     async def _find_archives(self) -> None:

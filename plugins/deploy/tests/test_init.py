@@ -11,6 +11,7 @@ import yaml
 from click.testing import CliRunner, Result
 from kairos_deploy import init_command
 from kairos_deploy.config_file import ConfigFile, default_path
+from kairos_deploy.deploy_command import deploy
 from kairos_deploy.new_config import Choices, new_config
 
 from kairos_core import ConfigError, summarize_config
@@ -163,3 +164,7 @@ def test_user_data_starts_no_cluster_once_the_cluster_was_deployed(nodes: int) -
     assert (nodes_to_start(), nodes_to_start("--join")) == (first, 1000)
     written().mark_deployed()
     assert (nodes_to_start(), nodes_to_start("--no-join")) == (1000, first)
+
+
+def test_the_timeout_of_deploy_is_a_duration() -> None:
+    assert deploy.make_context("deploy", ["node", "--timeout=1h30m"]).params["timeout"] == 5400

@@ -272,8 +272,8 @@ async def test_kairos_installed_from_an_archive_deploys_itself_to_other_machines
     assert "Start it, and leave it running: kairos bridge" in result.stdout
     assert first.path("/opt/kairos").joinpath("current/BUILD").read_text() == site.file("kairos/BUILD").read_text()
 
-    site.file(CONFIG).write_text(site.file(CONFIG).read_text().replace("  minimum_nodes: 1\n", ""))
     data = yaml.safe_load((await site.sh(f"kairos init --cloud-init --release-url {url}")).stdout)
+    assert "minimum_nodes: 1000" in data["write_files"][1]["content"], "the machine must not start a second cluster"
     for file in data["write_files"]:
         second.path(file["path"]).write_text(file["content"])
     await second.run("sh", "-c", "\n".join(data["runcmd"]), timeout=TIMEOUT)
