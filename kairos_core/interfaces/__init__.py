@@ -420,6 +420,21 @@ class Engine(ABC):
         """Return the object that starts an API server on a backup, or None if the engine cannot."""
         return None
 
+    def etcd_credentials(self) -> Sequence[Path] | None:
+        """Return the files of the CA, a client certificate and its key for the etcd on 127.0.0.1:2379, if one is here.
+
+        Raises EngineError.
+        """
+        return None
+
+    def kubelet_settings(self) -> tuple[Mapping[str, Any], Sequence[str]] | None:
+        """Return the engine's own values of the KubeletConfiguration, and the kubelet's flags as `--name=value`.
+
+        They tell at which free disk space the kubelet evicts pods. `--config` and `--config-dir` may name missing
+        files. None means that no kubelet runs here. Raises EngineError.
+        """
+        return None
+
     async def describe_node(self) -> Mapping[str, Any]:
         """Return this Node's `conditions` and its number of `pods`; see `OwnNode.describe`. Raises EngineError."""
         return {}

@@ -51,6 +51,7 @@ WITHOUT_JSON = {
     "makes a change, and prints only progress": """
         install, uninstall, deploy, join, revoke, rotate, restore, apply, restart, upgrade agent, upgrade kubernetes,
         role spare, cluster confirm, cluster grow, cluster move-master, operator adopt, operator recover,
+        cluster defragment,
         engine start, engine stop, engine restart, ledger delete, self activate, self deactivate,
         plugins install, plugins new, plugins remove, name add, name remove,
         rollout abort, rollout pause, rollout resume, rollout undo, vpn approve-routes, vpn peer remove

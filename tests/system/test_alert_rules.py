@@ -82,6 +82,14 @@ SITUATIONS = {
         agent("a", ca_expiry_timestamp_seconds=89 * DAY),
         {"KairosCAExpiring": ({}, "A CA certificate of the cluster has less than 90 days left.")},
     ),
+    "etcd almost full": (
+        agent("a", etcd_size_bytes=90, etcd_quota_bytes=100, etcd_full=0),
+        {"KairosEtcdAlmostFull": ({}, "etcd uses 90% of its quota.")},
+    ),
+    "etcd full": (
+        agent("a", etcd_full=1),
+        {"KairosEtcdFull": ({}, "etcd is full, so Kubernetes refuses every change.")},
+    ),
     "halted rollout": (agent("a", rollouts_halted=1), {"KairosRolloutHalted": ({}, "A rollout has halted.")}),
 }
 """The time series of each situation, and the labels and summary of each alert that must fire."""

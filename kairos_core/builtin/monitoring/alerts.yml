@@ -97,6 +97,22 @@ groups:
           summary: A CA certificate of the cluster has less than 90 days left.
           description: Kairos does not renew CA certificates. Back up the cluster, then replace them.
 
+      - alert: KairosEtcdAlmostFull
+        expr: max by (job) (kairos_etcd_size_bytes / kairos_etcd_quota_bytes) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "etcd uses {{ $value | humanizePercentage }} of its quota."
+          description: At the quota, Kubernetes refuses every change. Run `kairos cluster defragment`.
+
+      - alert: KairosEtcdFull
+        expr: max by (job) (kairos_etcd_full) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: etcd is full, so Kubernetes refuses every change.
+          description: Run `kairos cluster defragment`.
+
       - alert: KairosRolloutHalted
         expr: max by (job) (kairos_rollouts_halted) > 0
         for: 5m

@@ -268,6 +268,20 @@ class K3sEngine(Engine):
     def certificates(self) -> Certificates:
         return RenewedAtStart(self._disk, self._supervisor, self._changing, CERTIFICATES)
 
+    def etcd_credentials(self) -> Sequence[Path] | None:
+        server = self._disk.path(f"{self._disk.state().data_directory}/server")
+        files = [server / "tls/etcd" / name for name in ("server-ca.crt", "client.crt", "client.key")]
+        return files if (server / "db/etcd/member").exists() and files[1].exists() else None
+
+    def kubelet_settings(self) -> tuple[dict[str, object], Sequence[str]] | None:
+        """Source: k3s-io/k3s, pkg/daemons/agent/agent.go."""
+        if (launch := self._launch) is None:
+            return None
+        given = (each.partition("=")[2] for each in launch.effective if each.startswith("--kubelet-arg="))
+        drop_ins = self._disk.path(f"{launch.data_directory}/agent/etc/kubelet.conf.d")
+        defaults: dict[str, object] = {"evictionHard": {"nodefs.available": "5%", "imagefs.available": "5%"}}
+        return defaults, (f"--config-dir={drop_ins}", *(f"--{each.lstrip('-')}" for each in given))
+
     def cluster_settings(self) -> ClusterSettings:
         return self._cluster
 

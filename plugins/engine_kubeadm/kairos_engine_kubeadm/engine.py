@@ -44,7 +44,7 @@ from kairos_engine_kubeadm.health import Health
 from kairos_engine_kubeadm.kubelet import JOURNAL, SERVICE, wanted_service
 from kairos_engine_kubeadm.kubelet_config import KubeletConfig
 from kairos_engine_kubeadm.membership import Action
-from kairos_engine_kubeadm.paths import HOME, KUBELET_DROP_INS
+from kairos_engine_kubeadm.paths import HOME, KUBELET_CONFIG, KUBELET_DROP_INS, PKI
 from kairos_engine_kubeadm.pod_network import PodNetwork
 from kairos_engine_kubeadm.preflight import examine, inbound
 from kairos_engine_kubeadm.programs import PROGRAMS, find, kubectl_command, require
@@ -182,6 +182,15 @@ class KubeadmEngine(Engine):
 
     def certificates(self) -> Certificates:
         return KubeadmCertificates(self._disk, self._supervisor)
+
+    def etcd_credentials(self) -> Sequence[Path] | None:
+        names = ("ca.crt", "healthcheck-client.crt", "healthcheck-client.key")
+        files = [self._disk.path(f"{PKI}/etcd/{name}") for name in names]
+        return files if files[1].exists() else None
+
+    def kubelet_settings(self) -> tuple[dict[str, object], Sequence[str]]:
+        ours = (f"--config={self._disk.path(KUBELET_CONFIG)}", f"--config-dir={self._disk.path(KUBELET_DROP_INS)}")
+        return {}, (*ours, *self._settings.kubelet_args)
 
     def cluster_settings(self) -> ClusterSettings:
         return self._cluster

@@ -46,6 +46,7 @@ def register_commands(register: Register[click.Command]) -> None:
     register("restore", lambda: import_module("kairos_fleet.restore.commands").restore)
     register("cluster.move-master", lambda: import_module("kairos_fleet.restore.commands").move_master)
     register("cluster.definition", lambda: import_module("kairos_fleet.definition.command").definition)
+    register("cluster.defragment", lambda: import_module("kairos_fleet.etcd.command").defragment)
     register("cluster.grow", lambda: import_module("kairos_fleet.restore.commands").grow)
 
 

@@ -20,6 +20,7 @@ from kairos_fleet.definition.backups import BackupDefinition
 from kairos_fleet.definition.inheritance import serve_master_settings
 from kairos_fleet.definition.keeper import Definitions
 from kairos_fleet.errors import FleetError
+from kairos_fleet.etcd.watch import EtcdWatch
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.messages import Message
 from kairos_fleet.reachability import answer_ping
@@ -51,13 +52,14 @@ class Fleet:
         with suppress(OSError):  # what this agent has started with; the file may be edited later
             self.loaded_settings = (host.state_directory / APPLIED_SETTINGS).read_bytes()
         self.inventory = Inventory(host, holds_backups=backup.hold, accepts=settings.accepts)
-        self.blobs = Blobs(host, BlobStore(self.directory / "blobs", settings.quota_mb * 1_000_000))
+        self.blobs = Blobs(host, BlobStore(self.directory / "blobs", settings.quota_mb * 1_000_000, host.engine))
         self.backups = Backups(Holdings(host, self.blobs, self.directory), self.inventory, backup)
         self.rollouts = Rollouts(host, self.directory, self.blobs, self.backups, Actions(self, settings.accepts))
         self.definitions = Definitions(host, self.directory, self.rollouts, self.inventory)
         self.backups.holdings.definition = BackupDefinition(self.definitions, self.blobs.store)
         self.rollouts.in_force = self.definitions.in_force
         self.turns = LocalTurns(host, self.rollouts, self.inventory)
+        self.etcd = EtcdWatch(host)
         renews = "certificates" in settings.accepts
         self.renewal = Renewal(host, self.directory, self.inventory, self.turns, is_automatic=renews)
         self.handlers: dict[str, Callable[[Stream, Message], Awaitable[Message | None]]] = {
@@ -78,7 +80,7 @@ class Fleet:
         from kairos_fleet.remote.answer import Answers  # noqa: PLC0415
         from kairos_fleet.remote.relay import Relay  # noqa: PLC0415
 
-        return Relay(Answers(self.host, self.settings.accepts))
+        return Relay(Answers(self.host, self.settings.accepts, self.etcd))
 
     @cached_property
     def usage(self) -> Usage:
@@ -97,7 +99,7 @@ class Fleet:
     async def run(self) -> None:
         """Run the fleet plugin's background tasks until cancelled."""
         tasks = [asyncio.create_task(part.run()) for part in (self.inventory, self.blobs, self.backups, self.rollouts)]
-        tasks += [asyncio.create_task(part.run()) for part in (self.definitions, self.turns, self.renewal)]
+        tasks += [asyncio.create_task(part.run()) for part in (self.definitions, self.turns, self.renewal, self.etcd)]
         tasks.append(asyncio.create_task(keep_mirror(self.backups)))
         try:
             await asyncio.gather(*tasks)
@@ -111,7 +113,7 @@ class Fleet:
     def examine(self) -> Sequence[Finding]:
         """Return the findings of all parts."""
         backups = (*self.backups.health().findings(), *mirror_findings(self.host))
-        parts = (self.rollouts, self.definitions, self.turns, self.renewal)
+        parts = (self.backups, self.etcd, self.rollouts, self.definitions, self.turns, self.renewal)
         return (*self.inventory.examine(), *backups, *(finding for part in parts for finding in part.examine()))
 
     async def handle(self, stream: Stream, request: Message) -> Message | None:

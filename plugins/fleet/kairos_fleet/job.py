@@ -108,7 +108,8 @@ class FleetJob(Job):
             return ()
         statuses = [str(each.status) for each in fleet.rollouts.summaries()]
         halted = Metric("rollouts_halted", "Rollouts that have halted because of a failure", statuses.count("halted"))
-        return (*([halted] if statuses else []), *fleet.backups.health().metrics(), *fleet.renewal.metrics())
+        parts = (fleet.backups.health(), fleet.renewal, fleet.etcd)
+        return (*([halted] if statuses else []), *(metric for part in parts for metric in part.metrics()))
 
     def _lacks_backups(self) -> bool:
         """Return True if this node runs Kubernetes outside an elected cluster, where no master takes backups."""

@@ -90,5 +90,5 @@ class UpgradeAgent(TrialAction):
         await unpack(file, archive.build)
 
     async def _require_room(self, directory: Path, size: int) -> None:
-        if (missing := size - await on_disk(spare_space, directory)) > 0:
+        if (missing := size - await on_disk(spare_space, directory, self._fleet.host.engine)) > 0:
             raise FleetError(f"the disk of {directory} is almost full. Free {format_size(missing)}")

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kairos_core import KairosError, PeerId, Stream, is_signed_by
+from kairos_core import Finding, KairosError, PeerId, Severity, Stream, is_signed_by
 from kairos_fleet.backup.health import GRACE, Health
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.backup.record import Listed, Record, request_to_sign
@@ -46,6 +46,7 @@ class Backups:
         self.handlers = {"records": self._serve_records, "hold": self._serve_hold, "create": self._serve_create}
         self._duties: MasterDuties | None = None
         self._started = time.monotonic()
+        self._refused: tuple[Record, str] | None = None
 
     async def run(self) -> None:
         """Watch for other machines' new backups, and take backups while this node is a master, until cancelled."""
@@ -169,6 +170,16 @@ class Backups:
             has_other_machines=any(each.holds_backups for peer, each in machines.items() if peer != master),
         )
 
+    def examine(self) -> list[Finding]:
+        """Return a finding if this machine had no room for a copy of the newest backup."""
+        if self._refused is None:
+            return []
+        (record, reason), newest = self._refused, self.announcements.best()
+        if (newest is not None and newest.rank > record.rank) or self.blobs.store.has(record.blob):
+            return []
+        remedy = "make room, or set p2p.backup.hold to false on this machine"
+        return [Finding("backup copy", Severity.NOTE, f"this machine cannot hold the newest backup: {reason}", remedy)]
+
     def _master_duties(self) -> MasterDuties:
         if self._duties is None:
             from kairos_fleet.backup.master import MasterDuties  # noqa: PLC0415 - only masters need it
@@ -197,7 +208,13 @@ class Backups:
         record = seen.valid(request.get("record"))
         if record is None or record.master != stream.peer:
             raise FleetError("the metadata of the backup is not valid")
-        self.catalogue.make_room(record)
+        try:
+            self.catalogue.make_room(record)
+        except FleetError as error:
+            if self._refused is None or record.rank > self._refused[0].rank:
+                logger.warning("cannot hold a copy of the backup %s: %s", record.id, error)
+                self._refused = record, str(error)
+            raise
         await self.blobs.fetch(record.blob, (record.master, *record.holders), is_temporary=False)
         await self.holdings.save(record)
         return {}

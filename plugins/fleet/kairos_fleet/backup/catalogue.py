@@ -10,12 +10,13 @@ import asyncio
 import json
 import logging
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from kairos_core import ProtocolError
 from kairos_fleet.backup.policy import retained
 from kairos_fleet.backup.record import Record
-from kairos_fleet.blobs.store import BlobStore
+from kairos_fleet.blobs.store import BACKUPS, BlobStore, spare_space
 from kairos_fleet.errors import disk_errors
 from kairos_fleet.files import write_file
 
@@ -36,6 +37,7 @@ class Catalogue:
             except (OSError, ValueError, ProtocolError):
                 logger.warning("ignoring the damaged backup metadata file %s", file)
         store.pins.append(self._records.keys)
+        store.budgets[BACKUPS] = replace(store.budgets[BACKUPS], files=self._records.keys)
 
     def __bool__(self) -> bool:
         return bool(self._records)
@@ -64,15 +66,22 @@ class Catalogue:
 
         Nothing is deleted unless the new backup then fits.
         """
-        missing, spare = self._store.shortage(record.blob), self.held()[1:]
-        victims = []
+        self._free(self._store.shortage(record.blob), [each for each in self.held()[1:] if each.rank < record.rank])
+        self._store.require_room(record.blob)
+
+    def make_work_room(self, size: int) -> int:
+        """Delete older backups as `make_room` does, so that working files fit on the disk. Return the missing bytes."""
+        return self._free(size - spare_space(self._store.directory, self._store.engine), self.held()[1:])
+
+    def _free(self, needed: int, spare: list[Record]) -> int:
+        missing, victims = needed, []
         for each in reversed(self._retained()):
-            if missing > 0 and each in spare and each.rank < record.rank:
+            if missing > 0 and each in spare:
                 victims.append(each)
                 missing -= each.blob.size
         for each in victims if missing <= 0 else ():
             self._remove(each)
-        self._store.require_room(record.blob)
+        return needed if missing > 0 else 0
 
     def _retained(self) -> list[Record]:
         return retained(self._records.values(), lambda record: self._store.has(record.blob))

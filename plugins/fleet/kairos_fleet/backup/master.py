@@ -15,7 +15,6 @@ from kairos_fleet.backup import packing
 from kairos_fleet.backup.copying import Copier
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.backup.record import KEY_CONTEXT, Record, describe_omitted
-from kairos_fleet.blobs.store import spare_space
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import make_directory, write_file
 from kairos_fleet.inventory.publisher import Inventory
@@ -55,6 +54,7 @@ class MasterDuties:
         self._ready_since: float | None = None
         self._newest: Record | None = None
         self._newest_since = -math.inf
+        self._snapshot_size = 0
         self._is_external, self._tested, self._tested_file = False, 0, holdings.work_directory.with_name("tested")
         with suppress(OSError, ValueError):
             self._tested = int(self._tested_file.read_text())
@@ -166,11 +166,12 @@ class MasterDuties:
         with disk_errors(f"use {work}"):
             shutil.rmtree(work, ignore_errors=True)
             make_directory(files)
-            if (spare := spare_space(work)) < 0:
-                raise FleetError(f"the disk of {work.parent} is almost full. Free more than {format_size(-spare)}")
+            if missing := holdings.catalogue.make_work_room(self._work_size()):
+                raise FleetError(f"the disk of {work.parent} is almost full. Free more than {format_size(missing)}")
         snapshot = await (datastore.final_snapshot(files) if final else datastore.snapshot(files))
         targets = await holdings.definition.add_to(files) if holdings.definition else {}
         blob, key = await packing.pack(files, snapshot, now, recipient, packed, targets=targets)
+        self._snapshot_size = sum(each.stat().st_size for each in files.iterdir())
         await asyncio.to_thread(shutil.rmtree, files, ignore_errors=True)
         record = Record(
             blob=blob,
@@ -190,6 +191,11 @@ class MasterDuties:
         await holdings.blobs.store.add(blob, packed)
         await holdings.catalogue.add(record)
         return record, key
+
+    def _work_size(self) -> int:
+        """Estimate the bytes that a snapshot and its encrypted file need together, from the previous backup."""
+        packed = next((each.blob.size for each in self._holdings.catalogue.records()), 0)
+        return packed + max(packed, self._snapshot_size)
 
     def _datastore(self) -> Datastore | None:
         return self._host.engine.datastore() if self._host.engine else None

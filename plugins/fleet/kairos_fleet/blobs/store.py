@@ -1,4 +1,4 @@
-"""Stores files by their SHA-256 within a quota. A file has its final name only after its content was verified."""
+"""Stores files by their SHA-256, with a budget for each kind. A file gets its name after its content is verified."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from kairos_core import Drop, ProtocolError
+from kairos_core import Drop, Engine, ProtocolError
+from kairos_fleet.blobs.eviction import kubelet_reserve
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import commit, file_digest, make_directory, private
 from kairos_fleet.text import format_size
@@ -24,7 +25,10 @@ IN_USE = 600.0
 """Seconds after its arrival in which a complete file is not deleted to make room: its user may not have read it yet."""
 
 FREE_SHARE, MAX_FREE = 0.1, 5_000_000_000
-"""The share of the disk that must stay free, and its limit in bytes. Below 10 %, a kubelet evicts pods by default."""
+"""The share of the disk that stays free even if the kubelet needs less, and its limit in bytes."""
+
+BACKUPS, TEMPORARY = "backups", "temporary"
+"""Kinds of files. Temporary ones are all that no other budget counts: upgrade files, settings and downloads."""
 
 _DIGEST = re.compile(r"[0-9a-f]{64}")
 
@@ -42,20 +46,33 @@ class Blob:
             raise ProtocolError(Drop.MALFORMED, "the hash or size of a file is invalid")
 
 
-def spare_space(directory: Path) -> int:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Budget:
+    """The bytes that one kind of files may use. `setting` raises the limit, and `files` returns their hashes."""
+
+    limit: int
+    setting: str
+    files: Callable[[], Collection[str]] = tuple
+
+
+def spare_space(directory: Path, engine: Engine | None = None) -> int:
     """Return the free bytes on a directory's disk, minus a reserve for Kubernetes. The result may be negative."""
     make_directory(directory)
     usage = shutil.disk_usage(directory)
-    return usage.free - min(int(usage.total * FREE_SHARE), MAX_FREE)
+    return usage.free - max(min(int(usage.total * FREE_SHARE), MAX_FREE), kubelet_reserve(engine, usage.total))
 
 
 class BlobStore:
-    """A directory of files named by their SHA-256. Each function in `pins` returns hashes of files to keep."""
+    """A directory of files named by their SHA-256. Each function in `pins` returns hashes of files to keep.
 
-    def __init__(self, directory: Path, quota: int) -> None:
-        self.directory, self.quota = directory, quota
+    A new kind of files adds an entry to `budgets`. Backups and temporary files each have a budget of `quota` bytes.
+    """
+
+    def __init__(self, directory: Path, quota: int, engine: Engine | None = None) -> None:
+        self.directory, self.quota, self.engine = directory, quota, engine
+        self.budgets = dict.fromkeys((BACKUPS, TEMPORARY), Budget(limit=quota, setting="p2p.fleet.quota_mb"))
         self.pins: list[Callable[[], Collection[str]]] = []
-        self._arriving: dict[str, int] = {}
+        self._arriving: dict[str, tuple[int, str]] = {}  # size and kind
 
     def path(self, blob: Blob) -> Path:
         """Return the path at which a file is stored once it is complete."""
@@ -83,37 +100,38 @@ class BlobStore:
             self.path(blob).unlink()
         return False
 
-    def shortage(self, blob: Blob, *, is_temporary: bool = False) -> int:
+    def shortage(self, blob: Blob, *, is_temporary: bool = False, kind: str = BACKUPS) -> int:
         """Delete unused files to make room for a new file. Return the bytes still missing. Raises FleetError.
 
-        A temporary file, which an administrator has asked for, may exceed the quota. It never fills the disk.
+        A temporary file, which an administrator has asked for, may exceed its budget. It never fills the disk.
         """
         with disk_errors(f"use {self.directory}"):
             unused = sorted(self._unused(IN_USE, 0), reverse=True)
-            while max(over := self._excess(blob)) > 0 and unused:
+            while unused and self._is_crowded(blob, TEMPORARY if is_temporary else kind):
                 path = unused.pop()[1]
                 if path.stem != blob.digest:
                     path.unlink(missing_ok=True)
+            over = self._excess(blob, kind)
         return max(0, over[1] if is_temporary else max(over))
 
-    def require_room(self, blob: Blob, *, is_temporary: bool = False) -> None:
+    def require_room(self, blob: Blob, *, is_temporary: bool = False, kind: str = BACKUPS) -> None:
         """Free disk space for a new file. Raises FleetError with advice if there is not enough."""
-        if not self.shortage(blob, is_temporary=is_temporary):
+        if not self.shortage(blob, is_temporary=is_temporary, kind=kind):
             return
-        size, missing = format_size(blob.size), self._excess(blob)[1]
+        size, missing, budget = format_size(blob.size), self._excess(blob, kind)[1], self.budgets[kind]
         if missing > 0:
             raise FleetError(
                 f"there is no room for {size} in {self.directory}: the disk is almost full. Free {format_size(missing)}"
             )
         raise FleetError(
-            f"there is no room for {size} within the quota of {format_size(self.quota)}. Raise p2p.fleet.quota_mb"
+            f"there is no room for {size} within the quota of {format_size(budget.limit)}. Raise {budget.setting}"
         )
 
     @contextmanager
-    def reserve(self, blob: Blob, *, is_temporary: bool = False) -> Iterator[None]:
+    def reserve(self, blob: Blob, *, is_temporary: bool = False, kind: str = BACKUPS) -> Iterator[None]:
         """Reserve disk space for a whole file while it is downloaded. Raises FleetError if there is no room."""
-        self.require_room(blob, is_temporary=is_temporary)
-        self._arriving[blob.digest] = blob.size
+        self.require_room(blob, is_temporary=is_temporary, kind=kind)
+        self._arriving[blob.digest] = blob.size, TEMPORARY if is_temporary else kind
         try:
             yield
         finally:
@@ -159,12 +177,19 @@ class BlobStore:
     def _partial(self, blob: Blob) -> Path:
         return self.directory / f"{blob.digest}.part"
 
-    def _excess(self, blob: Blob) -> tuple[int, int]:
-        """Return by how many bytes a new file would exceed the storage limit, and by how many the usable disk space."""
-        spare, arriving = spare_space(self.directory), {**self._arriving, blob.digest: blob.size}
+    def _is_crowded(self, blob: Blob, kind: str) -> bool:
+        """Return True if deleting unused files, which are all temporary ones, helps to make room for a new file."""
+        over_budget, over_disk = self._excess(blob, kind)
+        return over_disk > 0 or (kind == TEMPORARY and over_budget > 0)
+
+    def _excess(self, blob: Blob, kind: str) -> tuple[int, int]:
+        """Return by how many bytes a new file would exceed its budget, and by how many the usable disk space."""
+        spare, arriving = spare_space(self.directory, self.engine), {**self._arriving, blob.digest: (blob.size, kind)}
         sizes = {path.stem: _size(path) for path in self.directory.iterdir()}
-        unwritten = sum(max(0, size - sizes.get(digest, 0)) for digest, size in arriving.items())
-        return sum(sizes.values()) + unwritten - self.quota, unwritten - spare
+        unwritten = sum(max(0, size - sizes.get(digest, 0)) for digest, (size, _) in arriving.items())
+        kinds = {digest: name for name, budget in self.budgets.items() for digest in budget.files()}
+        files = {digest: (size, kinds.get(digest, TEMPORARY)) for digest, size in sizes.items()} | arriving
+        return sum(size for size, name in files.values() if name == kind) - self.budgets[kind].limit, unwritten - spare
 
     def _unused(self, complete_age: float, partial_age: float) -> Iterator[tuple[float, Path]]:
         """Yield the last-use time and path of each unneeded file that has been unused for at least the given time."""

@@ -20,7 +20,7 @@ from pathlib import Path
 from weakref import WeakValueDictionary
 
 from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError, Stream, TransportError
-from kairos_fleet.blobs.store import Blob, BlobStore
+from kairos_fleet.blobs.store import BACKUPS, Blob, BlobStore
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.messages import Message, exchange, number, receive_bytes, send
 from kairos_fleet.text import safe_name
@@ -81,18 +81,24 @@ class Blobs:
             await asyncio.sleep(SWEEP_INTERVAL)
 
     async def fetch(
-        self, blob: Blob, sources: Iterable[PeerId], *, others: Iterable[PeerId] = (), is_temporary: bool = True
+        self,
+        blob: Blob,
+        sources: Iterable[PeerId],
+        *,
+        others: Iterable[PeerId] = (),
+        is_temporary: bool = True,
+        kind: str = BACKUPS,
     ) -> Path:
         """Return the path of a verified file. Download it from peers first if needed. Raises FleetError.
 
         `sources` are the members that should have it; those at this site are asked first. `others` are members that
         fetch it at the same time: only one of them per site fetches from another site, and the rest fetch from that
-        one. A blob that is not temporary must fit within the quota, and is fetched at BACKGROUND_SPEED. Pin it, or
-        it is deleted after a day.
+        one. A blob that is not temporary must fit within the budget of its `kind`, and is fetched at BACKGROUND_SPEED.
+        Pin it, or it is deleted after a day.
         """
         async with self._lock(blob):
             if not await self.store.is_intact(blob):
-                with self.store.reserve(blob, is_temporary=is_temporary):
+                with self.store.reserve(blob, is_temporary=is_temporary, kind=kind):
                     await self._fetch(Download(blob, 0 if is_temporary else CHUNK / BACKGROUND_SPEED), sources, others)
         return self.store.path(blob)
 

@@ -8,14 +8,18 @@ import logging
 import secrets
 import time
 from collections import Counter
+from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from typing import Any
 
 from kairos_core import JobHost, KairosError, PeerId, RateLimiter, Stream, is_signed_by
 from kairos_fleet.errors import FleetError
+from kairos_fleet.etcd.member import repair
+from kairos_fleet.etcd.space import read_space
+from kairos_fleet.etcd.watch import EtcdWatch
 from kairos_fleet.messages import Message, receive, send
 from kairos_fleet.remote import sources
-from kairos_fleet.remote.request import Query, to_sign
+from kairos_fleet.remote.request import REPAIRS, Query, to_sign
 from kairos_fleet.text import safe_name
 
 logger = logging.getLogger(__name__)
@@ -26,15 +30,15 @@ PAGE_WAIT, PAGE_BYTES, READ_AHEAD = 3.0, 100_000, 500
 LONGEST_ANSWER = 3600.0
 """Seconds for which one signature lets a caller follow a log."""
 
-MAX_RUNNING = {"logs": 8, "doctor": 2}
+MAX_RUNNING = {"logs": 8, "doctor": 2, "restart": 1}
 """Requests that this machine answers at the same time. Each runs a program."""
 
 
 class Answers:
     """Answers the operator's requests for logs and findings. `accepts` lists the request types that are allowed."""
 
-    def __init__(self, host: JobHost, accepts: tuple[str, ...]) -> None:
-        self.host, self._accepts = host, accepts
+    def __init__(self, host: JobHost, accepts: tuple[str, ...], etcd: EtcdWatch | None = None) -> None:
+        self.host, self._accepts, self._etcd = host, accepts, etcd
         self.running: Counter[str] = Counter()
         self._refusals = RateLimiter(rate=0.1, burst=10)  # so that a member cannot fill the log
 
@@ -48,6 +52,18 @@ class Answers:
                 await send(stream, page := await answer.ask(await receive(stream)))
         finally:
             await answer.close()
+
+    async def read(self, query: Query) -> AsyncGenerator[Any, None]:
+        """Yield the items of the answer to an authorized query. Raises KairosError."""
+        if query.subject in REPAIRS:
+            result = await repair(self.host, query.subject)
+            if self._etcd is not None:
+                self._etcd.report(read_space(result.get("after")))
+            yield result
+            return
+        async with aclosing(sources.read(self.host, query)) as items:
+            async for item in items:
+                yield item
 
     def authorize(self, caller: PeerId, challenge: str, message: Message) -> Query:
         """Verify the operator's signature on a request, log its sender, and return its query. Raises FleetError."""
@@ -67,10 +83,10 @@ class Answers:
         text, operator, signature = message.get("query"), self.host.operator, b""
         with suppress(TypeError, ValueError):
             signature = bytes.fromhex(message.get("signature", ""))
-        if not (
-            operator is not None
-            and isinstance(text, str)
-            and is_signed_by(operator, to_sign(self.host.me.peer, caller, challenge, text), signature)
+        if not isinstance(text, str) or not (
+            is_signed_by(operator, to_sign(self.host.me.peer, caller, challenge, text), signature)
+            if operator is not None
+            else text in (Query(subject=each).encode() for each in REPAIRS)
         ):
             raise FleetError("the request is not signed with the operator key that this machine trusts")
         query = Query.decode(text)
@@ -126,7 +142,7 @@ class Answer:
     async def _read(self, query: Query) -> None:
         host, end = self._answers.host, None
         try:
-            async with asyncio.timeout(LONGEST_ANSWER), aclosing(sources.read(host, query)) as items:
+            async with asyncio.timeout(LONGEST_ANSWER), aclosing(self._answers.read(query)) as items:
                 async for item in items:
                     await self._items.put(item)
         except TimeoutError:

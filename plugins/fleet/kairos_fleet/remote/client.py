@@ -24,7 +24,7 @@ _FIELDS = ("check", "verdict", "message", "remedy")
 class RemoteClient:
     """Sends signed requests through the local agent. The answers are untrusted. All methods raise ControlError."""
 
-    def __init__(self, api: ApiClient, key: Identity) -> None:
+    def __init__(self, api: ApiClient, key: Identity | None) -> None:
         self._api, self._key = api, key
 
     def log(self, machine: Machine, query: Query) -> Generator[str, None, None]:
@@ -52,11 +52,20 @@ class RemoteClient:
             raise FleetError("the remote machine's answer is incomplete")
         return findings, bytes(bundle)
 
+    def result(self, machine: Machine, query: Query) -> dict[str, Any]:
+        """Return the answer to a query that has a single result."""
+        with closing(self._items(machine, query)) as items:
+            found = list(islice(items, 2))
+        if len(found) != 1 or not isinstance(found[0], dict):
+            raise FleetError("the remote machine's answer is not valid")
+        return found[0]
+
     def _items(self, machine: Machine, query: Query) -> Generator[Any, None, None]:
         if not machine.is_alive:
             raise FleetError("the machine is offline. See: kairos status")
         opened, text = self._api.post({"peer": str(machine.peer)}, "remote"), query.encode()
-        signature = self._key.sign(to_sign(machine.peer, PeerId.parse(opened["caller"]), opened["challenge"], text))
+        signed = to_sign(machine.peer, PeerId.parse(opened["caller"]), opened["challenge"], text)
+        signature = self._key.sign(signed) if self._key else b""
         message = {"query": text, "signature": signature.hex()}
         deadline = math.inf if query.follow else time.monotonic() + LONGEST_WAIT
         try:

@@ -20,12 +20,16 @@ MAX_LINES, MAX_LINE = 10_000, 4000
 MAX_FINDINGS, MAX_BUNDLE = 500, 20_000_000
 """Findings of one machine, and bytes of its support bundle."""
 
+REPAIRS = ("etcd-shrink", "etcd-disarm")
+"""Requests that reveal no secret. In a network without an operator key, they need no signature."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Query:
     """A request for a machine's log, findings or support bundle.
 
-    `subject` is "agent" or "engine" for a log, "doctor" for the findings, or "bundle".
+    `subject` is "agent" or "engine" for a log, "doctor" for the findings, or "bundle". Those in `REPAIRS` are the
+    steps of `kairos cluster defragment`.
     """
 
     subject: str
@@ -57,11 +61,14 @@ class Query:
 
 
 _ABILITIES = {"agent": ("logs",), "engine": ("logs",), "doctor": ("doctor",), "bundle": ("doctor", "logs")}
+_ABILITIES |= dict.fromkeys(REPAIRS, ("restart",))  # etcd pauses, as in a restart
 _DESCRIPTIONS = {
     "agent": "the agent's log",
     "engine": "the Kubernetes log",
     "doctor": "the findings of kairos doctor",
     "bundle": "a support bundle",
+    "etcd-shrink": "the size of etcd after defragmenting it",
+    "etcd-disarm": "the size of etcd after ending its alarm",
 }
 
 

@@ -25,7 +25,7 @@ async def move(world: World) -> None:
 
 
 async def grow(world: World) -> None:
-    """The cluster grows to three masters. If it has three, one is removed first."""
+    """The cluster grows to three masters, whose etcd is then defragmented. If it has three, one is removed first."""
     masters = await world.masters()
     if len(masters) >= 3:
         await membership.remove(world, masters.pop(world.random.randrange(len(masters))))
@@ -36,3 +36,5 @@ async def grow(world: World) -> None:
     names = [host.name for host in added]
     await perform(world, "cluster", "grow", "--masters", "3", *names, "--yes", seconds=10, needs=added)
     await require_masters(world, masters + added)
+    await check(world)
+    await perform(world, "cluster", "defragment")

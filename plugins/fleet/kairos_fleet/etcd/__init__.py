@@ -1,0 +1,1 @@
+"""Warns before etcd reaches its quota, and frees its space."""

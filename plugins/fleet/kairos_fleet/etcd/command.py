@@ -1,0 +1,68 @@
+"""The command `kairos cluster defragment`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+import click
+
+from kairos_core import ApiClient, ControlError, Signer, api_option
+from kairos_fleet.errors import FleetError
+from kairos_fleet.etcd.space import COMMAND, FULL, LOW, MANUAL, Space, read_space
+from kairos_fleet.remote.client import RemoteClient
+from kairos_fleet.remote.request import Query
+from kairos_fleet.rollout.client import RolloutClient
+from kairos_fleet.rollout.planning import Machine
+from kairos_fleet.text import format_size
+
+Step = Callable[[Machine, str], tuple[Space, Space] | None]
+"""Runs a step on a master. Returns the space before and after it, or None if the master has no etcd."""
+
+
+@click.command()
+@api_option
+def defragment(api: str | None) -> None:
+    """Free space in etcd, and let a full etcd accept writes again.
+
+    Drops etcd's history, defragments one master at a time, and ends the alarm NOSPACE. No object is deleted. Each
+    master pauses while it is defragmented. Needs the operator key, if the network has one.
+    """
+    client = ApiClient(api)
+    signer = Signer.find(client, "defragment etcd")
+    remote = RemoteClient(client, signer.key if signer else None)
+
+    def step(master: Machine, subject: str) -> tuple[Space, Space] | None:
+        try:
+            answer = remote.result(master, Query(subject=subject))
+        except ControlError as error:
+            raise FleetError(f"cannot defragment etcd on {master.name}: {error}") from None
+        before, after = read_space(answer.get("before")), read_space(answer.get("after"))
+        return (before, after) if before and after else None
+
+    repair([each for each in RolloutClient(client).machines() if each.is_master], step)
+
+
+def repair(masters: Sequence[Machine], step: Step) -> None:
+    """Shrink the etcd of each online master, and then end the alarm if all of them have room. Raises FleetError."""
+    if not any(each.is_alive for each in masters):
+        raise FleetError("no master is online. See: kairos status")
+    shrunk: list[tuple[Machine, Space]] = []
+    for master in masters:
+        if not master.is_alive:
+            click.echo(f"{master.name}: skipped, because it is offline. When it is back, run again: {COMMAND}")
+        elif spaces := step(master, "etcd-shrink"):
+            click.echo(f"{master.name}: etcd uses {spaces[1]} (before: {format_size(spaces[0].size)})")
+            shrunk.append((master, spaces[1]))
+        else:
+            click.echo(f"{master.name}: nothing to do, because it runs no etcd")
+    if not shrunk:
+        return
+    master, fullest = max(shrunk, key=lambda each: each[1].share)
+    advice = f"raise etcd's quota-backend-bytes on every master ({MANUAL})"
+    if fullest.share >= FULL:
+        raise FleetError(f"the cluster's objects fill etcd on {master.name}. First {advice}, then run: {COMMAND}")
+    for master, _ in shrunk:  # the first ends the alarm; the others then report that at once
+        step(master, "etcd-disarm")
+    click.echo("etcd accepts writes.")
+    if fullest.share >= LOW:
+        click.echo(f"It is still {fullest.share:.0%} full. Delete objects that you do not need, or {advice}.")

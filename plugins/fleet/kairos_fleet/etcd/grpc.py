@@ -1,0 +1,90 @@
+"""Makes single gRPC calls with small messages. k3s' etcd speaks nothing else on its client port.
+
+A gRPC library would add a large binary dependency for four calls.
+Sources: RFC 9113 (HTTP/2), RFC 7541 section 6.2.2 (literal headers), grpc's PROTOCOL-HTTP2, protobuf.dev (encoding).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Iterator
+
+_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+_DATA, _HEADERS, _RESET, _SETTINGS, _PING, _GOAWAY = 0, 1, 3, 4, 6, 7
+_END_STREAM, _ACK, _END_HEADERS = 1, 1, 4
+_PREFIX = 5  # of a message: whether it is compressed, and its length
+
+
+class RefusedError(OSError):
+    """The server has answered with an error. Its text is compressed, and is not decoded."""
+
+
+async def call(port: int, context: ssl.SSLContext, method: str, request: bytes) -> bytes:
+    """Call a method on this machine, and return the answer. Raises OSError. The caller sets a timeout."""
+    headers = {":method": "POST", ":scheme": "https", ":path": method, ":authority": f"127.0.0.1:{port}"}
+    headers |= {"content-type": "application/grpc", "te": "trailers"}
+    block = b"".join(b"\0" + _text(name) + _text(value) for name, value in headers.items())
+    reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
+    try:
+        writer.write(_PREFACE + _frame(_SETTINGS, 0, 0, b"") + _frame(_HEADERS, _END_HEADERS, 1, block))
+        writer.write(_frame(_DATA, _END_STREAM, 1, len(request).to_bytes(_PREFIX) + request))
+        answer = b""
+        while len(answer) < _PREFIX + int.from_bytes(answer[1:_PREFIX]):
+            head = await reader.readexactly(9)
+            kind, flags, payload = head[3], head[4], await reader.readexactly(int.from_bytes(head[:3]))
+            if kind == _DATA:
+                answer += payload
+            elif kind in (_SETTINGS, _PING) and not flags & _ACK:
+                writer.write(_frame(kind, _ACK, 0, payload if kind == _PING else b""))
+            elif kind in (_RESET, _GOAWAY) or (kind == _HEADERS and flags & _END_STREAM):
+                raise RefusedError("it has refused the request")
+        return answer[_PREFIX:]
+    except EOFError:
+        raise OSError("it has closed the connection") from None
+    finally:
+        writer.transport.abort()
+
+
+def encode(*numbers: int) -> bytes:
+    """Return a message whose fields 1, 2, … are these non-negative integers."""
+    message = bytearray()
+    for field, number in enumerate(numbers, 1):
+        groups = [number >> shift & 0x7F for shift in range(0, max(1, number.bit_length()), 7)]
+        message += bytes([field << 3, *(group | 0x80 for group in groups[:-1]), groups[-1]])
+    return bytes(message)
+
+
+def integers(message: bytes) -> dict[int, int]:
+    """Return the integer fields of a message by their numbers."""
+    return {field: value for field, value in _fields(message) if isinstance(value, int)}
+
+
+def parts(message: bytes, number: int) -> list[bytes]:
+    """Return the embedded messages in a field."""
+    return [value for field, value in _fields(message) if field == number and isinstance(value, bytes)]
+
+
+def _fields(message: bytes) -> Iterator[tuple[int, int | bytes]]:
+    """Yield each field. etcd's answers have only integers, and values with a length."""
+    while message:
+        key, message = _varint(message)
+        value, message = _varint(message)
+        if key & 7:
+            yield key >> 3, message[:value]
+            message = message[value:]
+        else:
+            yield key >> 3, value
+
+
+def _varint(data: bytes) -> tuple[int, bytes]:
+    length = next((index for index, byte in enumerate(data) if byte < 0x80), len(data)) + 1
+    return sum((byte & 0x7F) << 7 * index for index, byte in enumerate(data[:length])), data[length:]
+
+
+def _text(text: str) -> bytes:
+    return bytes([len(text)]) + text.encode()
+
+
+def _frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+    return len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload

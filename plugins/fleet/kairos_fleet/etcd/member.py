@@ -1,0 +1,102 @@
+"""Measures and frees the space of this machine's etcd member. Source: etcd.io, op-guide/maintenance and rpc.proto."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import ssl
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+from kairos_core import JobHost
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.etcd import grpc
+from kairos_fleet.etcd.space import Space
+
+CLIENT_PORT, K3S_HTTP_PORT = 2379, 2382
+
+TIMEOUT, LONG_TIMEOUT = 10.0, 500.0
+"""Seconds for a question, and for compacting or defragmenting gigabytes."""
+
+DEFAULT_QUOTA = 2 << 30
+
+_QUOTA = re.compile(rb"^etcd_server_quota_backend_bytes (\d[\d.]*(?:e\+\d+)?)$", re.MULTILINE)
+_DEACTIVATE, _NOSPACE = 2, 1
+
+
+class EtcdMember:
+    """The etcd on this machine. `credentials` come from `Engine.etcd_credentials`. Methods raise FleetError."""
+
+    def __init__(self, credentials: Sequence[Path]) -> None:
+        self._credentials, self._quota = credentials, 0
+
+    async def space(self) -> Space:
+        """Return the member's size. This needs no quorum."""
+        answer = await self._call("Maintenance/Status")
+        status, has_alarm = grpc.integers(answer), any(b"NOSPACE" in each for each in grpc.parts(answer, 8))
+        size = status.get(3, 0)
+        if not self._quota or Space(size=size, quota=self._quota, has_alarm=has_alarm).is_low:  # it may be raised
+            self._quota = await self._read_quota()
+        return Space(size=size, quota=self._quota, has_alarm=has_alarm)
+
+    async def shrink(self) -> None:
+        """Drop the history of all members, and defragment this one, which does not answer meanwhile."""
+        [header] = grpc.parts(await self._call("Maintenance/Status"), 1)
+        await self._call("KV/Compact", grpc.encode(grpc.integers(header).get(3, 0), 1), may_refuse=True)  # if done
+        await self._call("Maintenance/Defragment")
+
+    async def disarm(self) -> None:
+        """End the alarm NOSPACE of all members. Other alarms, such as for corruption, stay."""
+        for alarm in map(grpc.integers, grpc.parts(await self._call("Maintenance/Alarm"), 2)):
+            if alarm.get(2) == _NOSPACE:
+                await self._call("Maintenance/Alarm", grpc.encode(_DEACTIVATE, alarm.get(1, 0), _NOSPACE))
+
+    async def _call(self, method: str, request: bytes = b"", *, may_refuse: bool = False) -> bytes:
+        try:
+            async with asyncio.timeout(LONG_TIMEOUT if method.endswith(("Compact", "Defragment")) else TIMEOUT):
+                return await grpc.call(CLIENT_PORT, self._context("h2"), f"/etcdserverpb.{method}", request)
+        except OSError as error:
+            if may_refuse and isinstance(error, grpc.RefusedError):
+                return b""
+            raise FleetError(
+                f"the request {method} to etcd failed: {str(error) or 'no answer'}. Check that the disk has room, "
+                "and that most masters are running. On that master, see: kairos engine logs"
+            ) from None
+
+    async def _read_quota(self) -> int:
+        """Read the quota from the metrics, because the status has it only since etcd 3.6."""
+        for port in (CLIENT_PORT, K3S_HTTP_PORT):
+            with suppress(OSError):
+                async with asyncio.timeout(TIMEOUT):
+                    reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=self._context("http/1.1"))
+                    try:
+                        writer.write(b"GET /metrics HTTP/1.0\r\n\r\n")
+                        async for line in reader:
+                            if found := _QUOTA.match(line):
+                                return int(float(found[1])) or DEFAULT_QUOTA
+                    finally:
+                        writer.transport.abort()
+        return self._quota or DEFAULT_QUOTA
+
+    def _context(self, protocol: str) -> ssl.SSLContext:
+        authority, certificate, key = self._credentials
+        with disk_errors("read etcd's client certificate"):
+            context = ssl.create_default_context(cafile=authority)
+            context.load_cert_chain(certificate, key)
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Kubernetes' authorities lack extensions that it demands
+        context.set_alpn_protocols([protocol])
+        return context
+
+
+async def repair(host: JobHost, step: str) -> dict[str, Any]:
+    """Run the step "etcd-shrink" or "etcd-disarm". Return the space before and after, or {} if no etcd is here."""
+    credentials = host.engine.etcd_credentials() if host.engine else None
+    if credentials is None or host.cluster is None or host.me.peer not in host.cluster.masters:
+        return {}
+    member = EtcdMember(credentials)
+    before = await member.space()
+    await (member.shrink() if step == "etcd-shrink" else member.disarm())
+    return {"before": asdict(before), "after": asdict(await member.space())}
