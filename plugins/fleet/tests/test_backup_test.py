@@ -38,7 +38,7 @@ def test_one_unreadable_page_fails_the_test():
 @pytest.mark.parametrize(("memory", "disk", "words"), [(10**8, 10**12, "of memory"), (10**12, 10**9, "on the disk")])
 def test_a_test_is_refused_where_memory_or_disk_is_short(monkeypatch, memory, disk, words):
     monkeypatch.setattr(master, "available_memory", lambda: memory)
-    monkeypatch.setattr(master, "spare_space", lambda _: disk)
+    monkeypatch.setattr(master, "spare_space", lambda *_: disk)
     with pytest.raises(FleetError, match=words):
         master.require_resources(Path(), 10**9)
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import BackupTest, EngineError, EngineState, Snapshot, check_restorable, finish_in_thread
+from kairos_core import BackupTest, Engine, EngineError, EngineState, Snapshot, check_restorable, finish_in_thread
 from kairos_fleet.backup.packing import unpack
 from kairos_fleet.backup_test.sandbox import NamespaceSandbox
 from kairos_fleet.blobs.store import spare_space
@@ -46,9 +46,10 @@ async def run_backup_test(fleet: Fleet, file: Path, key: str, directory: Path) -
         raise FleetError("its Kubernetes engine cannot test backups. Check the files instead: kairos backup verify")
     if host.cluster is None or host.me.peer not in host.cluster.masters or host.engine_state is not EngineState.READY:
         raise FleetError("it is not a master that is ready. See: kairos status")
-    require_resources(scratch, 0)
-    snapshot = await unpack(file, key, directory, room=max(0, spare_space(scratch) - DISK))
-    require_resources(scratch, sum(path.stat().st_size for path in directory.iterdir()))  # noqa: ASYNC240
+    require_resources(scratch, 0, host.engine)
+    snapshot = await unpack(file, key, directory, room=max(0, spare_space(scratch, host.engine) - DISK))
+    size = sum(path.stat().st_size for path in directory.iterdir())  # noqa: ASYNC240
+    require_resources(scratch, size, host.engine)
     if upgrader is not None:
         _require_version(snapshot, upgrader.engine, await upgrader.installed())
     try:
@@ -68,7 +69,7 @@ async def run_backup_test(fleet: Fleet, file: Path, key: str, directory: Path) -
     return json.dumps(summary | {"counts": {clean(name): counts[name] for name in shown}})
 
 
-def require_resources(scratch: Path, size: int) -> None:
+def require_resources(scratch: Path, size: int, engine: Engine | None = None) -> None:
     """Raise FleetError unless a test of `size` unpacked bytes leaves the running cluster its memory and disk."""
     needed, available = MEMORY + size, available_memory()
     if available < needed:
@@ -76,7 +77,7 @@ def require_resources(scratch: Path, size: int) -> None:
             f"the test was not started: it needs {format_size(needed)} of memory, and {format_size(available)} are "
             "available. Free some memory, or use another master with --on"
         )
-    if (missing := DISK + (COPIES - 1) * size - spare_space(scratch)) > 0:
+    if (missing := DISK + (COPIES - 1) * size - spare_space(scratch, engine)) > 0:
         raise FleetError(f"the test was not started: it needs {format_size(missing)} more on the disk of {scratch}")
 
 
