@@ -1,4 +1,4 @@
-"""Reads etcd's database file, and changes one value in a private copy of it. Memory use is one page per tree level.
+"""Reads etcd's database file, and changes values in a private copy of it. Memory use is one page per tree level.
 
 The file is a B+tree of buckets. Source: etcd-io/bbolt, internal/common (page.go, meta.go, bucket.go).
 """
@@ -26,11 +26,12 @@ _MAX_DEPTH, _MAX_NODE = 32, 256 << 20
 
 
 class Entry(NamedTuple):
-    """A key and its value in a bucket."""
+    """A key and its value in a bucket. `position` is the offset of the value in the file."""
 
     key: bytes
     value: bytes
     flags: int = 0
+    position: int = 0
 
 
 class _Meta(NamedTuple):
@@ -68,13 +69,21 @@ class BoltFile:
             for entry in self._walk(self._read(self._meta.root), set()):
                 if entry.key == bucket:
                     root, _ = _BUCKET.unpack_from(entry.value)
-                    yield from self._walk(self._read(root) if root else entry.value[_BUCKET.size :], set())
+                    if root:
+                        yield from self._walk(self._read(root), set())
+                    else:
+                        yield from self._walk(entry.value[_BUCKET.size :], set(), inline=entry.position + _BUCKET.size)
         except struct.error:
             raise ValueError("a page of the etcd database is damaged") from None
 
     def replace_buckets(self, buckets: Mapping[bytes, Mapping[bytes, bytes]]) -> None:
         """Replace the content of small top-level bbolt buckets. This is not atomic, so use it only on a copy."""
         _write_root(self._file, self._meta, list(self._walk(self._read(self._meta.root), set())), buckets)
+
+    def overwrite(self, entry: Entry, value: bytes) -> None:
+        """Replace a value with one of the same size, which leaves the tree as it is. Use it only on a copy."""
+        assert len(value) == len(entry.value)
+        os.pwrite(self._file.fileno(), value, entry.position)
 
     def _meta_at(self, offset: int) -> _Meta | None:
         raw = os.pread(self._file.fileno(), _META.size + _CHECKSUM.size, offset + _PAGE.size)
@@ -94,8 +103,9 @@ class BoltFile:
             raise ValueError(f"the etcd database is invalid: page {number} is damaged")
         return page + os.pread(self._file.fileno(), more * size, (number + 1) * size) if more else page
 
-    def _walk(self, page: bytes, branches: set[int], depth: int = 0) -> Iterator[Entry]:
+    def _walk(self, page: bytes, branches: set[int], depth: int = 0, inline: int = 0) -> Iterator[Entry]:
         number, kind, count, _ = _PAGE.unpack_from(page)
+        position = inline or number * self._meta.page_size
         if kind not in (_BRANCH, _LEAF) or depth > _MAX_DEPTH or number in branches:
             raise ValueError(f"the etcd database is invalid: page {number} is damaged")
         for start in range(_PAGE.size, _PAGE.size + count * _LEAF_ENTRY.size, _LEAF_ENTRY.size):
@@ -107,7 +117,7 @@ class BoltFile:
             middle = start + offset + key_size
             if middle + value_size > len(page):
                 raise ValueError(f"the etcd database is invalid: page {number} is damaged")
-            yield Entry(page[start + offset : middle], page[middle : middle + value_size], flags)
+            yield Entry(page[start + offset : middle], page[middle : middle + value_size], flags, position + middle)
 
 
 def create_bolt_file(file: BinaryIO, buckets: Mapping[bytes, Mapping[bytes, bytes]]) -> None:
@@ -138,7 +148,7 @@ def _write_root(file: BinaryIO, meta: _Meta, old: list[Entry], buckets: Mapping[
 def _leaf(entries: list[Entry]) -> bytes:
     """Return a leaf page without its header."""
     table, content = b"", b""
-    for key, value, flags in sorted(entries):
+    for key, value, flags, _ in sorted(entries):
         offset = len(entries) * _LEAF_ENTRY.size - len(table) + len(content)
         table += _LEAF_ENTRY.pack(flags, offset, len(key), len(value))
         content += key + value

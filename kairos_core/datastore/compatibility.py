@@ -7,13 +7,16 @@ import re
 from kairos_core.errors import EngineError
 from kairos_core.interfaces.datastore import Snapshot
 
-_VERSION = re.compile(r"v?(\d{1,6})\.(\d{1,6})\.(\d{1,6})")
+_VERSION = re.compile(r"v?(\d{1,6})\.(\d{1,6})\.(\d{1,6})(?:\+k[03]s\.?(\d{1,6}))?")
 
 
-def version_numbers(version: str) -> tuple[int, ...] | None:
-    """Return (1, 35, 1) for a version such as v1.35.1+k3s1, or None if the text has another form."""
+def version_numbers(version: str, *, with_build: bool = False) -> tuple[int, ...] | None:
+    """Return (1, 35, 1) for a version such as v1.35.1+k3s1, or None if the text has another form.
+
+    `with_build` adds the number after `+k3s` or `+k0s.`, or 0.
+    """
     match = _VERSION.match(version)
-    return tuple(map(int, match.groups())) if match else None
+    return tuple(map(int, match.groups("0")[: 4 if with_build else 3])) if match else None
 
 
 def check_restorable(snapshot: Snapshot, engine: str, installed: str | None) -> None:

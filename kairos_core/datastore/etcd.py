@@ -19,7 +19,13 @@ from pathlib import Path
 from typing import BinaryIO
 
 from kairos_core.datastore.bolt import BoltFile
-from kairos_core.datastore.stored_objects import SYSTEM_NAMESPACE, protobuf_field, restored_revision, uid_of
+from kairos_core.datastore.stored_objects import (
+    MASTER_LEASES,
+    SYSTEM_NAMESPACE,
+    protobuf_field,
+    restored_revision,
+    uid_of,
+)
 
 CLIENT_PORT = 2379
 
@@ -30,6 +36,7 @@ REVISION = struct.Struct(">QcQ")
 """The key of a change: the revision, `_`, and the change's index in that revision. A deletion has one more byte."""
 
 _COMPACTED = b"finishedCompactRev"
+_LEASES, _RETIRED_LEASES = MASTER_LEASES.encode(), b"/registry/formermaster/"  # of the same length
 _DIGEST, _CHUNK = 32, 1 << 20
 
 
@@ -84,13 +91,20 @@ def copy_for_restore(snapshot: Path, target: Path) -> None:
     """Copy a snapshot, and advance its revision (see `restored_revision`). Also clears alarms, such as "no space".
 
     etcd continues after the last compacted revision. Its own tool for this is missing in k3s, k0s and older images.
+
+    The old masters' leases get a name that Kubernetes does not read. Otherwise the masters would stay endpoints of the
+    Service `kubernetes` until the leases expire, or for ever if a conversion from SQLite has dropped their expiry.
+    Deleting the keys would need a rewrite of the tree.
     """
     shutil.copyfile(snapshot, target)
     with target.open("r+b") as file:
         database = BoltFile(file)
         meta = {entry.key: entry.value for entry in database.entries(b"meta")}
-        last_change = max(entry.key for entry in database.entries(b"key"))
-        latest = max(meta.get(_COMPACTED, b""), last_change)
+        latest = meta.get(_COMPACTED, b"")
+        for change in database.entries(b"key"):
+            latest = max(latest, change.key)
+            if protobuf_field(change.value, 1).startswith(_LEASES):
+                database.overwrite(change, change.value.replace(_LEASES, _RETIRED_LEASES, 1))
         revision = restored_revision(REVISION.unpack_from(latest)[0], time.time())
         database.replace_buckets({b"meta": meta | {_COMPACTED: REVISION.pack(revision, b"_", 0)}, b"alarm": {}})
         _append_digest(file)

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from kairos_core.datastore.stored_objects import SYSTEM_NAMESPACE, restored_revision, uid_of
+from kairos_core.datastore.stored_objects import MASTER_LEASES, SYSTEM_NAMESPACE, restored_revision, uid_of
 
 BUSY_TIMEOUT = 30.0
 """Seconds to wait for a lock. Readers wait only while k3s recovers the database after a crash."""
@@ -40,7 +40,8 @@ def cluster_uid(snapshot: Path) -> str:
 def copy_for_restore(snapshot: Path, target: Path) -> None:
     """Copy a snapshot, and advance its revision (see `restored_revision`).
 
-    The revision is the highest row ID. The new row also marks all earlier revisions as compacted.
+    The revision is the highest row ID. The new row also marks all earlier revisions as compacted. It must not mark its
+    own, because kine's first watches begin there, nor fewer, because old kine fills every gap after the mark.
 
     The old masters' addresses are deleted. k3s drops their expiry when it converts the data to etcd, and they would
     then stay endpoints of the Service `kubernetes`. Source: k3s-io/k3s, pkg/etcd/etcd.go (migrateFromSQLite).
@@ -48,10 +49,10 @@ def copy_for_restore(snapshot: Path, target: Path) -> None:
     shutil.copyfile(snapshot, target)
     with _open(target, "mode=rw") as connection, connection:
         revision = restored_revision(connection.execute("SELECT MAX(id) FROM kine").fetchone()[0], time.time())
-        connection.execute("DELETE FROM kine WHERE name = 'compact_rev_key' OR name GLOB '/registry/masterleases/*'")
+        connection.execute("DELETE FROM kine WHERE name = 'compact_rev_key' OR name GLOB ?", (f"{MASTER_LEASES}*",))
         connection.execute(
             "INSERT INTO kine (id, name, created, deleted, create_revision, prev_revision, lease, value) "
-            "VALUES (:revision, 'compact_rev_key', 1, 0, 0, :revision, 0, x'')",
+            "VALUES (:revision, 'compact_rev_key', 1, 0, 0, :revision - 1, 0, x'')",
             {"revision": revision},
         )
 

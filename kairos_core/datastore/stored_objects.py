@@ -7,6 +7,9 @@ import json
 SYSTEM_NAMESPACE = "/registry/namespaces/kube-system"
 """The key of the object whose UID identifies a cluster."""
 
+MASTER_LEASES = "/registry/masterleases/"
+"""The prefix of the keys that make API servers endpoints of the Service `kubernetes`. Each ends with an address."""
+
 _REVISIONS_PER_SECOND, _MIN_STEP = 100_000, 1_000_000
 _PROTOBUF = b"k8s\0"
 

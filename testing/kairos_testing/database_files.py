@@ -1,6 +1,7 @@
 """Real database files for the fake Kubernetes engines: k3s' SQLite format for `*.db`, otherwise etcd's format.
 
-Each file has the namespace kube-system where Kubernetes stores it, and the fake's own state under one other key.
+Each file has the namespace kube-system where Kubernetes stores it, and the fake's own state under one other key. The
+masters' leases have their real keys.
 """
 
 from __future__ import annotations
@@ -8,11 +9,12 @@ from __future__ import annotations
 import json
 import os
 import sqlite3
+from collections.abc import Mapping
 from contextlib import closing
 from pathlib import Path
 
 from kairos_core.datastore.bolt import BoltFile, create_bolt_file
-from kairos_core.datastore.stored_objects import SYSTEM_NAMESPACE, protobuf_field
+from kairos_core.datastore.stored_objects import MASTER_LEASES, SYSTEM_NAMESPACE, protobuf_field
 
 _STATE = "/registry/fake/state"
 _TABLE = (
@@ -21,9 +23,16 @@ _TABLE = (
 )
 
 
-def write_database(path: Path, cluster_uid: str, state: str) -> None:
-    """Replace a database file atomically. Only its owner can read it."""
+def write_database(
+    path: Path, cluster_uid: str, state: str, *, leases: Mapping[str, int] | None = None, etcd: str = "3.6.0"
+) -> None:
+    """Replace a database file atomically. Only its owner can read it.
+
+    `leases` maps the address of each master to the seconds that its lease lasts; 0 is for ever.
+    """
     values = {SYSTEM_NAMESPACE: json.dumps({"metadata": {"uid": cluster_uid}}).encode(), _STATE: state.encode()}
+    lifetimes = {MASTER_LEASES + address: seconds for address, seconds in (leases or {}).items()}
+    values |= {key: str(seconds).encode() for key, seconds in lifetimes.items()}
     path.parent.mkdir(parents=True, exist_ok=True)
     draft = path.with_name(f"{path.name}.{os.getpid()}.new")
     with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
@@ -32,22 +41,33 @@ def write_database(path: Path, cluster_uid: str, state: str) -> None:
                 revision.to_bytes(8) + b"_" + bytes(8): _field(1, key.encode()) + _field(5, value)
                 for revision, (key, value) in enumerate(values.items(), 2)
             }
-            create_bolt_file(file, {b"key": changes, b"cluster": {b"clusterVersion": b"3.6.0"}})
+            create_bolt_file(file, {b"key": changes, b"cluster": {b"clusterVersion": etcd.encode()}})
     if path.suffix == ".db":
         with closing(sqlite3.connect(draft)) as connection, connection:
             connection.executescript(f"PRAGMA synchronous = OFF; PRAGMA journal_mode = OFF; {_TABLE}")
-            connection.executemany("INSERT INTO kine (name, deleted, value) VALUES (?, 0, ?)", values.items())
+            rows = [(key, lifetimes.get(key, 0), value) for key, value in values.items()]
+            connection.executemany("INSERT INTO kine (name, deleted, lease, value) VALUES (?, 0, ?, ?)", rows)
     draft.replace(path)
 
 
 def read_database(path: Path) -> str:
     """Return the fake's state from a database file. Raises FileNotFoundError."""
+    return _values(path)[_STATE].decode()
+
+
+def read_leases(path: Path) -> dict[str, int]:
+    """Return the masters' leases in a database file, as `write_database` takes them. Raises FileNotFoundError."""
+    found = _values(path).items()
+    return {key.removeprefix(MASTER_LEASES): int(value) for key, value in found if key.startswith(MASTER_LEASES)}
+
+
+def _values(path: Path) -> dict[str, bytes]:
     with path.open("rb") as file:
         if path.suffix != ".db":
-            values = {protobuf_field(each.value, 1): each.value for each in BoltFile(file).entries(b"key")}
-            return protobuf_field(values[_STATE.encode()], 5).decode()
+            changes = BoltFile(file).entries(b"key")
+            return {protobuf_field(each.value, 1).decode(): protobuf_field(each.value, 5) for each in changes}
     with closing(sqlite3.connect(f"{path.absolute().as_uri()}?immutable=1", uri=True)) as connection:
-        return bytes(connection.execute("SELECT value FROM kine WHERE name = ?", (_STATE,)).fetchone()[0]).decode()
+        return {name: bytes(value) for name, value in connection.execute("SELECT name, value FROM kine")}
 
 
 def _field(number: int, content: bytes) -> bytes:

@@ -12,7 +12,7 @@ from kairos_core import EngineError, Snapshot, SnapshotFiles, check_restorable, 
 from kairos_core.datastore import etcd, files
 from kairos_core.datastore.bolt import BoltFile
 from kairos_core.datastore.stored_objects import restored_revision, uid_of
-from kairos_testing.database_files import read_database, write_database
+from kairos_testing.database_files import read_database, read_leases, write_database
 from kairos_testing.datastores import check_datastore
 from kairos_testing.engines import PLAN, FakeEngine
 
@@ -86,6 +86,22 @@ async def test_a_restored_sqlite_datastore_has_no_lease_of_an_old_master(tmp_pat
     with closing(sqlite3.connect(target)) as connection:
         leases = connection.execute("SELECT name FROM kine WHERE name LIKE '%leases%'").fetchall()
     assert leases == [("/registry/leases/kube-node-lease/edge-7",)]
+
+
+async def test_a_restored_etcd_has_no_lease_of_an_old_master(tmp_path):
+    source, target = tmp_path / "db", tmp_path / "restored/db"
+    write_database(source, "uid-1", "/registry/masterleases/in-a-value", leases={"10.1.0.7": 15, "fd00::7": 0})
+    await (await SnapshotFiles.verified(tmp_path / "snapshot", await snapshot_of(source, "etcd"))).export_data(target)
+    assert (len(read_leases(source)), read_leases(target)) == (2, {})
+    assert (read_database(target), etcd.cluster_uid(target)) == (read_database(source), "uid-1")
+
+
+async def test_kine_can_watch_a_restored_datastore_from_its_current_revision(tmp_path):
+    source, target = database(tmp_path, "sqlite"), tmp_path / "restored/state.db"
+    await (await SnapshotFiles.verified(tmp_path / "snapshot", await snapshot_of(source, "sqlite"))).export_data(target)
+    with closing(sqlite3.connect(target)) as connection:
+        query = "SELECT (SELECT MAX(id) FROM kine) - prev_revision FROM kine WHERE name = 'compact_rev_key'"
+        assert connection.execute(query).fetchall() == [(1,)]
 
 
 def test_the_datastore_revision_after_a_restore_increases_even_with_a_wrong_clock():

@@ -53,6 +53,9 @@ class Access:
     client: Pair | None = None
     """The certificate that the server has issued for an admitted kubelet."""
 
+    registry_ports: tuple[int, ...] = ()
+    """The ports that an admitted node opens for the cluster's embedded registry."""
+
     is_frequent = False
     """Whether to keep the connection for the next request: a handshake costs both sides milliseconds."""
 

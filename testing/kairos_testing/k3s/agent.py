@@ -15,8 +15,9 @@ from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.flannel import Flannel
 from kairos_testing.k3s.identity import KubeletIdentity
 from kairos_testing.k3s.log import Fatal, log
-from kairos_testing.k3s.node import Places, check_interface, heartbeat_of, serve_kubelet_health
+from kairos_testing.k3s.node import Places, check_interface, heartbeat_of, serve_kubelet_health, serve_registry
 from kairos_testing.k3s.pair import Pair
+from kairos_testing.k3s.requirements import check_cgroups
 from kairos_testing.k3s.store import Heartbeat
 
 BEAT = 1.0
@@ -44,6 +45,8 @@ def run_agent(options: Options, environment: Mapping[str, str], stop: threading.
     access = join(server, token, heartbeat, stop, lambda: check_interface(options))
     if access is None or access.client is None:
         return
+    check_cgroups(options, places.root)
+    serve_registry(heartbeat.ip, access.registry_ports)
     identity = KubeletIdentity(places.data)
     identity.save(access.url, access.authority, access.client)
     serve_kubelet_health(options)
@@ -82,6 +85,7 @@ def join(
                 # From here on k3s uses the kubelet's certificate, and not the token, which may be rotated meanwhile.
                 access = access.certified("kubelet", answer["certificate"])
                 access.client = Pair(**answer["kubelet"])
+                access.registry_ports = tuple(answer.get("registry", ()))
                 return access
             except (JoinRefusal, Unreachable) as error:
                 asking = "failed to retrieve configuration from server: " if isinstance(error, Unauthorized) else ""

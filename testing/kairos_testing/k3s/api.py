@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import asdict
 from http import HTTPStatus
 from typing import Any
+from urllib.parse import urlsplit
 
 from kairos_testing.k3s import VERSION
 from kairos_testing.k3s.identity import issue_identity
@@ -55,6 +56,7 @@ class Api:
         self.rotate: Callable[[str], None] = lambda new: None  # raises ErrorAnswer
         self._passwords = {"server": passwords[:1], "node": passwords[1:]}
         self.critical: Mapping[str, str] = {}
+        self.port = 6443
         self.heard: dict[str, float] = {}
 
     def has_quorum(self) -> bool:
@@ -96,6 +98,13 @@ class Api:
             raise ErrorAnswer(HTTPStatus.SERVICE_UNAVAILABLE, "etcdserver: no leader")
         items = [_node(name, node, ready) for name, node, ready in self.store.nodes(self._grace)]
         return {"kind": "NodeList", "apiVersion": "v1", "metadata": {"resourceVersion": "1"}, "items": items}
+
+    def endpoints(self) -> dict[str, Any]:
+        """Return the Endpoints of the Service `kubernetes`: the leases in this datastore, and the other servers."""
+        recent, members = time.monotonic() - SILENT, self.store.members()
+        others = {str(urlsplit(url).hostname) for name, url in members.items() if self.heard.get(name, recent) > recent}
+        addresses = [{"ip": address} for address in sorted({*self.store.leases(), *others})]
+        return {"kind": "Endpoints", "subsets": [{"addresses": addresses, "ports": [{"port": self.port}]}]}
 
     def addresses(self) -> list[str]:
         """Return the addresses of all nodes, as flannel learns them from the API server."""
@@ -141,6 +150,7 @@ class Api:
         return {
             "servers": list(self.store.members().values()),
             "nodes": self.addresses(),
+            "registry": [5001, self.port] if self.critical.get("embedded-registry") == "true" else [],
             "certificate": self.store.certificate(name),
             "kubelet": asdict(issue_identity(self.store.client_authority(), name)) if is_first else None,
         }

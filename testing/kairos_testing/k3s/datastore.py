@@ -12,8 +12,9 @@ import socket
 import time
 from collections.abc import Sequence
 from pathlib import Path
+from urllib.parse import urlsplit
 
-from kairos_testing.database_files import read_database, write_database
+from kairos_testing.database_files import read_database, read_leases, write_database
 from kairos_testing.k3s.configuration import configured_arguments
 from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.log import Fatal, log
@@ -35,7 +36,7 @@ def prepare_database(options: Options, directory: Path) -> Path:
         _restore(Path(snapshot), directory)
     elif options.is_set("cluster-init") and sqlite.exists() and not etcd.exists():
         log("info", "Migrating content from sqlite to etcd")
-        write_database(etcd, "", read_database(sqlite))
+        write_database(etcd, "", read_database(sqlite), leases=dict.fromkeys(read_leases(sqlite), 0))  # no expiry
         sqlite.rename(f"{sqlite}.migrated")
     return etcd if etcd.exists() or options.is_set("cluster-init") or options.value("server") else sqlite
 
@@ -47,9 +48,9 @@ def save_snapshot(argv: Sequence[str], root: Path) -> int:
     parser.add_argument("--dir", "--etcd-snapshot-dir", type=Path)
     parser.add_argument("--name", default="on-demand")
     parser.add_argument("--s3", "--etcd-s3", choices=["true", "false"])
-    parser.add_argument("--etcd-server")
-    configured = (each for each in configured_arguments("server", (), os.environ) if each.startswith(_LONG_NAMES))
-    argv = [*configured, *argv]
+    parser.add_argument("--etcd-server", default="https://127.0.0.1:6443")
+    configured = configured_arguments("server", (), os.environ)
+    argv = [*(each for each in configured if each.startswith(_LONG_NAMES)), *argv]
     given, names = parser.parse_args(argv), {each.partition("=")[0] for each in argv}
     for short, long in (("dir", "etcd-snapshot-dir"), ("s3", "etcd-s3")):
         if {f"--{short}", f"--{long}"} <= names:
@@ -58,6 +59,14 @@ def save_snapshot(argv: Sequence[str], root: Path) -> int:
     if given.s3 == "true":
         log("fatal", _NO_BUCKET)
         return 1
+    try:
+        socket.create_connection(("127.0.0.1", urlsplit(given.etcd_server).port or 443), 10).close()
+    except OSError:
+        log("fatal", f"see server log for details: {given.etcd_server}: connection refused")
+        return 1
+    server = Options("server", configured, {})
+    if {"all", "snapshot-dir"} & set(server.values("etcd-snapshot-restrictions")):
+        given.dir = root / own.lstrip("/") if (own := server.value("etcd-snapshot-dir")) else None
     directory = given.dir or given.data_dir / "server/db/snapshots"
     try:
         content = (given.data_dir / "server" / ETCD).read_bytes()

@@ -108,6 +108,7 @@ etcd-snapshot-schedule-cron        value   -                           server
 etcd-snapshot-retention            int     -                           server
 etcd-snapshot-reconcile-interval   value   -                           server
 etcd-snapshot-dir                  value   -                           server
+etcd-snapshot-restrictions         value   -                           server
 etcd-snapshot-compress             switch  -                           server
 etcd-s3                            switch  -                           server
 etcd-s3-endpoint                   value   -                           server

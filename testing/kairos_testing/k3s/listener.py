@@ -78,6 +78,8 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
             return json.dumps(self.api.nodes())
         if path.startswith("/api/v1/nodes/"):
             return self._one_node(path.removeprefix("/api/v1/nodes/"), body)
+        if path == "/api/v1/namespaces/default/endpoints/kubernetes":
+            return json.dumps(self.api.endpoints())
         if path == "/stand-in/members":
             return self._members(body)
         if path == "/stand-in/objects":

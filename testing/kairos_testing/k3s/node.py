@@ -8,7 +8,7 @@ import secrets
 import socket
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -80,6 +80,17 @@ def serve_kubelet_health(options: Options) -> None:
     """Answer /healthz on 127.0.0.1:10248 (`--kubelet-arg=healthz-port=`), as the kubelet does."""
     port = int(options.component("kubelet-arg", "healthz-port", "10248"))
     threading.Thread(target=_serve_health, args=(port,), daemon=True).start()
+
+
+def serve_registry(address: str, ports: Iterable[int]) -> None:
+    """Listen on the ports of the embedded registry, which has no images. A port that is in use is only logged."""
+    for port in ports:
+        try:
+            server = http.server.ThreadingHTTPServer((address, port), _Health)
+        except OSError as error:
+            log("warning", f"Failed to start the embedded registry on port {port}: {error.strerror}")
+        else:
+            threading.Thread(target=server.serve_forever, daemon=True).start()
 
 
 def _serve_health(port: int) -> None:

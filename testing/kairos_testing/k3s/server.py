@@ -28,6 +28,7 @@ from kairos_testing.k3s.listener import listen
 from kairos_testing.k3s.log import Fatal, Shutdown, log
 from kairos_testing.k3s.node import Places, check_interface, heartbeat_of, notify_systemd, serve_kubelet_health
 from kairos_testing.k3s.pair import Pair, authority_hash, write_private
+from kairos_testing.k3s.requirements import check_cgroups, check_etcd_step, format_passwords, reconcile_passwords
 from kairos_testing.k3s.server_options import agent_password, check, grace_of, kind_of, open_store
 
 _BOOTSTRAP_TOKEN = re.compile(r"[a-z0-9]{6}\.[a-z0-9]{16}")
@@ -48,6 +49,9 @@ class Server:
     MEMBERS_ARE_NODES = True
     """Whether deleting a node removes its etcd member, as in k3s. The server rejoins at its next start."""
 
+    HAS_PASSWORD_FILE = True
+    """Whether the server keeps `cred/passwd`, and compares it with the datastore."""
+
     def __init__(self, options: Options, environment: Mapping[str, str]) -> None:
         """Check the options and open the state. Raises Fatal."""
         check(options)
@@ -60,6 +64,10 @@ class Server:
         self._store = open_store(options, self._directory)
         self._kind = kind_of(options, self._directory)
         etcd = ("etcd",) if self._kind == "etcd" else ()
+        if self._store.kind == "etcd":
+            check_etcd_step(self._store.version, is_restore=bool(options.value("cluster-reset-restore-path")))
+        if not options.is_set("disable-agent"):
+            check_cgroups(options, self._places.root)
         check_interface(options)
         self._me = heartbeat_of(options, self._places, ("control-plane", *etcd, "master"))
         self._flannel = Flannel.asked_for(options, environment, self._places.root, self._me.ip)
@@ -77,7 +85,7 @@ class Server:
         passwords = self._password, agent_password(self._options) or self._password
         api = Api(self._store, self._me.name, passwords, grace=grace_of(self._options))
         api.members_are_nodes = self.MEMBERS_ARE_NODES
-        api.rotate = self._rotate
+        api.rotate, api.port = self._rotate, self._port
         api.critical = critical_settings(self._options)
         listener = listen(self._options.value("bind-address"), self._port, api, self._tls)
         threading.Thread(target=listener.serve_forever, daemon=True).start()
@@ -113,6 +121,11 @@ class Server:
         if token.startswith("K10") and token[3:67] != found:
             mismatch = f"{token[3:67]} != {found}"
             raise Fatal(f"{_PREPARING}token CA hash does not match the Cluster CA certificate hash: {mismatch}")
+        if self.HAS_PASSWORD_FILE:
+            wanted = format_passwords(agent_password(self._options))
+            reconcile_passwords(self._directory / "cred/passwd", *self._store.passwords(wanted), wanted)
+        external = self._options.values("node-external-ip")
+        self._store.serve(VERSION, self._options.value("advertise-address") or (*external, self._me.ip)[0])
         return password
 
     def _fetch_state(self, token: str) -> None:

@@ -19,9 +19,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from kairos_testing.database_files import read_database, write_database
+from kairos_testing.database_files import read_database, read_leases, write_database
 from kairos_testing.k3s.log import Fatal
 from kairos_testing.k3s.pair import Pair, write_private
+from kairos_testing.k3s.requirements import etcd_of
+
+LEASE = 15
+"""Seconds that an API server stays an endpoint without renewing its lease."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +49,8 @@ class Store:
         self._advanced: dict[str, float] = {}
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._state = self._read()
+        self._leases = read_leases(path) if self._has_real_format and path.exists() else {}
+        self._opened, self._address = clock(), ""
         self._ages = {name: _age(node) for name, node in self._state["nodes"].items()}
 
     @property
@@ -68,6 +74,29 @@ class Store:
             if kind == "etcd":  # after a conversion from SQLite
                 state["kind"] = kind
             return dict(state["secrets"])
+
+    def passwords(self, first: str) -> tuple[str, float]:
+        """Return the datastore's copy of `cred/passwd`, and its time. Only the cluster's first start stores one."""
+        with self._transaction() as state:
+            text, stored_at = state["passwd"] = state.get("passwd") or [first, time.time()]
+            return text, stored_at
+
+    @property
+    def version(self) -> str:
+        """The version of the server that last started with this file."""
+        return str(self._state.get("version", ""))
+
+    def serve(self, version: str, address: str) -> None:
+        """Record the version of this server, and take the lease for the address that it advertises."""
+        with self._transaction() as state:
+            state["version"], self._address = version, address
+            self._leases[address] = LEASE
+            self._write()
+
+    def leases(self) -> dict[str, int]:
+        """Return this server's lease, and those from the datastore that have not expired, with their lifetimes."""
+        age, found = self._clock() - self._opened, self._leases.items()
+        return {address: seconds for address, seconds in found if address == self._address or not 0 < seconds < age}
 
     def rotate(self, old: str, new: str) -> None:
         """Encrypt the cluster's secrets with a new token. Raises ValueError if the old token is wrong."""
@@ -210,7 +239,7 @@ class Store:
     def merge(self, theirs: Mapping[str, Any]) -> None:
         """Merge another server's copy of the cluster state into this one. Newer data wins."""
         with self._transaction() as state:
-            for key in ("kind", "secrets", "token"):
+            for key in ("kind", "secrets", "token", "passwd"):
                 state.setdefault(key, theirs.get(key))
             if theirs.get("rotations", 0) > state.get("rotations", 0):
                 state |= {key: theirs[key] for key in ("token", "rotations")}
@@ -262,7 +291,8 @@ class Store:
     def _write(self) -> None:
         if self._has_real_format:
             namespace = self._state["records"].get("namespaces//kube-system", {}).get("object") or {}
-            write_database(self._path, namespace.get("metadata", {}).get("uid", ""), json.dumps(self._state))
+            uid = namespace.get("metadata", {}).get("uid", "")
+            write_database(self._path, uid, json.dumps(self._state), leases=self.leases(), etcd=etcd_of(self.version))
         else:
             write_private(self._path, json.dumps(self._state))
 

@@ -21,6 +21,7 @@ from typing import Any
 
 import pytest
 
+from kairos_testing.database_files import read_leases
 from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.ports import free_port
 
@@ -608,3 +609,68 @@ sys.stdin.read()
         assert f"%lo:{guest.port}" in listening.stdout
         installer.kill()
         assert guest.process.wait(10) == 1
+
+
+def test_a_passwords_file_that_differs_from_the_datastore_and_is_newer_is_fatal(server: Node) -> None:
+    started_again(server, K3S_AGENT_TOKEN="changed")
+    server.kill()
+    server.start("server")
+    server.wait("cred/passwd newer than datastore")
+    os.utime(server.root / "var/lib/rancher/k3s/server/cred/passwd", (0, 0))
+    started_again(server)
+
+
+def test_a_conversion_keeps_an_old_lease_for_ever_and_the_external_address_is_advertised(
+    make: Callable[[str], Node],
+) -> None:
+    node = make("alone")
+    node.start("server")
+    node.wait("k3s is up and running")
+    assert (
+        "connection refused"
+        in node.run("etcd-snapshot", "save", f"--etcd-server=https://127.0.0.1:{free_port()}").stderr
+    )
+    started_again(node, "--cluster-init", "--node-external-ip=192.168.1.5")
+    assert read_leases(node.root / "var/lib/rancher/k3s/server/db/etcd/member/snap/db") == {
+        "127.0.0.1": 0,
+        "192.168.1.5": 15,
+    }
+    found = node.run("kubectl", "get", "--raw", "/api/v1/namespaces/default/endpoints/kubernetes").stdout
+    assert json.loads(found)["subsets"][0]["addresses"] == [{"ip": "127.0.0.1"}, {"ip": "192.168.1.5"}]
+
+
+def test_k3s_1_35_refuses_cgroup_v1_unless_the_kubelet_allows_it(make: Callable[[str], Node]) -> None:
+    node = make("alone")
+    (node.root / "sys/fs/cgroup").mkdir(parents=True)
+    install_fake_k3s(node.root / "bin", node.root, version="v1.35.1+k3s1")
+    node.start("server")
+    node.wait("not run on a host using cgroup v1")
+    started_again(node, "--kubelet-arg=fail-cgroupv1=false")
+
+
+def test_etcd_data_needs_the_right_release_before_an_upgrade_and_allows_no_downgrade(
+    make: Callable[[str], Node],
+) -> None:
+    node = make("alone")
+    for version, words in (
+        ("v1.36.1+k3s1", "k3s is up and running"),
+        ("v1.37.0+k3s1", "etcd 3.7.0 cannot use the data of k3s v1.36.1"),
+        ("v1.36.2+k3s1", "k3s is up and running"),
+        ("v1.37.0+k3s1", "k3s is up and running"),
+        ("v1.36.2+k3s1", "etcd 3.6.0 cannot use the data of k3s v1.37.0"),
+    ):
+        install_fake_k3s(node.root / "bin", node.root, version=version)
+        (node.root / "log").write_text("")
+        node.start("server", "--cluster-init")
+        node.wait(words)
+        node.kill()
+
+
+def test_a_worker_opens_the_port_of_the_embedded_registry(make: Callable[[str], Node]) -> None:
+    server, agent = make("server"), make("agent")
+    server.start("server", "--embedded-registry")
+    server.wait("k3s is up and running")
+    agent.address = f"127.1.{agent.port >> 8}.{agent.port & 255}"
+    agent.start("agent", K3S_URL=server.url, K3S_TOKEN=server.token)
+    agent.wait(JOINED)
+    socket.create_connection((agent.address, 5001), 10).close()
