@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from kairos_core.service.definition import File
+from kairos_core.service.definition import MARK, File
 from kairos_core.service.installed_files import Disk
 from kairos_core.service.restart_gate import RESTART_GATE
 from kairos_core.service.supervisor import Supervisor
@@ -44,6 +44,8 @@ async def converge_service(supervisor: Supervisor, disk: Disk, wanted: WantedSer
     On a master that waits for its turn to restart, nothing changes; the agent applies the plan again later.
     """
     before = await asyncio.to_thread(disk.state)
+    if await asyncio.to_thread(_was_replaced, disk, wanted.read_at_start, before.files):
+        before = await asyncio.to_thread(disk.remember, running="")  # it may run from the other program's files
     whole = _digest(wanted.read_at_start)
     digest = whole if wanted.compared is None else _digest(wanted.compared)
     # A service that was started before `compared` was set has the digest of the complete files.
@@ -70,6 +72,22 @@ async def converge_service(supervisor: Supervisor, disk: Disk, wanted: WantedSer
         await supervisor.restart(wanted.name)
     if before.running != digest:
         await asyncio.to_thread(disk.remember, running=digest)
+
+
+def _was_replaced(disk: Disk, files: Sequence[File], written: Sequence[str]) -> bool:
+    """Return True if another program has replaced a file of the service, and no copies have made up for it."""
+
+    def is_ours(file: File) -> bool:
+        try:
+            return MARK.encode() in disk.path(file.path).read_bytes()
+        except OSError:
+            return not file.is_copy  # no service starts from a missing file
+
+    marked = [file for file in files if file.path in written and MARK in file.content]
+    copies = [file for file in marked if file.is_copy]
+    deciding = copies or [file for file in marked if file.restarts]
+    is_intact = all(is_ours(file) for file in marked if file.restarts)
+    return not is_intact and not all(map(is_ours, deciding))
 
 
 def _digest(files: Iterable[File]) -> str:

@@ -14,9 +14,11 @@ import json
 import logging
 import os
 import select
+import shlex
 import shutil
 import signal
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from kairos_core.errors import EngineError
@@ -55,7 +57,11 @@ class ChildProcess(Supervisor):
         self._children: dict[str, int] = {}  # our children, known before the pid file is written
 
     def files(self, service: Service, program: str) -> tuple[File, ...]:
-        command = json.dumps([program, *service.arguments], indent=1) + "\n"
+        argv = [program, *service.arguments]
+        if service.backdated:
+            backdate = replace(service, backdated=str(self._place(service.backdated))).backdate_command
+            argv = ["/bin/sh", "-c", f'{shlex.join(backdate)}; exec "$@"', "sh", *argv]
+        command = json.dumps(argv, indent=1) + "\n"
         return (
             File(f"{self._home.state}/{service.name}.json", command, 0o600),
             self.environment_file(service, f"{self._home.settings}/{service.name}.env"),

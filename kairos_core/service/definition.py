@@ -19,12 +19,14 @@ class File:
     """A file to write: absolute path, content (hidden in reprs) and mode.
 
     `restarts` is False for a file that the service itself never reads, so that changing it causes no restart.
+    `is_copy` marks a file that repeats others, and keeps the service as it is if another program replaces those.
     """
 
     path: str
     content: str = field(repr=False)
     mode: int = 0o600
     restarts: bool = field(default=True, kw_only=True)
+    is_copy: bool = field(default=False, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +40,7 @@ class Service:
     domains in `no_proxy`. With `no_proxy=None` it gets `environment` unchanged.
 
     `guard` has two paths: once the first exists, the init system starts the service only if the second exists too.
+    `backdated` is a file whose modification time is set to 0 before every start, if it exists.
     """
 
     name: str
@@ -49,12 +52,23 @@ class Service:
     notifies: bool = False
     no_proxy: tuple[str, ...] | None = field(default=(), kw_only=True)
     guard: tuple[str, str] | None = field(default=None, kw_only=True)
+    backdated: str = field(default="", kw_only=True)
 
     @property
     def guard_command(self) -> tuple[str, ...]:
         """A command that fails if the service must not start (see `guard`); empty if there is no such condition."""
         script = 'test ! -e "$1" || test -e "$2" || { echo "not starting: $2 is missing" >&2; exit 1; }'
         return ("/bin/sh", "-c", script, "sh", *self.guard) if self.guard else ()
+
+    @property
+    def backdate_command(self) -> tuple[str, ...]:
+        """A command that backdates the file (see `backdated`) and never fails; empty if there is no such file."""
+        return ("/bin/sh", "-c", 'touch -c -d @0 "$1" || true', "sh", self.backdated) if self.backdated else ()
+
+    @property
+    def commands_before_start(self) -> tuple[tuple[str, ...], ...]:
+        """The commands that an init system runs before each start. If one fails, the service must not start."""
+        return tuple(filter(None, (self.guard_command, self.backdate_command)))
 
 
 @dataclass(frozen=True, slots=True)

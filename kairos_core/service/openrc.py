@@ -149,11 +149,12 @@ class OpenRc(Supervisor):
 
 def format_script(service: Service, program: str, environment: str) -> str:
     """Return the text of an engine's init script."""
+    before = " &&\n    ".join(map(shlex.join, service.commands_before_start))
     return _SCRIPT.format(
         mark=MARK,
         title=service.title,
         block=service.block,
         daemon=Script(service.name).format_daemon(program, service.arguments),
         environment=environment,
-        guard=f"\nstart_pre() {{\n    {shlex.join(service.guard_command)}\n}}\n" if service.guard else "",
+        guard=f"\nstart_pre() {{\n    {before}\n}}\n" if before else "",
     )

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from kairos_core.host.commands import START_STOP_TIMEOUT, Command
@@ -24,7 +24,22 @@ Wants=network-online.target
 After=network-online.target
 
 [Service]
-Type={type}
+{settings}
+[Install]
+WantedBy=multi-user.target
+"""
+
+_DROP_IN = """{mark} It repeats the unit, which an upgrade of the system can replace.
+[Service]
+EnvironmentFile=
+ExecStartPre=
+ExecStart=
+{settings}"""
+
+_OUR_DROP_IN = "00-kairos.conf"
+"""It sorts first, so that other drop-ins override it as they override the unit."""
+
+_SETTINGS = """Type={type}
 EnvironmentFile=-/etc/default/%N
 EnvironmentFile=-/etc/sysconfig/%N
 EnvironmentFile={environment}
@@ -41,9 +56,6 @@ TasksMax=infinity
 TimeoutStartSec=0
 Restart=always
 RestartSec=5s
-
-[Install]
-WantedBy=multi-user.target
 """
 
 _UNITS = ("etc/systemd/system", "run/systemd/system", "usr/local/lib/systemd/system", "usr/lib/systemd/system")
@@ -94,9 +106,15 @@ class Systemd(Supervisor):
 
     def files(self, service: Service, program: str) -> tuple[File, ...]:
         unit = Unit(service.name).file
+        # An image of the Kairos OS has the first two files too, and replaces ours at boot if its own are newer.
+        # Source: kairos-io/kairos, immucore/internal/utils/mounts.go (SyncState).
+        copy = self.environment_file(service, f"{unit}.d/kairos.env")
+        drop_in = _DROP_IN.format(mark=MARK, settings=_format_settings(service, program, copy.path))
         return (
             File(unit, format_unit(service, program), 0o644),
             self.environment_file(service, f"{unit}.env"),
+            replace(copy, restarts=False, is_copy=True),
+            File(f"{unit}.d/{_OUR_DROP_IN}", drop_in, 0o644, restarts=False, is_copy=True),
         )
 
     async def start(self, service: str) -> None:
@@ -145,7 +163,7 @@ def examine_drop_ins(services: Iterable[str], root: Path = Path("/")) -> Finding
     for place in (root / units / f"{service}.service.d" for service in services for units in _UNITS):
         for file in sorted(place.glob("*.conf")):
             effective.setdefault((place.name, file.name), file)
-    files = [str(file) for file in effective.values() if _sets_command(file)]
+    files = [str(file) for file in effective.values() if file.name != _OUR_DROP_IN and _sets_command(file)]
     if not files:
         return None
     message = f"{', '.join(files)}: overrides the Kubernetes command, so the arguments from Kairos are ignored"
@@ -167,9 +185,15 @@ def format_unit(service: Service, program: str) -> str:
         title=service.title,
         documentation=service.documentation,
         block=service.block,
+        settings=_format_settings(service, program, f"{Unit(service.name).file}.env"),
+    )
+
+
+def _format_settings(service: Service, program: str, environment: str) -> str:
+    return _SETTINGS.format(
         type="notify" if service.notifies else "exec",
-        environment=f"{Unit(service.name).file}.env",
-        guard=f"ExecStartPre={format_command(service.guard_command)}\n" if service.guard else "",
+        environment=environment,
+        guard="".join(f"ExecStartPre={format_command(command)}\n" for command in service.commands_before_start),
         command=format_command((program, *service.arguments)),
     )
 

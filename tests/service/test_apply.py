@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core import Disk, EngineError, File, Home, WantedService, converge_service
+from kairos_core import Disk, EngineError, File, Home, Service, WantedService, converge_service
+from kairos_core.service.openrc import OpenRc
+from kairos_core.service.systemd import Systemd
 from kairos_testing.supervisors import FakeSupervisor
 
 HOME = Home("/var/lib/kairos/engine_example", "/etc/example")
@@ -106,3 +108,36 @@ async def test_a_failed_service_start_is_retried_even_if_no_file_changed(
     supervisor.orders()
     await converge_service(supervisor, disk, changed)
     assert supervisor.orders() == ["restart example"]
+
+
+SERVICE = Service("example", ("run",), {})
+WITH_COPIES = replace(WANTED, read_at_start=Systemd().files(SERVICE, "/bin/example"))
+WITHOUT_COPIES = replace(WANTED, read_at_start=tuple(file for file in WITH_COPIES.read_at_start if not file.is_copy))
+SCRIPT = replace(WANTED, read_at_start=OpenRc(HOME).files(SERVICE, "/bin/example"))
+
+
+async def test_adding_and_removing_the_copies_of_a_unit_causes_no_restart(
+    disk: Disk, supervisor: FakeSupervisor
+) -> None:
+    for wanted in (WITHOUT_COPIES, WITH_COPIES, WITHOUT_COPIES):
+        await converge_service(supervisor, disk, wanted)
+    assert supervisor.orders() == ["restart example", "start example", "start example"]
+    assert not list(disk.path("/etc/systemd/system/example.service.d").iterdir())
+
+
+@pytest.mark.parametrize(
+    ("before", "wanted", "order"),
+    [(WITH_COPIES, WITH_COPIES, "start"), (WITHOUT_COPIES, WITH_COPIES, "restart"), (SCRIPT, SCRIPT, "restart")],
+)
+@pytest.mark.parametrize("replaced", [0, 1], ids=["definition", "environment"])
+async def test_a_service_that_may_run_from_a_replaced_file_is_restarted(
+    disk: Disk, before: WantedService, wanted: WantedService, order: str, replaced: int
+) -> None:
+    supervisor = FakeSupervisor()
+    await converge_service(supervisor, disk, before)
+    file = before.read_at_start[replaced]
+    disk.path(file.path).write_bytes(b"# from an image \xff")
+    for _ in range(2):
+        await converge_service(supervisor, disk, wanted)
+    assert supervisor.orders()[1:] == [f"{order} example", "start example"]
+    assert disk.read(file.path) == file.content

@@ -29,7 +29,8 @@ def agent_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_every_supervisor_writes_the_proxy_into_the_private_environment_file(tmp_path: Path, init: str) -> None:
     (tmp_path / init).mkdir(parents=True)
     supervisor = detect_supervisor(HOME, tmp_path)
-    (file,) = (file for file in supervisor.files(SERVICE, "/bin/example") if "hush-hush" in file.content)
+    file, *copies = (file for file in supervisor.files(SERVICE, "/bin/example") if "hush-hush" in file.content)
+    assert all(copy.is_copy and (copy.mode, copy.content) == (file.mode, file.content) for copy in copies)
     found = parse_environment(file.content)
     assert file.mode == 0o600
     assert (found["TOKEN"], found["HTTPS_PROXY"], found["https_proxy"]) == ("t", PROXY, PROXY)

@@ -1,6 +1,7 @@
 """Units and init scripts pass on arguments and secrets unchanged, even with special characters.
 
-The golden copies contain whole files: any change in them restarts Kubernetes on every machine whose agent is upgraded.
+The golden copies contain whole files: any change in them, except below `.service.d`, restarts Kubernetes on every
+machine whose agent is upgraded.
 Regenerate with: python tests/service/test_units.py
 """
 
@@ -49,7 +50,9 @@ def test_engine_service_files_match_their_golden_copies(kind: str) -> None:
 @pytest.mark.parametrize("notifies", [False, True])
 def test_systemd_verifies_the_engine_unit_without_warnings(tmp_path: Path, notifies: bool) -> None:
     for file in Systemd().files(replace(SERVICE, notifies=notifies), "/bin/true"):
-        (tmp_path / Path(file.path).name).write_text(file.content)
+        path = tmp_path / Path(file.path).relative_to("/etc/systemd/system")
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(file.content)
     done = subprocess.run(
         ["systemd-analyze", "verify", "--man=no", str(tmp_path / "example.service")],
         capture_output=True,
@@ -84,6 +87,16 @@ def test_the_init_script_is_valid_shell_and_passes_the_arguments_unchanged(tmp_p
     shown = f"{line}\neval set -- $command_args\nprintf '%s\\n' \"$@\""
     done = subprocess.run(["sh", "-c", shown], capture_output=True, text=True, check=True)
     assert tuple(done.stdout.splitlines()) == SERVICE.arguments
+
+
+@pytest.mark.parametrize("has_data", [True, False])
+def test_the_init_script_checks_the_guard_and_backdates_a_file(tmp_path: Path, has_data: bool) -> None:
+    file = tmp_path / "a file"
+    file.touch()
+    service = replace(SERVICE, guard=("/", "/" if has_data else f"{tmp_path}/missing"), backdated=str(file))
+    script = OpenRc(HOME).files(service, "/bin/example")[0].content.partition("set -o allexport")[0]
+    done = subprocess.run(["sh", "-c", f"{script}\nstart_pre"], capture_output=True, check=False)
+    assert (done.returncode == 0, file.stat().st_mtime == 0) == (has_data, has_data)
 
 
 def test_a_command_line_is_quoted_for_systemd() -> None:

@@ -126,3 +126,26 @@ async def test_doctor_advice_starts_a_stopped_containerd(lab: Lab) -> None:
         'version = 2\ndisabled_plugins = ["io.containerd.grpc.v1.cri"]\n'  # no pod runs in this test
     )
     await follow_advice(machine, "container runtime", "systemctl enable")
+
+
+async def test_k3s_keeps_its_arguments_and_tokens_when_an_image_replaces_its_unit(lab: Lab) -> None:
+    machine = await configured(lab, Network.new(1).cloud_config(vpn=NO_VPN))
+    await machine.run("kairos", "install", timeout=90)
+    await ready([Agent(machine)])
+    show = "cd /proc/$(systemctl show --value --property=MainPID k3s); cat cmdline; grep -az ^K3S_ environ"
+    before = (await machine.run("sh", "-ec", show)).stdout
+    assert "K3S_TOKEN" in before
+
+    await machine.run("systemctl", "stop", "kairos")
+    write_unit(machine, "k3s")
+    machine.path(f"{UNITS}/k3s.service.env").write_text("")
+    machine.path("/var/lib/rancher/k3s/server/cred/passwd").write_text("from a start without the worker token")
+    await machine.run("sh", "-ec", "systemctl daemon-reload; systemctl restart k3s", timeout=90)
+    assert (await machine.run("sh", "-ec", show)).stdout == before
+
+    pid = ("systemctl", "show", "--property=MainPID,NRestarts", "k3s")
+    running = (await machine.run(*pid)).stdout
+    await machine.run("systemctl", "start", "kairos", timeout=90)
+    await ready([Agent(machine)])
+    assert ((await machine.run(*pid)).stdout, "NRestarts=0" in running) == (running, True)
+    assert "Written by Kairos" in machine.path(f"{UNITS}/k3s.service").read_text()

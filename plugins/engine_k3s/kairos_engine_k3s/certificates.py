@@ -1,6 +1,6 @@
 """The certificates of k3s, below its data directory.
 
-At a start, a server replaces those that expire within 90 days and rewrites its kubeconfig,
+At a start, a server replaces those that expire within 120 days (90 in older releases) and rewrites its kubeconfig,
 and every node requests new ones for its kubelet. Source: pkg/daemons/control/deps/deps.go, pkg/agent/config/config.go.
 """
 

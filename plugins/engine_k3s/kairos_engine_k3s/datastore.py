@@ -38,11 +38,23 @@ from kairos_engine_k3s.isolated import IsolatedServer
 from kairos_engine_k3s.launch import AGENT_TOKEN, ARGUMENTS, ISOLATED_LOG, MEMORY, Launch, launch_on
 from kairos_engine_k3s.server_directory import ETCD, SQLITE, ServerDirectory, recover
 from kairos_engine_k3s.settings import ServerSettings
-from kairos_engine_k3s.snapshots import OPTIONAL, REQUIRED, TIMEOUT, fill_server, reset_etcd, save_etcd
+from kairos_engine_k3s.snapshots import (
+    NEW_ETCD,
+    OPTIONAL,
+    REQUIRED,
+    TIMEOUT,
+    delete_expiring_keys,
+    fill_server,
+    reset_etcd,
+    save_etcd,
+)
 from kairos_engine_k3s.tokens import TokenState, password, shared_token
 
 CONVERTS_SINCE = (1, 22, 2)
 """The first k3s that converts SQLite. Older ones start an empty cluster (docs.k3s.io, datastore/ha-embedded)."""
+
+_MAY_NOT_CONVERT = ((1, 30, 13), (1, 31, 9), (1, 32, 5), (1, 33, 1))
+"""The last releases before the fix of k3s#12478, in which k3s exits during the conversion."""
 
 REPLAY_TIMEOUT = 45.0
 """Seconds that etcd gets to apply its log before a final snapshot. Without a quorum, all of this time passes."""
@@ -80,7 +92,9 @@ class K3sDatastore(Datastore):
             if files.kind == "sqlite":
                 await files.add_database(server.path / SQLITE)
             else:
-                await save_etcd(files, self._program(), server.path, launch.port, directory / "scratch")
+                given = argument_value(launch.effective, "etcd-snapshot-dir")
+                own = self._disk.path(given) if given else None
+                await save_etcd(files, self._program(), server.path, launch.port, directory / "scratch", own=own)
             return await self._finish(files, launch, server)
 
     async def final_snapshot(self, directory: Path) -> Snapshot:
@@ -176,12 +190,19 @@ class K3sDatastore(Datastore):
         async with server.replacement(files_of(parse_arguments(map(shlex.quote, launch.effective)))):
             await fill_server(files, server.path, self._isolated(launch))
             if files.kind == "sqlite" and launch.has_etcd:
-                await self._convert(snapshot, launch, server)
+                try:
+                    await self._convert(snapshot, launch, server)
+                except EngineError as error:
+                    if version_numbers(version := await program_version(self._program())) not in _MAY_NOT_CONVERT:
+                        raise
+                    cause = f"k3s {version} has a known bug in this conversion (k3s#12478)"
+                    raise EngineError(f"{str(error).rstrip('.')}. {cause}: upgrade Kubernetes first.") from None
 
     async def _convert(self, before: Snapshot, launch: Launch, server: ServerDirectory) -> None:
         """Convert SQLite to etcd in one run, since k3s would skip a failed conversion at its next start (k3s#3231)."""
         k3s, scratch = self._isolated(launch), server.path / "converted"
-        if not await k3s.run_until_ready("--cluster-init", timeout=TIMEOUT):
+        await finish_in_thread(delete_expiring_keys, server.path / SQLITE)
+        if not await k3s.run_until_ready(*NEW_ETCD, timeout=TIMEOUT):
             raise k3s.failure(f"k3s did not convert SQLite to etcd within {TIMEOUT:.0f} s")
         if (server.path / SQLITE).exists() or server.kind != "etcd":  # k3s renames the file after the last key
             raise EngineError(f"k3s did not convert SQLite to etcd (see {k3s.log}).")
@@ -233,6 +254,7 @@ class K3sDatastore(Datastore):
             environment={name: value.get_secret_value() for name, value in launch.environment.items()},
             kubeconfig=self._disk.path(launch.kubeconfig),
             log=self._disk.path(ISOLATED_LOG),
+            backdated=self._disk.path(launch.passwords),
         )
 
     def _program(self) -> str:

@@ -32,7 +32,7 @@ _WITH_AGENT = 'exec 3<&0; { read -r _ <&3; kill -KILL 0; } & exec "$@" </dev/nul
 class IsolatedServer:
     """A k3s server that runs once, outside the service.
 
-    `arguments` begin with `server`. `kubeconfig` is the file that k3s writes.
+    `arguments` begin with `server`. `kubeconfig` is the file that k3s writes. `backdated` is as in `Service`.
     """
 
     program: str
@@ -40,6 +40,7 @@ class IsolatedServer:
     environment: Mapping[str, str] = field(repr=False)
     kubeconfig: Path
     log: Path
+    backdated: Path | None = None
 
     async def run_to_end(self, *flags: str, timeout: float) -> str:
         """Run k3s until it exits, and return the end of its log. Raises EngineError, OSError."""
@@ -76,6 +77,8 @@ class IsolatedServer:
     async def _running(self, flags: Sequence[str]) -> AsyncIterator[asyncio.subprocess.Process]:
         environment = {name: os.environ[name] for name in _PASSED_ON if name in os.environ} | dict(self.environment)
         command = ("/bin/sh", "-c", _WITH_AGENT, "k3s", self.program, *self.arguments, *_ISOLATION, *flags)
+        if self.backdated and self.backdated.exists():
+            os.utime(self.backdated, (0, 0))
         self.log.parent.mkdir(parents=True, exist_ok=True)
         output = os.open(self.log, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
         reader, writer = os.pipe()

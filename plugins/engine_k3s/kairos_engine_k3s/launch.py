@@ -7,6 +7,8 @@ Design decisions:
 - `--node-name` is always set and `--with-node-id` never: the plan's name is stable and unique in the network,
   so Kubernetes uses the name that the administrator knows, and a re-imaged node keeps its name.
 - `--node-ip` is always set if the networks know it, so that an elastic IP never becomes a node's address.
+- `--advertise-address` is set only with `--node-external-ip`, which k3s would otherwise make the endpoint of the API.
+  The firewall closes that address, and other sites cannot reach it.
 - No secret is in argv: the join token, the datastore and secrets in the user's arguments go in the environment file.
 - `--cluster-init` is only for `master/clusterinit`: a single `master` uses SQLite, k3s' default.
 - Once another master is up, `--server` replaces `--cluster-init`: k3s removes the data of a server whose node was
@@ -162,7 +164,17 @@ class Launch:
             notifies=self.is_server,
             no_proxy=None if self.replaces_env else self._no_proxy,
             guard=(HAS_DATA, f"{self.data_directory}/server/db") if has_data else None,
+            backdated=self.passwords if self.is_server else "",
         )
+
+    @property
+    def passwords(self) -> str:
+        """The file with a server's join passwords. Set its time to 0 before each start.
+
+        k3s rewrites it from the environment, but not its copy in the datastore, and exits at the next start if the file
+        differs and is newer. An older one is replaced. Source: k3s-io/k3s, pkg/cluster/bootstrap.go.
+        """
+        return f"{self.data_directory}/server/cred/passwd"
 
     @property
     def _no_proxy(self) -> tuple[str, ...]:
@@ -175,11 +187,17 @@ class Launch:
         return _values(self.effective if self.is_server else self.of_masters, flag)
 
     @property
+    def master(self) -> Launch:
+        """The flags of the masters, as far as this node knows them. A worker takes them from `k3s.args`."""
+        return self if self.is_server else Launch("k3s", ("server", *self.of_masters), {})
+
+    @property
     def lasting(self) -> Service:
         """The part of the k3s service definition whose change requires a restart. Join settings are left out."""
         return replace(
             self.definition,
             guard=None,
+            backdated="",
             arguments=tuple(
                 _INITIALISES if text == self.rejoins else text
                 for text in self.arguments
@@ -237,8 +255,12 @@ def launch_of(
     if any("leader-elect" in str(argument) for argument in (*configured, *theirs)):
         ours = [argument for argument in ours if argument not in _LEASE]
     of_masters = tuple(map(str, parse_arguments(server.in_force.args)))
+    if server.embedded_registry and server.enabled is not False:
+        of_masters = ("--embedded-registry", *of_masters)
     pods = _values((*map(str, configured), *of_masters), "cluster-cidr")
     merged = theirs if block.replace_args else merge_arguments(_with_families(ours, theirs, ipv6, pods), theirs)
+    if plan.role.is_master and not block.replace_args:
+        merged = (*merged, *_advertised((*map(str, configured), *map(str, merged))))
     environment = {} if block.replace_env else _join_environment(plan)
     environment |= {"KAIROS_INTERFACE": plan.attachment.made} if plan.attachment.made else {}
     environment |= {name: secret.get_secret_value() for name, secret in block.env.items()}
@@ -296,6 +318,13 @@ def _with_families(ours: Sequence[Argument], theirs: Sequence[Argument], ipv6: s
         else each
         for each in ours
     ]
+
+
+def _advertised(flags: Sequence[str]) -> tuple[Argument, ...]:
+    """Return the flag that keeps a server's API at the node's own address, if the other flags would move it."""
+    address = _values(flags, "node-ip").partition(",")[0]
+    is_moved = _values(flags, "node-external-ip") and not argument_value(flags, "advertise-address")
+    return (Argument("advertise-address", address),) if address and is_moved else ()
 
 
 def _values(arguments: Sequence[str], flag: str) -> str:

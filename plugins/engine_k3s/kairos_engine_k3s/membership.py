@@ -33,12 +33,7 @@ def address_change_advice(complaint: str, launch: Launch) -> str:
     if len(members) > 1:
         node = argument_value(launch.effective, "node-name") or name.rpartition("-")[0]  # without etcd's random suffix
         return f"{what}rejoin it: first, on another master, k3s kubectl delete node {node}; then see {_PAGE}"
-    flags = " ".join(
-        f"--{flag}={value}"
-        for flag in ("data-dir", "node-name", "node-ip")
-        if (value := argument_value(launch.effective, flag))
-    )
-    return f"{what}run: kairos engine stop; k3s server --cluster-reset {flags}; kairos engine start"
+    return f"{what}run: kairos restore"  # a reset by hand would lack the tokens in the service's environment
 
 
 def _host(url: str) -> str:

@@ -46,6 +46,7 @@ def ports_of(launch: Launch) -> Iterator[Port]:
     else:
         balancer = launch.port_of("lb-server-port", 6444)
         yield Port("tcp", balancer, "the API server load balancer", "set --lb-server-port in k3s-agent.args")
+    yield from (Port("tcp", number, "the embedded registry") for number in _registry_ports(launch))
     if launch.has_etcd:
         yield from (Port("tcp", number, "etcd") for number in (2379, 2380))
 
@@ -62,20 +63,27 @@ def _server_ports(launch: Launch) -> Iterator[Port]:
         yield Port("tcp", behind, "the internal API server", remedy.format(flag))
 
 
+def _registry_ports(launch: Launch) -> tuple[int, ...]:
+    """Return the ports that the embedded registry adds. Source: docs.k3s.io, installation/registry-mirror."""
+    if not launch.master.is_on("embedded-registry"):
+        return ()
+    return (5001,) if launch.is_server else (5001, launch.master.port)
+
+
 def inbound_of(launch: Launch) -> Inbound:
     """Return this node's ports that other nodes and pods must reach, and the pod and Service networks.
 
-    Pod traffic between nodes uses VXLAN unless `--flannel-backend` says otherwise; a worker does not know that
-    flag. Source: docs.k3s.io, installation/requirements.
+    Pod traffic between nodes uses VXLAN unless `--flannel-backend` says otherwise.
+    Source: docs.k3s.io, installation/requirements.
     """
-    flags = launch.effective
+    flags = launch.master.effective
     api = tuple(f"{number}/tcp" for number in dict.fromkeys((launch.api_port, launch.port)) if launch.is_server)
     ports = list(api)
     ports += ["2379-2380/tcp"] if launch.has_etcd else []
-    ports += [f"{_number(component_value(flags, 'kubelet-arg', 'port'), 10250)}/tcp"]
+    ports += [f"{_number(component_value(launch.effective, 'kubelet-arg', 'port'), 10250)}/tcp"]
     ports += _TUNNELS.get(argument_value(flags, "flannel-backend") or "vxlan", [])
-    ports += ["5001/tcp"] if launch.is_on("embedded-registry") else []
-    networks = (argument_value(flags, "cluster-cidr"), argument_value(flags, "service-cidr"))
+    ports += [f"{number}/tcp" for number in _registry_ports(launch)]
+    networks = (launch.of_cluster("cluster-cidr"), launch.of_cluster("service-cidr"))
     given = (text or usual for text, usual in zip(networks, ("10.42.0.0/16", "10.43.0.0/16"), strict=True))
     return Inbound(tuple(ports), tuple(each for text in given for each in text.split(",") if is_network(each)), api)
 

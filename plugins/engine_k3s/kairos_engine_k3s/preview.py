@@ -19,6 +19,7 @@ _ARGUMENTS = MappingProxyType(
     {
         "node-name": "the machine's name in the network; it survives a reinstall",
         "node-ip": "the address by which other nodes reach this one; pinned, so that k3s never picks the elastic IP",
+        "advertise-address": "pods and workers reach the API at the node's address, not at --node-external-ip",
         "flannel-iface": "pod traffic between nodes uses this interface",
         "kube-controller-manager-arg": "another master's controllers take over sooner when this one is lost",
         "embedded-registry": "k3s.embedded_registry",
@@ -101,7 +102,9 @@ def _variables(plan: NodePlan, launch: Launch, settings: tuple[ServerSettings, A
 def _files(launch: Launch, files: Iterable[File]) -> Iterator[Step]:
     for file in files:
         why = "holds the variables above" if file.mode == 0o600 and file.path.endswith(".env") else "runs the command"
-        yield Step(StepKind.FILE, f"{file.path} {file.mode:04o}", why if file.restarts else "rotates the log")
+        if not file.restarts:
+            why = "a copy that survives upgrades of the system" if file.is_copy else "rotates the log"
+        yield Step(StepKind.FILE, f"{file.path} {file.mode:04o}", why)
     for file in launch.manifests:
         runner = "the kubelet runs it by itself" if "/pod-manifests/" in file.path else "k3s deploys it"
         yield Step(StepKind.FILE, f"{file.path} {file.mode:04o}", f"from a network plugin: {runner}")

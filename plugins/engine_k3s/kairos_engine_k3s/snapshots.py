@@ -7,8 +7,12 @@ from __future__ import annotations
 
 import os
 import shutil
+import sqlite3
 import zipfile
+from collections.abc import Iterable
+from contextlib import closing
 from pathlib import Path
+from secrets import token_hex
 
 from kairos_core import API_PORT, EngineError, SnapshotFiles, finish_in_thread, run_program
 from kairos_engine_k3s.isolated import IsolatedServer
@@ -24,22 +28,32 @@ OPTIONAL = (
 )
 """The files below the server's directory that k3s cannot create again. It issues all other certificates itself."""
 
+NEW_ETCD = ("--cluster-init", "--server=")
+"""The flags that start an etcd with one member. With a `--server` among its settings, k3s would join, or refuse."""
+
 _RESET_DONE = "restart without --cluster-reset"
 
 
-async def save_etcd(files: SnapshotFiles, program: str, server: Path, port: int, scratch: Path) -> None:
-    """Add a snapshot of the running etcd. `scratch` is for temporary files. Raises EngineError, OSError."""
+async def save_etcd(  # noqa: PLR0913 - a released signature
+    files: SnapshotFiles, program: str, server: Path, port: int, scratch: Path, *, own: Path | None = None
+) -> None:
+    """Add a snapshot of the running etcd. `scratch` is for temporary files. Raises EngineError, OSError.
+
+    With `--etcd-snapshot-restrictions`, k3s saves into its default directory instead, or into the user's (`own`).
+    """
+    name = f"kairos-{token_hex(4)}"
     command = [program, "etcd-snapshot", "save"]
     usage = (await run_program(*command, "--help"))[1]
     # The command also reads config.yaml, and refuses to get a flag by both of its names. 2021 had only the short ones.
     directory, s3 = ("etcd-snapshot-dir", "etcd-s3") if "--etcd-snapshot-dir" in usage else ("dir", "s3")
-    command += [f"--data-dir={server.parent}", f"--{directory}={scratch}", "--name=kairos", f"--{s3}=false"]
+    command += [f"--data-dir={server.parent}", f"--{directory}={scratch}", f"--name={name}", f"--{s3}=false"]
     # Since 2024 this command asks the running server, and older releases reject the flag for its address.
     if port != API_PORT and "--etcd-server" in usage:
         command.append(f"--etcd-server=https://127.0.0.1:{port}")
     await finish_in_thread(scratch.mkdir, mode=0o700)
     await run_program(*command, timeout=TIMEOUT)
-    await finish_in_thread(_collect, files, scratch)
+    places = (scratch, own or server / "db/snapshots")
+    await finish_in_thread(_collect, files, scratch, (path for place in places for path in place.glob(f"{name}-*")))
 
 
 async def fill_server(files: SnapshotFiles, server: Path, k3s: IsolatedServer) -> None:
@@ -60,17 +74,27 @@ async def reset_etcd(files: SnapshotFiles, server: Path, k3s: IsolatedServer) ->
     copy = server / "restored-snapshot"
     await files.export_data(copy)
     # With --etcd-s3 among its settings, k3s would look for the file in the bucket.
-    flags = ("--cluster-init", "--cluster-reset", f"--cluster-reset-restore-path={copy}", "--etcd-s3=false")
+    flags = (*NEW_ETCD, "--cluster-reset", f"--cluster-reset-restore-path={copy}", "--etcd-s3=false")
     log = await k3s.run_to_end(*flags, timeout=TIMEOUT)
     if _RESET_DONE not in log or not (server / ETCD).exists():  # the exit code differs between releases
         raise k3s.failure("k3s could not restore the etcd snapshot")
     copy.unlink()
 
 
-def _collect(files: SnapshotFiles, scratch: Path) -> None:
-    saved = next(scratch.glob("kairos*"), None)
+def delete_expiring_keys(database: Path) -> None:
+    """Delete the keys with a lifetime (Events) from SQLite, since a conversion drops it. Raises ValueError."""
+    try:
+        with closing(sqlite3.connect(database)) as connection, connection:
+            connection.execute("DELETE FROM kine WHERE name IN (SELECT name FROM kine WHERE lease > 0)")
+    except sqlite3.Error as error:
+        raise ValueError(f"SQLite reports: {error}") from None
+
+
+def _collect(files: SnapshotFiles, scratch: Path, found: Iterable[Path]) -> None:
+    saved = next(iter(found), None)
     if saved is None:
         raise EngineError("k3s reported success, but saved no etcd snapshot. See: kairos engine logs")
+    saved = Path(shutil.move(saved, scratch / saved.name))
     if saved.suffix == ".zip":  # with etcd-snapshot-compress
         try:
             with zipfile.ZipFile(saved) as archive:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import shutil
 from collections.abc import Callable
 from dataclasses import replace
@@ -10,8 +11,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from kairos_engine_k3s.snapshots import delete_expiring_keys
 
-from kairos_core import EngineError, EngineState, ExternalDatastoreError, Role, SecretStr
+from kairos_core import EngineError, EngineState, ExternalDatastoreError, Role, SecretStr, run_program
+from kairos_testing.database_files import read_leases, write_database
 from kairos_testing.datastores import check_datastore, check_move, datastore_of
 from kairos_testing.machines import begun, joined, knows, reached
 
@@ -43,9 +46,14 @@ async def test_the_k3s_datastore_passes_the_datastore_contract_tests(machine: Ma
     assert len(list((master.root / SERVER).parent.glob("server.previous.until-*/db"))) == 2
 
 
-async def test_the_snapshot_settings_of_k3s_do_not_affect_backups(machine: Make, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "settings",
+    ["etcd-s3: true\netcd-snapshot-dir: /nowhere\n", "etcd-snapshot-restrictions: all\netcd-snapshot-dir: /etc\n"],
+    ids=["s3", "restrictions"],
+)
+async def test_the_snapshot_settings_of_k3s_do_not_affect_backups(machine: Make, tmp_path: Path, settings: str) -> None:
     master = machine("master")
-    master.write({"etc/rancher/k3s/config.yaml": "etcd-s3: true\netcd-snapshot-dir: /nowhere\n"})
+    master.write({"etc/rancher/k3s/config.yaml": settings})
     engine, _ = await begun(master, role=Role.CLUSTER_INIT)
     await check_datastore(engine, master.plan(Role.CLUSTER_INIT), tmp_path)
 
@@ -148,3 +156,36 @@ async def test_a_restore_keeps_the_files_that_flags_name_and_brings_the_encrypti
     keys.unlink()
     await datastore_of(engine).restore(tmp_path / "backup", snapshot, master.plan(Role.MASTER))
     assert (policy.read_text(), keys.read_text()) == ("the policy", "the keys")
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [(Role.MASTER, Role.MASTER), (Role.MASTER, Role.CLUSTER_INIT), (Role.CLUSTER_INIT, Role.CLUSTER_INIT)],
+)
+async def test_a_restored_master_is_the_only_endpoint_of_the_api(
+    machine: Make, tmp_path: Path, before: Role, after: Role
+) -> None:
+    old, new = machine("old"), machine("new")
+    first, _ = await begun(old, role=before)
+    snapshot = await datastore_of(first).snapshot(tmp_path / "backup")
+    await first.remove()
+    engine = new.engine("--node-external-ip=192.168.1.5")
+    await engine.apply(await datastore_of(engine).restore(tmp_path / "backup", snapshot, new.plan(after)))
+    await reached(engine, EngineState.READY)
+    path = "/api/v1/namespaces/default/endpoints/kubernetes"
+    _, found = await run_program(f"{new.root}/usr/local/bin/k3s", "kubectl", "get", "--raw", path)
+    assert json.loads(found)["subsets"][0]["addresses"] == [{"ip": new.address}]
+
+
+async def test_a_failed_conversion_names_a_known_bug_of_k3s(machine: Make) -> None:
+    master = machine("master")
+    engine, _ = await begun(master, role=Role.MASTER)
+    alter_k3s(master, "--version) echo k3s version v1.32.5+k3s1; exit ;; *--cluster-init*) exit 1")
+    with pytest.raises(EngineError, match=r"k3s#12478.*upgrade Kubernetes first\. The cluster continues"):
+        await datastore_of(engine).prepare_growth(master.plan(Role.CLUSTER_INIT))
+
+
+def test_keys_with_a_lifetime_are_deleted_before_a_conversion(tmp_path: Path) -> None:
+    write_database(tmp_path / "state.db", "uid-1", "kept", leases={"expires": 15, "stays": 0})
+    delete_expiring_keys(tmp_path / "state.db")
+    assert read_leases(tmp_path / "state.db") == {"stays": 0}

@@ -6,7 +6,7 @@ import pytest
 from kairos_engine_k3s.launch import HOME, launch_of
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 
-from kairos_core import Attachment, EngineError, Home, Join, Manifest, NodePlan, Role, SecretStr, Service
+from kairos_core import Argument, Attachment, EngineError, Home, Join, Manifest, NodePlan, Role, SecretStr, Service
 
 
 @pytest.mark.parametrize(
@@ -57,6 +57,7 @@ def test_k3s_servers_and_agents_run_as_separate_services() -> None:
         "k3s", server.arguments, server.environment,
         title="Lightweight Kubernetes (server)", documentation="https://k3s.io", block="k3s", notifies=True,
         guard=("/var/lib/kairos/engine_k3s/has-data", "/var/lib/rancher/k3s/server/db"),
+        backdated="/var/lib/rancher/k3s/server/cred/passwd",
     )  # fmt: skip
     assert agent.definition == Service(
         "k3s-agent", agent.arguments, agent.environment,
@@ -164,3 +165,30 @@ def test_the_cluster_cidrs_and_domain_bypass_the_http_proxy() -> None:
     plan = NodePlan(Role.WORKER, "a", Attachment(), join=Join("https://10.0.0.1:6443", SecretStr("t")))
     assert launch_of(plan, server, AgentSettings()).definition.no_proxy == ("198.18.0.0/16", ".own.example")
     assert launch_of(plan, server, AgentSettings(replace_env=True)).definition.no_proxy is None
+
+
+@pytest.mark.parametrize(
+    ("role", "args", "configured", "advertised"),
+    [
+        (Role.MASTER, (), (), []),
+        (Role.MASTER, ("--node-external-ip=192.168.1.5",), (), ["10.1.0.2"]),
+        (Role.MASTER, (), (Argument("node-external-ip", "192.168.1.5"),), ["10.1.0.2"]),
+        (Role.MASTER, ("--node-external-ip=192.168.1.5", "--node-ip=fd00::2,10.1.0.3"), (), ["fd00::2"]),
+        (Role.MASTER, ("--node-external-ip=192.168.1.5", "--advertise-address=10.9.9.9"), (), ["10.9.9.9"]),
+        (Role.MASTER, ("--node-external-ip=192.168.1.5",), (Argument("advertise-address", "10.9.9.9"),), []),
+        (Role.WORKER, ("--node-external-ip=192.168.1.5",), (), []),
+    ],
+)
+def test_a_master_with_an_external_address_advertises_its_node_address(
+    role: Role, args: tuple[str, ...], configured: tuple[Argument, ...], advertised: list[str]
+) -> None:
+    join = Join("https://10.1.0.1:6443", SecretStr("t")) if role is Role.WORKER else None
+    plan = NodePlan(role, "a", Attachment(node_ip="10.1.0.2"), join=join, cluster_token=SecretStr("t"))
+    launch = launch_of(plan, ServerSettings(args=args), AgentSettings(args=args), configured)
+    assert [text.partition("=")[2] for text in launch.arguments if "advertise" in text] == advertised
+
+
+def test_backdating_the_passwords_is_no_reason_to_restart_k3s() -> None:
+    plan = NodePlan(Role.MASTER, "a", Attachment(), cluster_token=SecretStr("t"))
+    launch = launch_of(plan, ServerSettings(args=("--data-dir=/srv",)), AgentSettings())
+    assert (launch.definition.backdated, launch.lasting.commands_before_start) == ("/srv/server/cred/passwd", ())

@@ -12,20 +12,13 @@ WORDS = "k3s says: Failed to test data store connection: this server is a not a 
 
 
 @pytest.mark.parametrize("label", ["data store", "etcd"])
-def test_a_single_master_with_a_new_address_gets_cluster_reset_advice(label: str) -> None:
+def test_a_single_master_with_a_new_address_is_advised_to_restore(label: str) -> None:
     words = WORDS.replace("data store", label)
     found = "Found [edge-1-0a1b2c3d=https://10.0.0.5:2380], expect: edge-1-0a1b2c3d=https://10.0.0.9:2380"
     advice = address_change_advice(words + found, LAUNCH)
     assert "its old address 10.0.0.5, and now it has 10.0.0.9" in advice
-    command = "k3s server --cluster-reset --node-name=edge-1 --node-ip=10.0.0.9"
-    assert advice.endswith(f"run: kairos engine stop; {command}; kairos engine start")
+    assert advice.endswith("run: kairos restore")
     assert len(advice) <= 256, "a status is cut there"
-
-
-def test_the_reset_command_includes_a_custom_data_directory() -> None:
-    launch = Launch("k3s", ("server", "--data-dir=/srv/k3s", "--node-ip=10.0.0.9"), {})
-    found = "Found [a-0a=https://10.0.0.5:2380], expect: a-0a=https://10.0.0.9:2380"
-    assert "--cluster-reset --data-dir=/srv/k3s --node-ip=10.0.0.9;" in address_change_advice(WORDS + found, launch)
 
 
 def test_an_ha_master_with_a_new_address_is_advised_to_rejoin() -> None:

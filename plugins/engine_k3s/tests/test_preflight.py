@@ -92,6 +92,25 @@ def test_each_role_lists_its_inbound_ports_and_networks(role: Role, arguments: t
     assert " ".join((*inbound.ports, *inbound.networks)) == expected
 
 
+@pytest.mark.parametrize(
+    ("server", "expected"),
+    [
+        (ServerSettings(embedded_registry=True), "10250/tcp 8472/udp 5001/tcp 6443/tcp 10.42.0.0/16 10.43.0.0/16"),
+        (
+            ServerSettings(args=("--embedded-registry", "--supervisor-port=9345", "--flannel-backend=none")),
+            "10250/tcp 5001/tcp 9345/tcp 10.42.0.0/16 10.43.0.0/16",
+        ),
+        (
+            ServerSettings(args=("--service-cidr=10.9.0.0/16", "--service-cidr=fd43::/112", "--kubelet-arg=port=1")),
+            "10250/tcp 8472/udp 10.42.0.0/16 10.9.0.0/16 fd43::/112",
+        ),
+    ],
+)
+def test_a_workers_ports_and_networks_follow_the_masters_flags(server: ServerSettings, expected: str) -> None:
+    inbound = inbound_of(launch_of(PLANS[Role.WORKER], server, AgentSettings()))
+    assert (" ".join((*inbound.ports, *inbound.networks)), inbound.api) == (expected, ())
+
+
 def test_doctor_reports_port_conflicts_only_for_roles_this_node_can_have(
     tmp_path: Path,
 ) -> None:

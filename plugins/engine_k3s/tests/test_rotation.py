@@ -8,11 +8,13 @@ import signal
 import subprocess
 from collections.abc import Callable
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from kairos_core import Engine, EngineError, EngineState, Join, Role, SecretStr
+from kairos_testing.datastores import datastore_of
 from kairos_testing.machines import begun, check_secrets, formed, joined, reached
 
 pytestmark = pytest.mark.system
@@ -178,7 +180,9 @@ async def test_the_first_master_does_not_create_a_second_cluster_after_data_loss
 
 
 @pytest.mark.parametrize("role", [Role.MASTER, Role.CLUSTER_INIT])
-async def test_after_an_address_change_a_master_becomes_ready_or_suggests_a_fix(role: Role, machine: Make) -> None:
+async def test_after_an_address_change_a_master_becomes_ready_or_suggests_a_fix(
+    role: Role, machine: Make, tmp_path: Path
+) -> None:
     a = machine("a")
     engine, plan = a.engine(), a.plan(role)
     await engine.apply(plan)
@@ -189,17 +193,25 @@ async def test_after_an_address_change_a_master_becomes_ready_or_suggests_a_fix(
         await reached(engine, EngineState.READY)
         return
     status = await reached(engine, EngineState.FAILED)
-    commands = status.message.partition("run: ")[2].split("; ")
-    assert commands == [
-        "kairos engine stop",
-        "k3s server --cluster-reset --node-name=a --node-ip=127.0.0.9",
-        "kairos engine start",
-    ]
-    service = await engine.service()
-    assert service is not None
-    await service.stop()
-    argv = [str(a.root / "usr/local/bin/k3s"), *commands[1].split()[1:]]
-    done = await asyncio.to_thread(subprocess.run, argv, check=True, capture_output=True, text=True, timeout=20)
-    assert "membership has been reset" in done.stderr
-    await service.start()
+    assert status.message.endswith("run: kairos restore")
+    datastore = datastore_of(engine)
+    await datastore.stop_api()
+    await engine.apply(plan)  # a final snapshot without a quorum would wait for 45 s
     await reached(engine, EngineState.READY)
+    snapshot = await datastore.snapshot(tmp_path / "backup")
+    await engine.apply(await datastore.restore(tmp_path / "backup", snapshot, moved))
+    await reached(engine, EngineState.READY)
+
+
+async def test_a_master_starts_again_after_each_change_of_the_worker_token(machine: Make) -> None:
+    a = machine("a")
+    engine = a.engine()
+    for token in ("first", "second", "second"):
+        await engine.apply(replace(a.plan(Role.MASTER), worker_token=SecretStr(token)))
+        service = await engine.service()
+        assert service is not None
+        await service.stop()
+        (a.root / "var/lib/rancher/k3s/server/node-token").unlink(missing_ok=True)
+        await service.start()
+        await reached(engine, EngineState.READY)
+    assert "newer than datastore" not in (a.root / "var/log/k3s.log").read_text()
