@@ -14,7 +14,9 @@ from kairos_core import Disk, File
     ("days", "token", "has_joined", "expected"),
     [(-1, "t", True, True), (1, "t", True, False), (-1, "", True, False), (-1, "t", False, False)],
 )
-def test_a_worker_joins_again_if_its_certificate_has_expired(tmp_path, monkeypatch, days, token, has_joined, expected):
+def test_a_worker_joins_again_if_its_certificate_has_expired(
+    tmp_path, monkeypatch, *, days, token, has_joined, expected
+):
     disk, found = Disk(HOME, tmp_path), [SimpleNamespace(not_after=time.time() + days * 86400)]
     monkeypatch.setattr(certificates, "read_certificates", lambda *_: found)
     launch = Launch("k0sworker", ("worker",), {}, token=File(TOKEN, token) if token else None)
