@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 
-from kairos_core import BinaryUpgrader, EngineError, ReleaseFile, release_name
+from kairos_core import BinaryUpgrader, EngineError, ReleaseFile, release_name, version_numbers
 from kairos_engine_k0s.binary import find_program, program_version
 
 BEFORE_ETCD_3_6 = "v1.33.8+k0s.1"
 """The first release of k0s 1.33 with etcd 3.5.26 or later. From an older etcd, removed members can come back in etcd
 3.6, which k0s 1.34 has. Source: embedded-bins/Makefile.variables."""
+
+
+_BUNDLE_RENAMED = (1, 36, 1)
 
 
 class K0sUpgrader(BinaryUpgrader):
@@ -25,15 +27,18 @@ class K0sUpgrader(BinaryUpgrader):
 
     def release_files(self, version: str, architecture: str) -> Sequence[ReleaseFile]:
         sums, suffix = f"{version}/sha256sums.txt", f"{version}-{architecture}"
+        is_renamed = (version_numbers(version) or ()) >= _BUNDLE_RENAMED
+        bundle = f"{version}-linux-{architecture}.tar" if is_renamed else suffix
         return (
             ReleaseFile(name="k0s", path=f"{version}/k0s-{suffix}", checksums=sums),
             ReleaseFile(
-                name="images.tar", path=f"{version}/k0s-airgap-bundle-{suffix}", checksums=sums, is_images=True
+                name="images.tar", path=f"{version}/k0s-airgap-bundle-{bundle}", checksums=sums, is_images=True
             ),
         )
 
     def minor_upgrade_problem(self, installed: str) -> str:
-        is_old = installed.startswith("v1.33.") and _numbers(installed) < _numbers(BEFORE_ETCD_3_6)
+        numbers, needed = (version_numbers(each, with_build=True) or () for each in (installed, BEFORE_ETCD_3_6))
+        is_old = (1, 33) < numbers < needed
         if is_old and self.disk.path(f"{self.disk.state().data_directory}/etcd/member").exists():
             return f"k0s 1.34 needs etcd 3.5.26 first. Upgrade to {BEFORE_ETCD_3_6} or a later 1.33 release"
         return super().minor_upgrade_problem(installed)
@@ -43,7 +48,3 @@ class K0sUpgrader(BinaryUpgrader):
 
     async def version_of(self, name: str, path: str) -> str:
         return await program_version(path)
-
-
-def _numbers(version: str) -> list[int]:
-    return [int(each) for each in re.findall(r"\d+", version)]

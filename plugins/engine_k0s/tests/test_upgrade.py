@@ -42,3 +42,11 @@ def test_a_master_with_etcd_needs_etcd_3_5_26_before_k0s_1_34(tmp_path):
     (tmp_path / "data/etcd/member").mkdir(parents=True)
     assert "v1.33.8+k0s.1" in upgrader.minor_upgrade_problem("v1.33.8+k0s.0")
     assert not any(map(upgrader.minor_upgrade_problem, ("v1.32.1+k0s.0", "v1.33.8+k0s.1", "v1.33.10+k0s.0", NEW)))
+
+
+def test_the_image_bundle_has_another_name_from_k0s_1_36(tmp_path):
+    upgrader = K0sEngine(root=tmp_path).upgrader()
+    assert [upgrader.release_files(version, "amd64")[1].path for version in ("v1.35.7+k0s.0", "v1.36.1+k0s.0")] == [
+        "v1.35.7+k0s.0/k0s-airgap-bundle-v1.35.7+k0s.0-amd64",
+        "v1.36.1+k0s.0/k0s-airgap-bundle-v1.36.1+k0s.0-linux-amd64.tar",
+    ]

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 
-from kairos_core import BinaryUpgrader, EngineError, ReleaseFile, release_name
+from kairos_core import BinaryUpgrader, EngineError, ReleaseFile, release_name, version_numbers
 from kairos_engine_k3s.binary import find_program, program_version
 from kairos_engine_k3s.release import RELEASES, assets_of, parse_version
 
@@ -37,8 +36,9 @@ class K3sUpgrader(BinaryUpgrader):
         )
 
     def minor_upgrade_problem(self, installed: str) -> str:
+        numbers = version_numbers(installed, with_build=True) or ()
         for minor, (release, etcd) in _ETCD_STEPS.items():
-            is_old = installed.startswith(f"v1.{minor}.") and _numbers(installed) < _numbers(release)
+            is_old = (1, minor) < numbers < (version_numbers(release, with_build=True) or ())
             if is_old and self.disk.path(f"{self.disk.state().data_directory}/server/db/etcd/member").exists():
                 return f"k3s 1.{minor + 1} needs etcd {etcd} first. Upgrade to {release} or a later 1.{minor} release"
         return super().minor_upgrade_problem(installed)
@@ -48,7 +48,3 @@ class K3sUpgrader(BinaryUpgrader):
 
     async def version_of(self, name: str, path: str) -> str:
         return parse_version(await program_version(path))
-
-
-def _numbers(version: str) -> list[int]:
-    return [int(each) for each in re.findall(r"\d+", version)]
