@@ -76,7 +76,7 @@ class Cluster:
 
     async def containers(self):
         pods = (await self.kubectl.get("pods", "--all-namespaces"))["items"]
-        return {each["containerID"] for pod in pods for each in pod["status"]["containerStatuses"]}
+        return {(each["name"], each["containerID"]) for pod in pods for each in pod["status"]["containerStatuses"]}
 
     async def in_pod(self, agent, script):
         pod = (await self.workload.pods())[agent.name]
@@ -95,7 +95,11 @@ class Cluster:
 async def cluster_of(
     forks: ForkServer, nodes: int, masters: int = 1, systemd: bool = False, distribution=None, **blocks
 ) -> AsyncIterator[Cluster]:
-    """Form a cluster from the output of `kairos create-config`, and deploy the workload; `blocks` change that file."""
+    """Form a cluster from the output of `kairos create-config`, and deploy the workload; `blocks` change that file.
+
+    `elects=False` turns Kubernetes' leader election off. With it, two containers exit if a busy host stalls the API.
+    """
+    elects = blocks.pop("elects", True)
     distribution = distribution or await asyncio.to_thread(fetch_kubernetes)
     async with Lab(nodes, forks=forks, containers=True, systemd=systemd) as lab:
 
@@ -113,6 +117,8 @@ async def cluster_of(
         Agent(laptop).configure(network.cloud_config(**p2p))
         await laptop.start("kairos", "bridge", "--config", CONFIG, env=KEY)
         sections = {"kubeadm": distribution.settings(), **blocks}
+        for component in () if elects else ("controllerManager", "scheduler"):
+            sections["kubeadm"]["cluster"][component] = {"extraArgs": [{"name": "leader-elect", "value": "false"}]}
         agents = [Agent(machine) for machine in machines]
         for agent in agents:
             agent.configure(network.cloud_config(sections=sections, plugins={"engine": "kubeadm"}, **p2p))
@@ -140,7 +146,7 @@ async def install_next_to_the_kubelet_package(machine):
 
 async def test_a_cluster_survives_restarts_a_power_cut_and_the_loss_of_machines(forks):
     """One cluster serves all steps, since forming it takes most of the time."""
-    async with cluster_of(forks, 4) as cluster:
+    async with cluster_of(forks, 4, elects=False) as cluster:
         [master], (first, second, third) = cluster.masters, cluster.workers
         await check_doctor_and_laptop(cluster)
         await check_colleague_access(cluster, await cluster.add_computer("colleague"))
