@@ -42,9 +42,10 @@ class RotationPlan:
 
 @click.command("rotate")
 @click.option("--without", multiple=True, metavar="NODE", help="Exclude this machine; it then needs approval.")
+@click.option("--force", is_flag=True, help="Exclude the workers that could not use the new secret.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @api_option
-def rotate_command(without: tuple[str, ...], yes: bool, api: str | None) -> None:
+def rotate_command(without: tuple[str, ...], yes: bool, api: str | None, *, force: bool = False) -> None:
     """Rotate the network secret without downtime.
 
     Every member receives the new secret; offline members receive it when they return. Copies of the old cloud-config no
@@ -53,7 +54,7 @@ def rotate_command(without: tuple[str, ...], yes: bool, api: str | None) -> None
     signer = Signer.require(ApiClient(api), "rotate the network's secret")
     members = signer.client.get("members")["members"]
     left_out = [find_row(members, name, "is a member") for name in without]
-    plan = plan_rotation(signer, {PeerId.parse(row["peer"]) for row in left_out})
+    plan = plan_rotation(signer, {PeerId.parse(row["peer"]) for row in left_out}, force=force)
     if left_out:
         click.echo(f"Left out: {labels(left_out)}.")
     click.echo("\n".join(plan.lines))
@@ -63,19 +64,28 @@ def rotate_command(without: tuple[str, ...], yes: bool, api: str | None) -> None
     click.echo(LIMITS)
 
 
-def plan_rotation(signer: Signer, without: Collection[PeerId] = ()) -> RotationPlan:
-    """Choose which machines will receive a new network secret. Raises ControlError if members would be locked out."""
+def plan_rotation(signer: Signer, without: Collection[PeerId] = (), *, force: bool = False) -> RotationPlan:
+    """Choose which machines will receive a new network secret. Raises ControlError if members would be locked out.
+
+    Anyone with the old secret can add a member that cannot follow. So such a bridge is excluded, and with `force` such
+    a worker too.
+    """
     state = signer.client.get("members")
     _check_agent(state)
     excluded = {*without, *signer.book.revoked}
     members = [row for row in state["members"] if _peer(row) not in excluded and can_seal_to(_peer(row))]
-    if unable := [row for row in members if row["is_alive"] and not row["can_follow"]]:
+    unable = [row for row in members if row["is_alive"] and not row["can_follow"]]
+    machines = [row for row in unable if not row["is_bridge"]]
+    cause = "its Kairos is too old, or its cloud-config lacks this operator key"
+    if needed := [row for row in machines if not force or signer.subject(row["peer"])["is_master"]]:
         raise ControlError(
-            f"a new network secret would lock out {labels(unable)}: its Kairos is too old, or its cloud-config lacks "
-            "this operator key. Upgrade that machine and check p2p.operator, or exclude it: kairos rotate --without "
-            "NODE"
+            f"a new network secret would lock out {labels(needed)}: {cause}. Upgrade that machine and check "
+            "p2p.operator, or exclude it: kairos rotate --without NODE. To exclude all such workers: kairos rotate "
+            "--force"
         )
-    return RotationPlan(members, tuple(_describe(members, is_first=not state["eras"])), state["eras"])
+    members = [row for row in members if row not in unable]
+    lines = [f"Locked out until you admit it, because {cause}: {labels(unable)}."] if unable else []
+    return RotationPlan(members, (*_describe(members, is_first=not state["eras"]), *lines), state["eras"])
 
 
 def _check_agent(state: Row) -> None:
