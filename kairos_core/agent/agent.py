@@ -192,10 +192,9 @@ class Node:
         return host
 
     def _secrets(self) -> set[str]:
-        from kairos_core.host.redaction import secrets_in  # noqa: PLC0415 - few agents need it
+        from kairos_core.doctor.known_secrets import known_secrets  # noqa: PLC0415 - few agents need it
 
-        token = parse_token(assembly.network_block(self.config).network_token.get_secret_value())
-        return secrets_in(self.config) | secrets_in(token)
+        return known_secrets(self.config)
 
     def _make_leases(self) -> Leases:
         is_bridge = self.kind == "operator"

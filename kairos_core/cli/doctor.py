@@ -160,21 +160,18 @@ def _check_machine(documents: list[tuple[str, str]], *, has_agent: bool) -> Iter
 
 def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]], api: str | None) -> None:
     from kairos_core.config import parse_config
-    from kairos_core.crypto.token import parse_token
+    from kairos_core.doctor.known_secrets import engine_secrets, known_secrets
     from kairos_core.doctor.support_bundle import write_bundle
     from kairos_core.host.files import read_documents
     from kairos_core.host.network_files import with_applied
-    from kairos_core.host.redaction import secrets_in
     from kairos_core.registry.registry import Kind, load_plugins
 
     documents: dict[str, Any] = {"doctor.json": findings}
     secrets: set[str] = set()
-    plugins = load_plugins()
+    plugins, config = load_plugins(), None
     try:
         config = parse_config(with_applied(read_documents(paths)), plugins.sections())
-        secrets = secrets_in(config)
-        if config.p2p is not None:
-            secrets |= secrets_in(parse_token(config.p2p.network_token.get_secret_value()))
+        secrets = known_secrets(config)
         documents["configuration.txt"] = repr(config)  # unlike the files, the repr hides secrets
     except KairosError as error:
         documents["configuration.txt"] = str(error)
@@ -183,7 +180,7 @@ def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]]
     except ControlError as error:
         documents["status.json"] = str(error)
     services = [name for kind in Kind for offer in plugins.offers(kind).values() for name in offer.services]
-    write_bundle(bundle, documents, secrets, services=services)
+    write_bundle(bundle, documents, secrets | engine_secrets(config, plugins), services=services)
     click.echo(f"the support bundle was written to {bundle}; review it before you share it", err=True)
 
 

@@ -22,7 +22,8 @@ _KEY_BLOCK = re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z 
 _K3S_TOKEN = re.compile(r"\bK10[0-9a-f]{8,}::\S+")
 _K0S_TOKEN = re.compile(r"\bH4sI[A-Za-z0-9+/=]{16,}")
 _BOOTSTRAP_TOKEN = re.compile(r"\b[a-z0-9]{6}\.[a-z0-9]{16}\b")
-_LOGIN = re.compile(r"(://)[^\s/@:]*:[^\s/@]*(@)")
+LOGIN = re.compile(r"""(://)[^\s/@:]*:([^\s"']{0,256})@""")
+"""The user and the password in a URL. Databases' addresses have passwords with an unescaped slash or at sign."""
 _BEARER = re.compile(r"(?i)(bearer\s+)\S+")
 _NAMED = re.compile(
     r"""(?ix)
@@ -36,13 +37,28 @@ _KUBECONFIG = re.compile(r"(client-(?:key|certificate)-data:\s*)\S+")
 
 def redacted(text: str, secrets: Iterable[str] = ()) -> str:
     """Return a text with `***` in place of each secret."""
-    for secret in sorted({each for each in secrets if len(each) >= MIN_SECRET_LENGTH}, key=len, reverse=True):
-        text = text.replace(secret, REDACTION)
+    text = hide(text, secrets)
     for pattern in (_KEY_BLOCK, _K3S_TOKEN, _K0S_TOKEN, _BOOTSTRAP_TOKEN):
         text = pattern.sub(REDACTION, text)
     for pattern in (_KUBECONFIG, _BEARER, _NAMED):
         text = pattern.sub(rf"\g<1>{REDACTION}", text)
-    return _LOGIN.sub(rf"\g<1>{REDACTION}\g<2>", text)
+    return LOGIN.sub(rf"\g<1>{REDACTION}@", text)
+
+
+def hide(text: str, secrets: Iterable[str], mark: str = REDACTION) -> str:
+    """Replace exactly these values in a text, the longest first."""
+    for secret in sorted({each for each in secrets if len(each) >= MIN_SECRET_LENGTH}, key=len, reverse=True):
+        text = text.replace(secret, mark)
+    return text
+
+
+def with_parts(secrets: Iterable[str]) -> set[str]:
+    """Add the parts of secrets that a program may print alone: a flag's value, and a URL's or token's password."""
+    found = set(secrets)
+    for text in list(found):
+        found.update(match[2].strip("\"'") for pattern in (_NAMED, LOGIN) for match in pattern.finditer(text))
+        found.update(token.rpartition(":")[2] for token in _K3S_TOKEN.findall(text))
+    return found
 
 
 def secrets_in(value: Any) -> set[str]:

@@ -311,6 +311,10 @@ class EngineService(ABC):
         Raises EngineError.
         """
 
+    def secrets(self) -> Sequence[str]:
+        """Return the values that logs and support bundles must hide, such as join tokens. Blocks; reads the disk."""
+        return ()
+
     def set_aside_data(self) -> Sequence[str]:
         """Return the paths of earlier control plane data, which `Engine.remove` deletes too. Blocks; reads the disk."""
         return ()

@@ -24,13 +24,17 @@ class SupervisedService(EngineService):
     """Controls the Kubernetes service that an engine has installed. The engine's `state.json` names the service.
 
     `plain` lists the environment variables that may be shown. All others may contain a secret, and are redacted.
+    `keys` is the directory of the cluster's keys, if it is outside the data directory.
     """
 
-    def __init__(self, supervisor: Supervisor, disk: Disk, blot: Blot, plain: Collection[str] = ()) -> None:
+    def __init__(
+        self, supervisor: Supervisor, disk: Disk, blot: Blot, plain: Collection[str] = (), *, keys: str = ""
+    ) -> None:
         """Read the service name from the engine's `state.json`. Raises EngineError if that file is damaged."""
         self.name = disk.state().service
         self._supervisor, self._disk, self._blot = supervisor, disk, blot
         self._plain = _PLAIN.union(plain)
+        self._keys = keys
 
     async def is_running(self) -> bool:
         return await self._supervisor.is_running(self.name)
@@ -42,20 +46,20 @@ class SupervisedService(EngineService):
         await self._supervisor.stop(self.name)
 
     async def log(self, lines: int, *, follow: bool = False) -> AsyncGenerator[str, None]:
-        secrets = await asyncio.to_thread(self._secrets)
+        secrets = await asyncio.to_thread(self.secrets)
         argv = self._supervisor.log_command(self.name, lines, follow=follow)
         async with contextlib.aclosing(output_lines(argv)) as printed:
             async for line in printed:
                 yield self._blot(line, secrets)
 
     def set_aside_data(self) -> Sequence[str]:
-        if not (name := self._disk.state().data_directory):
-            return ()
-        data = self._disk.path(name)  # see `Disk.retire`
-        return sorted(map(str, (*data.parent.glob(f"{data.name}.until-*"), *data.glob("*.until-*"))))
+        roots = [self._disk.path(name) for name in (self._disk.state().data_directory, self._keys) if name]
+        found = (
+            each for root in roots for each in (*root.parent.glob(f"{root.name}.until-*"), *root.glob("*.until-*"))
+        )
+        return sorted(map(str, found))  # see `Disk.retire`
 
-    def _secrets(self) -> list[str]:
-        """Return the environment values to redact, because the engine may print them in its log."""
+    def secrets(self) -> Sequence[str]:
         return [value for name, value in self._disk.environment().items() if name not in self._plain]
 
 

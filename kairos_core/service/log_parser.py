@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
+from kairos_core.host.redaction import LOGIN, MIN_SECRET_LENGTH, hide, with_parts  # noqa: F401 - a released name
 from kairos_core.model import EngineState, EngineStatus
 
 START_MARK = "--- Kairos starts "
@@ -14,15 +15,11 @@ START_MARK = "--- Kairos starts "
 MAX_SHOWN_MESSAGE = 500
 """Maximum length of a shown message. A status is one line, and is replicated to every node."""
 
-MIN_SECRET_LENGTH = 6
-"""Minimum length of a secret that is redacted by value; shorter ones would match ordinary words."""
-
 _QUOTED = r'"((?:[^"\\]|\\.)*)"'
 # The text format of logrus, which Kubernetes distributions use for their own log lines.
 _LOGRUS = re.compile(rf"level=(fatal|error|warning|info) msg={_QUOTED}(?: .*?\berror={_QUOTED})?")
 # A klog message with fields, as Kubernetes writes them: "Failed to watch" err="apiserver not ready".
 _FIELDS = re.compile(rf"{_QUOTED}(?: .*?\berr={_QUOTED})?")
-_LOGIN = re.compile(r"://[^\s/@:]*:[^\s/@]*@")
 _RANKS = {"fatal": 2, "error": 1}
 # An IPv4 address, which matters when messages are compared, or another number (a port, a duration), which does not.
 _NUMBER = re.compile(r"(\d+(?:\.\d+){3})|\d+")
@@ -107,10 +104,7 @@ class LogParser:
 
     def blotted(self, text: str, secrets: Iterable[str]) -> str:
         """Redact the given secrets in a text, and anything that looks like a join token or login credentials."""
-        for secret in secrets:
-            if len(secret) >= MIN_SECRET_LENGTH:
-                text = text.replace(secret, "…")
-        return _LOGIN.sub("://…@", self.join_token.sub("…", text))
+        return LOGIN.sub("://…@", self.join_token.sub("…", hide(text, with_parts(secrets), "…")))
 
     def _begins(self, line: str) -> bool:
         return START_MARK in line or self.start.search(line) is not None

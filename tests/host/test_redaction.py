@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from kairos_core.config import parse_config
 from kairos_core.crypto.token import format_token, new_token
-from kairos_core.host.redaction import MIN_SECRET_LENGTH, REDACTION, redacted, secrets_in
+from kairos_core.host.redaction import MIN_SECRET_LENGTH, REDACTION, redacted, secrets_in, with_parts
 
 TOKEN = new_token(random.Random(7).choice)
 KEY = "-----BEGIN EC PRIVATE KEY-----\nMHcCAQEEIB\nabc=\n-----END EC PRIVATE KEY-----"
@@ -78,3 +78,15 @@ k3s: {{args: ["--debug-me"], env: {{SOME: hidden-away}}}}
     found = secrets_in(config) | secrets_in(TOKEN)
     assert {format_token(TOKEN), "mysql://me:hush@db/k", "hidden-away", TOKEN.otp.dht.key, TOKEN.room} <= found
     assert "kairos" not in found, "the network's name is no secret"
+
+
+@pytest.mark.parametrize("password", ["q8Zr/Xk2+Lm9", "p@ss:word/1"])
+def test_a_database_password_is_hidden_in_its_address_and_alone(password):
+    flag = f"--datastore-endpoint=mysql://kine:{password}@tcp(db:3306)/k3s"
+    assert redacted(flag) == "--datastore-endpoint=mysql://***@tcp(db:3306)/k3s"
+    assert redacted(f"rejected {password}", with_parts([flag])) == "rejected ***"
+
+
+def test_the_value_of_a_flag_and_the_password_of_a_join_token_are_hidden_alone():
+    known = with_parts(["--etcd-s3-secret-key=wJalrXUtnFEMI", f"K10{'a' * 64}::server:0123456789"])
+    assert redacted("rejected wJalrXUtnFEMI and 0123456789", known) == "rejected *** and ***"
