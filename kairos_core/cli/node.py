@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from kairos_core.api.client import ApiClient
+from kairos_core.cli.key_holders import key_holder_reason
 from kairos_core.cli.leave import wait_until_left
 from kairos_core.cli.options import api_option, complete_nodes, json_option
 from kairos_core.cli.output import print_json, printable
@@ -85,6 +86,8 @@ def _losses(client: ApiClient, removal: Removal) -> Iterator[str]:
     if paths := removal.get("set_aside"):
         yield f"  - erase the control plane data that was set aside on it: {', '.join(paths)}"
     yield from _volumes(client, removal["node"], "lose the data of its local volumes")
+    if not removal["alive"] and (reason := key_holder_reason(client, removal["peer"])):
+        yield f"It {reason}, so its disk may have the cluster's keys. Erase that disk before you give it away."
 
 
 def _volumes(client: ApiClient, node_name: str, effect: str) -> Iterator[str]:

@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from kairos_core.api.client import ApiClient, NotFoundError
+from kairos_core.cli.key_holders import key_holder_reason
 from kairos_core.cli.options import api_option, complete_nodes
 from kairos_core.cli.output import printable
 from kairos_core.cli.progress import Progress
@@ -37,6 +38,10 @@ OF_A_MASTER = """\
 A master has the keys of the cluster's CA and all Secrets. Anyone who has it and can reach port 6443 is a cluster
 admin. Only a new CA or a new cluster removes that access: kairos cluster new-generation --force"""
 
+OF_A_KEY_HOLDER = """\
+It has had the keys of the cluster's CA and all Secrets. Anyone who has copied them, or recovers them from its disk, is
+a cluster admin. Only a new CA or a new cluster removes that access: kairos cluster new-generation --force"""
+
 
 @click.command()
 @click.argument("node", shell_complete=complete_nodes)
@@ -58,7 +63,8 @@ def revoke(  # noqa: PLR0913 - one for each option
     _check(subject, force=force)
     left_out = {PeerId.parse(each["peer"]) for each in (subject, *(_find(signer, name) for name in without))}
     plan = _plan(signer, left_out)
-    click.echo("\n".join(_announcement(subject, plan)))
+    past = "" if subject["is_master"] else key_holder_reason(signer.client, subject["peer"])
+    click.echo("\n".join(_announcement(subject, plan, past)))
     if dry_run:
         return
     if not yes and not click.confirm("Revoke it? Say no if a machine above is not yours", default=False, err=True):
@@ -121,15 +127,17 @@ def _check(subject: Subject, *, force: bool) -> None:
 def _plan(signer: Signer, without: set[PeerId]) -> RotationPlan | None:
     """Prepare a rotation of the network secret. Return None on failure, so that the revocation still goes ahead."""
     try:
-        return plan_rotation(signer, without)
+        return plan_rotation(signer, without, force=True)
     except ControlError as error:
         click.echo(f"Warning: no rotation: {printable(str(error))}", err=True)
         return None
 
 
-def _announcement(subject: Subject, plan: RotationPlan | None) -> Iterator[str]:
-    role = "a master" if subject["is_master"] else "not a master"
-    yield f"{_label(subject)} is {role}, and {'answers' if subject['alive'] else 'does not answer'}."
+def _announcement(subject: Subject, plan: RotationPlan | None, past: str) -> Iterator[str]:
+    role = "is a master" if subject["is_master"] else past or "is not a master"
+    yield f"{_label(subject)} {role}, and {'answers' if subject['alive'] else 'does not answer'}."
+    if past:
+        yield OF_A_KEY_HOLDER
     yield "It will be banned permanently. If it receives the revocation, it erases its Kubernetes and all its data."
     if keys := subject.get("values"):  # older agents do not report them
         yield "It wrote these names and values, which will be ignored. Set those that you need again:"

@@ -216,6 +216,10 @@ class JobHost(ABC):
         """Return True if the peer is a member now: known, and not revoked or blocked. Faster than `members`."""
         return any(each.peer == peer for each in self.members())
 
+    def has_join_token(self, peer: PeerId) -> bool:
+        """Return True if a current master has given the peer a join token. That shows that the master has seen it."""
+        return False
+
     def is_alive(self, peer: PeerId) -> bool:
         """Return True if the peer answers probes. Faster than `members`."""
         return any(each.peer == peer and each.alive for each in self.members())

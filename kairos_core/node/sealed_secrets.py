@@ -72,6 +72,12 @@ class SealedSecrets:
                 return plaintext
         return None
 
+    def is_recipient(self, cluster_id: str, name: str, author: PeerId, peer: PeerId) -> bool:
+        """Return True if `author` has shared a secret with `peer`."""
+        entry = self._replica.get(SECRETS, f"{cluster_id}/{name}/{author}")
+        to = entry.content.get("to") if entry and isinstance(entry.content, Mapping) else None
+        return isinstance(to, Mapping) and self._name(peer) in to
+
     def _open(self, entry: Entry) -> str | None:
         """Decrypt an entry and cache the result: each controller run needs it, and key exchange is slow."""
         opened_id, plaintext = self._opened.get(entry.key, (b"", None))

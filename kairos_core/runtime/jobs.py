@@ -14,6 +14,7 @@ from typing import Any
 from kairos_core.cluster import roles, succession
 from kairos_core.cluster.continuation import has_current_data
 from kairos_core.cluster.fencing import is_disputed
+from kairos_core.cluster.secret_distribution import JOIN_TOKEN, WORKER_TOKEN
 from kairos_core.cluster.view import Replacement, View
 from kairos_core.cluster.view_builder import MAX_NAME
 from kairos_core.crypto.identity import Identity
@@ -181,6 +182,14 @@ class NodeJobHost(JobHost):
         peers = sorted({entry.author for entry in self._driver.entries(PEERS)} - self._removed())
         me, replacements = self.me, self._replacements()
         return [me if peer == me.peer else self._member(peer, leases.get(peer), replacements) for peer in peers]
+
+    def has_join_token(self, peer: PeerId) -> bool:
+        cluster, sealed = self.cluster, self._reconciler.vault
+        return cluster is not None and any(
+            sealed.is_recipient(cluster.id, name, master, peer)
+            for master in cluster.masters
+            for name in (WORKER_TOKEN, JOIN_TOKEN)
+        )
 
     def _replacements(self) -> Mapping[PeerId, Replacement]:
         return succession.inherited(self._reconciler.view, self._reconciler.actions.decision)

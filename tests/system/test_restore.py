@@ -136,8 +136,25 @@ async def test_a_lost_masters_backup_is_restored_on_a_worker(lab: Lab) -> None:
     await old.start()
     await until_roles({old: "worker"})
     await until_nodes(target, old, other, target)
-    assert list(old.machine.path("/var/lib/rancher/k3s").glob("server.until-*/db/state.db"))
+    await check_former_master(laptop, old)
     assert not list(target.machine.path("/var/lib/kairos/fleet/restore").iterdir()), "the decrypted backup is deleted"
+
+
+async def check_former_master(laptop, old: Agent) -> None:
+    """Its old data is encrypted, the manual's command opens it, and `kairos revoke` warns of the keys."""
+
+    async def encrypted():
+        files = list(old.machine.path("/var/lib/rancher/k3s").glob("server.until-*/*"))
+        if [each.name for each in files] != ["set-aside.age"]:
+            raise LabError(f"the old data is readable: {files}")
+        return files[0]
+
+    laptop.path("/run/set-aside.age").write_bytes((await eventually(encrypted, TIMEOUT)).read_bytes())
+    unpack = "kairos backup key set-aside.age | age -d -i - set-aside.age | tar -xzO snapshot/data.tar | tar -t"
+    assert "db/state.db" in (await laptop.run("sh", "-c", f"cd /run; {unpack}", env=KEY)).stdout.split()
+    plan = await kairos(laptop, "revoke", old.name, "--dry-run")
+    assert "is a former master" in plan
+    assert "the keys of the cluster's CA" in plan
 
 
 async def test_a_backup_file_can_be_restored_without_an_operator_key(lab: Lab) -> None:

@@ -309,10 +309,14 @@ class K0sEngine(Engine):
         return (*files, launch.configuration) if launch.configuration else files
 
     def _retire_controller(self, data_directory: str) -> None:
-        """Rename a former master's etcd directory, because the old data would stop k0s from rejoining as a master."""
+        """Rename a former master's etcd data and keys. They would stop k0s from rejoining as a master."""
         self._disk.remove(TOKENS)
         if retired := self._disk.retire(f"{data_directory}/etcd"):
             _log.warning("this machine is a worker now; its old etcd data is kept in %s", retired)
+        if self._disk.path(f"{data_directory}/pki/ca.key").exists():
+            authority = self._disk.read(f"{data_directory}/pki/ca.crt") or ""
+            self._disk.retire(f"{data_directory}/pki")
+            self._disk.write(File(f"{data_directory}/pki/ca.crt", authority, 0o644))  # the kubelet needs it
 
     def _remove_files(self, state: DiskState) -> None:
         """Remove the remaining files that Kairos created: binary, tokens, log and saved state."""

@@ -132,7 +132,9 @@ async def test_a_node_runs_only_one_k0s_service_after_a_role_change(machine: Mac
 async def test_a_master_that_becomes_a_worker_backs_up_its_etcd_data(machine: Machine, make_token: Make) -> None:
     await machine.engine().apply(MASTER)
     machine.write("var/lib/k0s/etcd/member/snap/db", "data")
+    machine.write("var/lib/k0s/pki/ca.key", "key")
     await machine.engine().apply(_worker(make_token("kubelet-bootstrap", "https://10.1.0.1:6443")))
+    assert [each.parent.name[:10] for each in (machine.root / "var/lib/k0s").glob("*/ca.key")] == ["pki.until-"]
     (kept,) = (machine.root / "var/lib/k0s").glob("etcd*/member/snap/db")
     assert kept.parents[2].name.startswith("etcd.until-")
 

@@ -328,6 +328,8 @@ class K3sEngine(Engine):
 
         Otherwise k3s would start with outdated certificates and etcd data if the machine became a server again.
         """
+        if kubeconfig := self._disk.state().kubeconfig:  # an administrator's
+            self._disk.remove(kubeconfig)
         retired = self._disk.retire(f"{data_directory}/server")
         if retired is not None:
             _log.warning("this machine is a worker now; the data of its control plane is kept in %s", retired)

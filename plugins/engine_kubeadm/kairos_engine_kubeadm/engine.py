@@ -168,7 +168,7 @@ class KubeadmEngine(Engine):
         )
 
     async def service(self) -> SupervisedService | None:
-        service = SupervisedService(self._supervisor, self._disk, JOURNAL.blotted)
+        service = SupervisedService(self._supervisor, self._disk, JOURNAL.blotted, keys=PKI)
         return service if service.name else None
 
     def arguments(self) -> SecretStr:

@@ -22,6 +22,7 @@ from kairos_fleet.definition.keeper import Definitions
 from kairos_fleet.errors import FleetError
 from kairos_fleet.etcd.watch import EtcdWatch
 from kairos_fleet.inventory.publisher import Inventory
+from kairos_fleet.keys.holders import KeyHolders
 from kairos_fleet.messages import Message
 from kairos_fleet.reachability import answer_ping
 from kairos_fleet.rollout.driver import Rollouts
@@ -58,6 +59,7 @@ class Fleet:
         self.definitions = Definitions(host, self.directory, self.rollouts, self.inventory)
         self.backups.holdings.definition = BackupDefinition(self.definitions, self.blobs.store)
         self.rollouts.in_force = self.definitions.in_force
+        self.key_holders = KeyHolders(self.backups.holdings)
         self.turns = LocalTurns(host, self.rollouts, self.inventory)
         self.etcd = EtcdWatch(host)
         renews = "certificates" in settings.accepts
@@ -101,6 +103,7 @@ class Fleet:
         tasks = [asyncio.create_task(part.run()) for part in (self.inventory, self.blobs, self.backups, self.rollouts)]
         tasks += [asyncio.create_task(part.run()) for part in (self.definitions, self.turns, self.renewal, self.etcd)]
         tasks.append(asyncio.create_task(keep_mirror(self.backups)))
+        tasks.append(asyncio.create_task(self.key_holders.run()))
         try:
             await asyncio.gather(*tasks)
         finally:
@@ -113,7 +116,7 @@ class Fleet:
     def examine(self) -> Sequence[Finding]:
         """Return the findings of all parts."""
         backups = (*self.backups.health().findings(), *mirror_findings(self.host))
-        parts = (self.backups, self.etcd, self.rollouts, self.definitions, self.turns, self.renewal)
+        parts = (self.backups, self.key_holders, self.etcd, self.rollouts, self.definitions, self.turns, self.renewal)
         return (*self.inventory.examine(), *backups, *(finding for part in parts for finding in part.examine()))
 
     async def handle(self, stream: Stream, request: Message) -> Message | None:

@@ -94,6 +94,10 @@ async def _inventory(call: Call) -> Response:
     return json_response({str(peer): asdict(each) for peer, each in machines.items()})
 
 
+async def _key_holders(call: Call) -> Response:
+    return json_response({"machines": (await fleet_of(call.control)).key_holders.rows()})
+
+
 async def _usage(call: Call) -> Response:
     from kairos_fleet.inventory.usage import MAX_PEERS  # noqa: PLC0415 - keeps the agent's start fast
 
@@ -156,6 +160,7 @@ ROUTES = (
     Route("GET", "/api/v1/blobs/{sha256}", _download, "A file on this node", is_secret=True, media=_BYTES),
     Route("POST", "/api/v1/blobs/{sha256}/fetch", _fetch_blob, "Fetch a file to this node", Document, Document),
     Route("GET", "/api/v1/inventory", _inventory, "What each machine runs, by peer ID", Document),
+    Route("GET", "/api/v1/key-holders", _key_holders, "The machines that have or had the cluster's keys", Document),
     Route("GET", "/api/v1/usage", _usage, "The current resource usage of machines", Document),
     Route("PUT", "/api/v1/blobs/{sha256}", _upload, "Upload a piece of a file", Document, Document, max_body=1 << 20),
 )

@@ -21,11 +21,13 @@ class FakeApi:
     """The API of a cluster without its master. The worker completes each request, and the agent refuses each order."""
 
     def __init__(self) -> None:
-        self.request = None
+        self.request, self.candidates = None, [str(WORKER)]
 
     def get(self, *route):
         if route == ("rollouts",):
             return {"cluster": "kairos", "machines": [], "rollouts": []}
+        if route == ("fleet", "candidates"):
+            return {"peers": self.candidates}
         progress = Progress(request=self.request["id"], state="done") if self.request else Progress()
         worker = {"peer": str(WORKER), "name": "one", "role": "worker", "progress": asdict(progress)}
         return {"id": "c", "generation": 1, "master_peers": [str(MASTER)], "machines": [worker]}
@@ -61,6 +63,12 @@ def api(monkeypatch) -> FakeApi:
 def test_a_refused_restore_tells_the_node_to_delete_the_decrypted_backup(api) -> None:
     result = CliRunner().invoke(commands.restore, ["--yes"])
     assert (str(result.exception), api.request) == ("the order is refused", None)
+
+
+def test_a_machine_that_no_master_has_seen_gets_the_backup_only_if_it_is_named(api) -> None:
+    api.candidates = []
+    assert str(CliRunner().invoke(commands.restore, ["--dry-run"]).exception).endswith("again with: --to one")
+    assert CliRunner().invoke(commands.restore, ["--dry-run", "--to", "one"]).exit_code == 0
 
 
 def test_a_restore_warns_if_the_newest_backup_is_unreachable(api) -> None:

@@ -87,6 +87,25 @@ async def test_after_a_reboot_only_the_complete_snapshot_of_the_ordered_restore_
     assert not (tmp_path / "fleet/restore/incomplete").exists()
 
 
+async def test_a_decrypted_backup_is_deleted_without_an_order_and_prepared_again_for_a_late_one(tmp_path, monkeypatch):
+    async def stage(request, host, staging):
+        staging.directory(request.id).mkdir()
+        await staging.commit(request.id, SNAPSHOT)
+        return ""
+
+    monkeypatch.setattr("kairos_fleet.restore.tasks.carry_out", stage)
+    monkeypatch.setattr("kairos_fleet.restore.job.ORDER_TIMEOUT", 0.01)
+    host = Host(tmp_path)
+    host.signed["c"] = request("late")
+    async with running(RestoreJob(), host), asyncio.timeout(30):
+        await host.answer()
+        while (tmp_path / "fleet/restore/late").exists():  # noqa: ASYNC110
+            await asyncio.sleep(0.005)
+        host.cluster = replace(host.cluster, generation=2, origin="late", masters=frozenset((host.me.peer,)))
+        host.wake()
+        assert await host.offered == "late"
+
+
 async def test_a_failed_worker_restarts_kubernetes_only_after_a_restore(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("kairos_fleet.restore.rejoin.CHECK", 0)
     host, started = Host(tmp_path), asyncio.Event()

@@ -73,6 +73,16 @@ def rollouts_are_at_rest(model: Model, seen: Observation) -> Iterator[str]:
                 yield f"the halted rollout went on: it is {each['status']}, and has failed on {sorted(failed)}"
 
 
+def keys_stay_with_the_masters(model: Model, seen: Observation) -> Iterator[str]:
+    """Every master is in the list of key holders, and no other live machine has a readable key of the cluster."""
+    for name, machine in seen.machines.items():
+        is_master = machine.process is not None and machine.process.is_master
+        if is_master and seen.key_holders is not None and name not in seen.key_holders:
+            yield f"the master {name} is not in the list of key holders"
+        if machine.key_files:
+            yield f"{name} is no master, but has the cluster's keys in {', '.join(machine.key_files)}"
+
+
 def status_is_truthful(model: Model, seen: Observation) -> Iterator[str]:
     """The status names every offline machine, halted rollout and etcd of two. Else it is healthy if all is well."""
     problems = [problem for each in INVARIANTS if each is not status_is_truthful for problem in each(model, seen)]
@@ -102,6 +112,7 @@ INVARIANTS: tuple[Invariant, ...] = (
     machines_run_the_definition,
     nodes_match_members,
     rollouts_are_at_rest,
+    keys_stay_with_the_masters,
     status_is_truthful,
 )
 

@@ -20,6 +20,7 @@ class MachineView:
     process: KubernetesProcess | None = None
     build: str = ""  # of the running agent
     first_starts: Sequence[KubernetesProcess] = ()  # since the last check: its very first, or the first as a master
+    key_files: Sequence[str] = ()  # readable files with a key of the cluster, if it is no master
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,6 +51,7 @@ class Observation:
     complaints: Sequence[str] = ()  # what the status shows above its table, unless all is well
     rollouts: Sequence[Row] = ()
     rollout_machines: Sequence[str] = field(default=())  # the names that a new rollout would plan
+    key_holders: Sequence[str] | None = None  # the names in the list of the machines that have or had the keys
 
 
 def members_of(status: Row | None) -> list[Row]:

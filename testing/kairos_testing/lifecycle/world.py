@@ -17,6 +17,7 @@ from kairos_testing.kubernetes.kubectl import is_ready
 from kairos_testing.lab import Lab, Process
 from kairos_testing.lifecycle.adapter import EngineAdapter
 from kairos_testing.lifecycle.hosts import Host
+from kairos_testing.lifecycle.key_files import authority_keys, files_with
 from kairos_testing.lifecycle.kubernetes_api import OBJECT_PREFIX, OBJECTS, ApiUnavailable, KubernetesApi
 from kairos_testing.lifecycle.model import Contents, Definition, Model, Violation
 from kairos_testing.lifecycle.observation import (
@@ -142,14 +143,24 @@ class World:
         # Requests cost the machines CPU time, and are wasted while one of them is still on its way.
         is_served = any(each["state"] == "ready" for each in members)
         is_settled = is_served and all(each["state"] != "starting" for each in members)
+        machines = {name: self._view(host) for name, host in self.hosts.items()}
+        holders = await self.laptop.get("key-holders") if is_settled else None
         return Observation(
-            machines={name: self._view(host) for name, host in self.hosts.items()},
+            machines=self._with_key_files(machines) if is_settled else machines,
+            key_holders=[each["name"] for each in holders["machines"]] if holders else None,
             api=await self._read_api() if is_settled else "the machines are not ready",
             members=members,
             complaints=complaints_of(status),
             rollouts=rollouts["rollouts"],
             rollout_machines=[each["name"] for each in rollouts["machines"]],
         )
+
+    def _with_key_files(self, machines: dict[str, MachineView]) -> dict[str, MachineView]:
+        running = {name: each.process.is_master for name, each in machines.items() if each.process}
+        keys = {key for name in filter(running.get, running) for key in authority_keys(self.hosts[name].machine)}
+        workers = (name for name, is_master in running.items() if not is_master)
+        found = {name: files_with(keys, self.hosts[name].machine) for name in workers}
+        return {name: replace(each, key_files=found.get(name, ())) for name, each in machines.items()}
 
     def _view(self, host: Host) -> MachineView:
         if not host.is_on:

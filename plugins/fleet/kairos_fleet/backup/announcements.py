@@ -1,13 +1,15 @@
 """The ledger topic `fleet-backups`, in which each machine announces the newest backup that it stores.
 
     {"newest": signed record}
-    a master adds: "interval" (if it takes backups), "earlier" (masters of earlier generations), "error", "copy_error"
+    a master adds: "interval" (if it takes backups), "error", "copy_error", and the list of `KnownMasters`: "earlier"
+    (former masters) and "until" (their last valid serials)
 
 The whole catalogue is not in the ledger: `Backups.listing` asks the announcing machines for it.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -44,6 +46,10 @@ class Announcements:
             self._masters.observe(cluster)
         for entry in self.of_masters.values():
             self._masters.learn(entry.get("earlier"))
+        if cluster is not None:
+            # A serial is at least the time of its backup, so this also covers backups that this node has not seen.
+            serial = max([int(time.time()), *(record.serial for record in self.newest.values())])
+            self._masters.end_terms(cluster, serial, [entry.get("until") for entry in self.of_masters.values()])
         self.newest = {peer: record for peer, entry in entries.items() if (record := self.valid(entry.get("newest")))}
 
     def valid(self, value: object) -> Record | None:

@@ -13,8 +13,8 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from kairos_core import ProtocolError
-from kairos_fleet.backup.policy import retained
+from kairos_core import PeerId, ProtocolError
+from kairos_fleet.backup.policy import retained, without_readable
 from kairos_fleet.backup.record import Record
 from kairos_fleet.blobs.store import BACKUPS, BlobStore, spare_space
 from kairos_fleet.errors import disk_errors
@@ -30,6 +30,8 @@ class Catalogue:
         self._directory, self._store = directory, store
         self._records: dict[str, Record] = {}
         self._lock = asyncio.Lock()
+        self.shared_key: PeerId | None = None
+        """The key of the backups that every member can open."""
         for file in directory.glob("[0-9a-f]*.json"):
             try:
                 record = Record.from_json(json.loads(file.read_bytes()))
@@ -84,7 +86,8 @@ class Catalogue:
         return needed if missing > 0 else 0
 
     def _retained(self) -> list[Record]:
-        return retained(self._records.values(), lambda record: self._store.has(record.blob))
+        records = without_readable(self.records(), self.shared_key)
+        return retained(records, lambda record: self._store.has(record.blob))
 
     def _remove(self, record: Record) -> None:
         del self._records[record.blob.digest]

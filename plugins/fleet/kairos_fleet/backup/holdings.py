@@ -35,8 +35,9 @@ class Holdings:
         self.scope, self.work_directory = directory.name, directory / "work"
         shutil.rmtree(self.work_directory, ignore_errors=True)  # a power cut may have left an unencrypted snapshot
         self.catalogue = Catalogue(directory / "records", blobs.store)
-        self._masters = KnownMasters(directory / "masters.json")
-        self.announcements = Announcements(host, self._masters, self.scope)
+        self.catalogue.shared_key = Identity(self.network_seed).peer_id
+        self.masters = KnownMasters(directory / "masters.json")
+        self.announcements = Announcements(host, self.masters, self.scope)
         self.announcements.update()
         self.master_report: Mapping[str, object] = {}
         """The fields that this machine adds to its announcement while it is a master."""
@@ -65,7 +66,8 @@ class Holdings:
         newest = next((record for record in self.catalogue.held() if me in (record.master, *record.holders)), None)
         entry: dict[str, object] = {"newest": newest.to_json()} if newest else {}
         if seen.cluster is not None and seen.is_master(me) and self.master_report:
-            entry |= {**self.master_report, "earlier": self._masters.earlier(seen.cluster)}
+            entry |= {**self.master_report, "earlier": self.masters.earlier(seen.cluster)}
+            entry |= {"until": limits} if (limits := self.masters.limits()) else {}
         if (entry or None) != self.host.published(TOPIC).get(me):
             self.host.publish(TOPIC, entry or None)
 
@@ -74,7 +76,7 @@ class Holdings:
         seen, me = self.announcements, self.host.identity.peer_id
         try:
             if seen.newest or seen.of_masters:
-                await self._masters.save()
+                await self.masters.save()
             for peer, record in list(seen.newest.items()) if self.catalogue else ():
                 if peer == record.master != me and seen.is_master(peer) and record.holders:
                     await self.catalogue.add(record)

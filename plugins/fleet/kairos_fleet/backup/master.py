@@ -230,7 +230,9 @@ class MasterDuties:
         lag = TURN * turns.index(me)
         if now < max(self._ready_since + FIRST_DELAY + lag, self._retry_at) or self._lock.locked():
             return False
-        if newest is None or newest.generation != seen.cluster.generation:
+        best = seen.best()  # the default of a restore must not be a backup that a former master has signed
+        is_outranked = newest and best and best.rank > newest.rank and best.serial <= MAX_ADOPTED_SERIAL
+        if newest is None or newest.generation != seen.cluster.generation or is_outranked:
             return True
         if newest.master == me and newest.recipient != self._holdings.recipient:  # the operator key has changed
             return True

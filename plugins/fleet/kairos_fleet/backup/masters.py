@@ -1,10 +1,13 @@
-"""Remembers which machines have been masters, so that their backups stay valid after a restore has replaced them."""
+"""The list of the machines that hold the cluster's keys, or have held them. It decides whose backups are valid.
+
+Every node keeps the list on its disk. The masters publish it in their signed ledger entries, for nodes that come later.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -14,25 +17,36 @@ from kairos_fleet.backup.record import Record
 from kairos_fleet.errors import disk_errors
 from kairos_fleet.files import write_file
 
-MAX_MASTERS = 32
-"""Masters that a node remembers. It forgets those of the oldest generation first."""
+MAX_MASTERS = 64
+"""Machines that a node remembers. It forgets those of the oldest generation first."""
+
+NEVER = -1
+"""The generation of a machine that was given a decrypted backup, but has not been a master."""
 
 
 class KnownMasters:
-    """Stores, for each machine, the last cluster generation in which it was a master."""
+    """Stores, for each machine, the last cluster generation in which it was a master, and when that ended."""
 
     def __init__(self, file: Path) -> None:
         self._file, self._cluster, self._generation = file, "", 0
         self._known: dict[PeerId, int] = {}
+        self._until: dict[PeerId, int] = {}  # for each former master, the highest serial of a valid backup
         with suppress(OSError, ValueError, LookupError, TypeError):
             saved = json.loads(file.read_bytes())
             self._cluster, self._generation = str(saved["cluster"]), int(saved["generation"])
             self.learn(saved["masters"])
+            self._until = dict(_entries(saved.get("until")))
         self._saved = self._encode()
 
+    @property
+    def generations(self) -> Mapping[PeerId, int]:
+        """The last generation in which each machine of the list was a master, or NEVER."""
+        return self._known
+
     def trusts(self, record: Record) -> bool:
-        """Return True if a backup's signer was a master in the backup's cluster generation, or in a later one."""
-        return record.generation <= self._known.get(record.master, -1)
+        """Return True if a backup's signer was still a master, in the backup's cluster generation or a later one."""
+        is_late = record.serial > self._until.get(record.master, record.serial)
+        return not is_late and record.generation <= self._known.get(record.master, NEVER)
 
     def observe(self, cluster: ClusterInfo) -> None:
         """Remember the current cluster's masters. Forget the masters of a competing cluster that this node has left."""
@@ -41,17 +55,33 @@ class KnownMasters:
         self._cluster, self._generation = cluster.id, cluster.generation
         self._add(dict.fromkeys(cluster.masters | cluster.former_masters, cluster.generation))
 
+    def add_recipient(self, peer: PeerId) -> None:
+        """Remember a machine that gets a decrypted backup."""
+        self._add({peer: NEVER})
+
     def learn(self, value: object) -> None:
         """Add the former masters that a current master has published (see `earlier`). Invalid entries are ignored."""
-        for name, generation in islice(value.items(), MAX_MASTERS) if isinstance(value, Mapping) else ():
-            with suppress(ValueError, AttributeError):
-                if type(generation) is int:
-                    self._add({PeerId.parse(name): min(generation, self._generation)})
+        self._add({peer: min(generation, self._generation) for peer, generation in _entries(value)})
+
+    def end_terms(self, cluster: ClusterInfo, serial: int, published: list[object]) -> None:
+        """Note the highest serial that the backups of each former master may have.
+
+        The limits that the current masters have `published` come first. A machine without one gets `serial`.
+        """
+        limits: dict[PeerId, int] = {}
+        for peer, limit in (entry for each in published for entry in _entries(each)):
+            limits[peer] = max(limit, limits.get(peer, 0))
+        former = [peer for peer, last in self._known.items() if last != NEVER and peer not in cluster.masters]
+        self._until = {peer: limits.get(peer, self._until.get(peer, serial)) for peer in former}
 
     def earlier(self, cluster: ClusterInfo) -> dict[str, int]:
         """Return, as JSON, the former masters that the cluster no longer lists. New nodes learn about them this way."""
         current = cluster.masters | cluster.former_masters
         return {str(peer): generation for peer, generation in self._known.items() if peer not in current}
+
+    def limits(self) -> dict[str, int]:
+        """Return, as JSON, the highest valid serial for each former master."""
+        return {str(peer): serial for peer, serial in self._until.items()}
 
     async def save(self) -> None:
         """Save the list of known masters to its file, if the list has changed. Raises FleetError."""
@@ -61,9 +91,20 @@ class KnownMasters:
             self._saved = data
 
     def _add(self, masters: Mapping[PeerId, int]) -> None:
-        merged = self._known | {peer: max(last, self._known.get(peer, 0)) for peer, last in masters.items()}
+        for peer, last in masters.items():
+            if last > self._known.get(peer, NEVER):  # it has been a master again
+                self._until.pop(peer, None)
+        merged = self._known | {peer: max(last, self._known.get(peer, NEVER)) for peer, last in masters.items()}
         self._known = dict(sorted(merged.items(), key=lambda item: (-item[1], item[0]))[:MAX_MASTERS])
 
     def _encode(self) -> bytes:
         masters = {str(peer): generation for peer, generation in self._known.items()}
-        return json.dumps({"cluster": self._cluster, "generation": self._generation, "masters": masters}).encode()
+        content = {"cluster": self._cluster, "generation": self._generation, "masters": masters}
+        return json.dumps(content | {"until": self.limits()}).encode()
+
+
+def _entries(value: object) -> Iterator[tuple[PeerId, int]]:
+    for name, number in islice(value.items(), MAX_MASTERS) if isinstance(value, Mapping) else ():
+        with suppress(ValueError, AttributeError):
+            if type(number) is int:
+                yield PeerId.parse(name), number

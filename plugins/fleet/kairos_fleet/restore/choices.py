@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from kairos_core import ControlError, unknown_name_message
+from kairos_core import ControlError, PeerId, unknown_name_message
 from kairos_fleet.restore.requests import Progress
+from kairos_fleet.text import safe_name
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,15 +75,22 @@ def ranked_workers(cluster: Cluster, spares: Collection[str]) -> list[Machine]:
     return sorted(workers, key=lambda m: (m.peer not in spares, m.site not in sites, m.role != "worker", m.name))
 
 
-def choose_target(cluster: Cluster, spares: Collection[str]) -> Machine:
+def choose_target(cluster: Cluster, spares: Collection[str], known: Collection[str] | None = None) -> Machine:
     """Return the machine to restore a backup on. Raises ControlError.
 
-    An online master comes first, because kubeconfigs name it. Then come spares, and then machines without pods.
+    An online master comes first, because kubeconfigs name it. Then come spares, and then machines without pods. The
+    machine gets the cluster's keys, so it must be a spare or be `known`: a master has seen it before it was lost.
     """
     online = [master for master in cluster.masters if master.alive and master.role]
     workers = sorted(ranked_workers(cluster, spares), key=lambda each: (each.peer not in spares, each.has_pods))
-    for machine in (*online, *workers):
+    for machine in (*online, *(each for each in workers if known is None or each.peer in known or each.peer in spares)):
         return machine
+    if workers:
+        name = safe_name(workers[0].name, PeerId.parse(workers[0].peer))
+        raise ControlError(
+            "no online machine is known to have joined before the master was lost, and the new master gets the "
+            f"cluster's keys. If {name} ({workers[0].peer[-8:]}) is yours, run the command again with: --to {name}"
+        )
     raise ControlError("no node is online to restore the cluster on. Start one, then check: kairos status")
 
 

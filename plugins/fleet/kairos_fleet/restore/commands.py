@@ -93,7 +93,7 @@ def restore_version(client: ApiClient, backup: str, *, yes: bool, dry_run: bool)
 def _restore(client: ApiClient, choice: _Choice, consent: _Consent) -> None:
     session, backup, node = Session(client, "restore the cluster", _say), choice.backup, choice.node
     cluster = session.cluster
-    target = cluster.find(node) if node else choose_target(cluster, session.spares)
+    target = cluster.find(node) if node else choose_target(cluster, session.spares, session.candidates)
     session.check(restore=target.peer, origin=_PROBE)
     if backup is None and (serving := [each.name for each in cluster.masters if each.alive and each.engine == "ready"]):
         raise ControlError(

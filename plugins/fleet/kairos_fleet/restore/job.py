@@ -13,6 +13,9 @@ from kairos_fleet.restore.staging import Staging
 
 logger = logging.getLogger(__name__)
 
+ORDER_TIMEOUT = 30.0
+"""Seconds for which a decrypted backup waits for the order to restore it. A running command sends that at once."""
+
 
 class RestoreJob(Job):
     """Carries out the restore commands' requests to this node, one at a time, and publishes the progress."""
@@ -39,7 +42,7 @@ class RestoreJob(Job):
                         rejoining.cancel()
                     rejoining = tasks.create_task(rejoin_after_restore(host))
                 origin = cluster.origin
-                if (request := _request_for(host, cluster)) != self._request:
+                if (request := _request_for(host, cluster, self._request)) != self._request:
                     if work is not None and self._request is not None and self._request.task is Task.STAGE:
                         work.cancel()  # other tasks change the datastore, and must run to their end
                     self._request = request
@@ -62,8 +65,12 @@ class RestoreJob(Job):
             await asyncio.wait([previous])
         if request is None or request != self._request:
             return
-        if self._progress.request == request.id and self._progress.state != State.WORKING:
-            return  # answered before the agent restarted
+        if self._progress.request != request.id or self._progress.state == State.WORKING:  # else: before a restart
+            await self._carry_out(host, staging, request)
+        if request.task is Task.STAGE and not request.is_test and self._progress.state == State.DONE:
+            await self._await_order(host, staging, request)
+
+    async def _carry_out(self, host: JobHost, staging: Staging, request: Request) -> None:
         from kairos_fleet.restore.tasks import carry_out  # noqa: PLC0415 - most nodes never get a request
 
         self._publish(host, request=request.id, state=State.WORKING.value, message="")
@@ -73,6 +80,18 @@ class RestoreJob(Job):
             logger.error("%s failed: %s", _TITLES[request.task], error)
             state, message = State.FAILED, str(error)[:MAX_MESSAGE]
         self._publish(host, request=request.id, state=state.value, message=message)
+
+    async def _await_order(self, host: JobHost, staging: Staging, request: Request) -> None:
+        """Delete a decrypted backup if its command has died. Decrypt it again if the order was only delayed."""
+        try:
+            async with asyncio.timeout(ORDER_TIMEOUT):
+                await _until_ordered(host, request)
+        except TimeoutError:
+            await staging.discard(request.id)
+            logger.info("the restore was not ordered, so the decrypted backup is deleted")
+            await _until_ordered(host, request)
+        if request.id not in staging.staged:
+            await self._carry_out(host, staging, request)
 
     def _publish(self, host: JobHost, **changes: object) -> None:
         progress = replace(self._progress, **changes)  # type: ignore[arg-type]
@@ -88,11 +107,20 @@ _TITLES = {
 }
 
 
-def _request_for(host: JobHost, cluster: ClusterInfo) -> Request | None:
+def _request_for(host: JobHost, cluster: ClusterInfo, current: Request | None) -> Request | None:
+    """Return the request to this node. One that has led to a restore lasts until the node has restored the data."""
     values = host.values(PREFIX) if host.operator is None else host.signed_values(PREFIX)
     request = Request.from_json(values.get(cluster.id))
-    is_mine = request is not None and (request.node, request.generation) == (str(host.me.peer), cluster.generation)
-    return request if is_mine else None
+    if request is None or request.node != str(host.me.peer):
+        return None
+    is_ordered = request == current and request.id == cluster.origin and not cluster.has_data
+    return request if request.generation == cluster.generation or is_ordered else None
+
+
+async def _until_ordered(host: JobHost, request: Request) -> None:
+    async for _ in host.changes():
+        if host.cluster is not None and host.cluster.origin == request.id:
+            return
 
 
 async def _clean_up(host: JobHost, staging: Staging, origin: str) -> None:

@@ -1,4 +1,4 @@
-"""The API route from which the commands read the cluster's masters and their progress."""
+"""The API routes from which the commands read the cluster's masters, their progress, and possible successors."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from dataclasses import asdict
 from typing import Any
 
 from kairos_core import Call, Refusal, Route, json_response
+from kairos_fleet.job import fleet_of
 from kairos_fleet.restore.job import RestoreJob
 from kairos_fleet.restore.requests import TOPIC, Progress
 
@@ -35,6 +36,16 @@ async def _masters(call: Call) -> Any:
     return json_response(head | {"master_peers": sorted(map(str, cluster.masters)), "machines": machines})
 
 
+async def _candidates(call: Call) -> Any:
+    fleet = await fleet_of(call.control)
+    seen = fleet.backups.announcements
+    known = {row["peer"] for row in fleet.key_holders.rows()}
+    known.update(str(peer) for record in seen.newest.values() for peer in record.holders)
+    known.update(str(each.peer) for each in fleet.host.members() if fleet.host.has_join_token(each.peer))
+    return json_response({"peers": sorted(known)})
+
+
 ROUTES = (
     Route("GET", "/api/v1/fleet/masters", _masters, "The masters, and the progress of a restore", dict[str, Any]),
+    Route("GET", "/api/v1/fleet/candidates", _candidates, "The machines that a master has seen", dict[str, Any]),
 )

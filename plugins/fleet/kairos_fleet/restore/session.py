@@ -62,6 +62,13 @@ class Session:
         orders = self.signer.book.of("lead") if self.signer else {}
         return {peer for peer, order in orders.items() if order.body.get("may")}
 
+    @property
+    def candidates(self) -> set[str]:
+        """The peer ids of the machines that a master has seen."""
+        with suppress(ControlError):
+            return set(self.client.get("fleet", "candidates")["peers"])
+        return {str(peer) for each in self.backups.listing() for peer in each.record.holders}  # an older agent
+
     def waiting(self, subject: str | Callable[[], str]) -> AbstractContextManager[None]:
         """Remind the user regularly that the command waits for `subject`, until the block ends."""
         return reminding(self.say, subject)

@@ -1,0 +1,1 @@
+"""Records which machines have the cluster's keys, and keeps those keys unreadable on all others."""

@@ -1,0 +1,83 @@
+"""Keeps the list of the machines that have held the cluster's keys up to date, and describes it."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from contextlib import suppress
+
+from kairos_core import EngineState, Finding, KairosError, PeerId, Role, Severity
+from kairos_fleet.backup.holdings import Holdings
+from kairos_fleet.backup.masters import NEVER
+from kairos_fleet.restore.requests import PREFIX, Request, Task
+from kairos_fleet.text import safe_name
+
+logger = logging.getLogger(__name__)
+
+CHECK, MASTER = "cluster keys", "is a master"
+
+
+class KeyHolders:
+    """The machines that have or had the CA's keys and all Secrets. It also encrypts a former master's old data."""
+
+    def __init__(self, holdings: Holdings) -> None:
+        self._holdings, self._host = holdings, holdings.host
+        self._problem = ""
+
+    async def run(self) -> None:
+        """Follow the cluster until cancelled. Without an operator key, every member can get the keys anyway."""
+        host, was_ready = self._host, False
+        if host.operator is None:
+            return
+        async with asyncio.TaskGroup() as tasks:
+            encrypting: asyncio.Task[None] | None = None
+            async for _ in host.changes():
+                await self._note_recipient()
+                is_ready = host.engine_state is EngineState.READY and host.me.role is Role.WORKER
+                if is_ready and not was_ready and (encrypting is None or encrypting.done()):
+                    encrypting = tasks.create_task(self._encrypt(host.operator))
+                was_ready = is_ready
+
+    def rows(self) -> list[dict[str, str]]:
+        """Return each machine of the list: its peer id, its name, and why it is listed."""
+        seen = self._holdings.announcements
+        seen.update()
+        names = {member.peer: safe_name(member.name, member.peer) for member in self._host.members()}
+        rows = []
+        for peer, generation in self._holdings.masters.generations.items():
+            past = "was given a decrypted backup" if generation == NEVER else "is a former master"
+            reason = MASTER if seen.is_master(peer) else past
+            rows.append({"peer": str(peer), "name": names.get(peer, peer.short), "reason": reason})
+        return sorted(rows, key=lambda row: row["name"])
+
+    def examine(self) -> Sequence[Finding]:
+        """Name the listed machines that are no masters, and warn if this machine's old data could not be encrypted."""
+        listed = "; ".join(f"{row['name']} {row['reason']}" for row in self.rows() if row["reason"] != MASTER)
+        findings = [Finding(CHECK, Severity.OK, f"not only the masters have had them: {listed}")] if listed else []
+        if self._problem:
+            message = f"this former master's old data is not encrypted: {self._problem}"
+            findings.append(Finding(CHECK, Severity.WRONG, message, "fix the cause, then restart the agent"))
+        return findings
+
+    async def _note_recipient(self) -> None:
+        cluster, masters = self._host.cluster, self._holdings.masters
+        request = Request.from_json(self._host.signed_values(PREFIX).get(cluster.id)) if cluster else None
+        if request is not None and request.task is Task.STAGE:
+            with suppress(ValueError, KairosError):  # the next backup saves the list too
+                if (peer := PeerId.parse(request.node)) not in masters.generations:
+                    masters.add_recipient(peer)
+                    self._holdings.announce()
+                    await masters.save()
+
+    async def _encrypt(self, operator: PeerId) -> None:
+        try:
+            service = await self._host.engine.service() if self._host.engine else None
+            for path in await asyncio.to_thread(service.set_aside_data) if service else ():
+                from kairos_fleet.keys.set_aside import encrypt_directory  # noqa: PLC0415 - rarely needed
+
+                await encrypt_directory(path, operator, self._host.me.name)
+            self._problem = ""
+        except (KairosError, OSError) as error:
+            logger.error("cannot encrypt the old control plane data: %s", error)
+            self._problem = str(error)

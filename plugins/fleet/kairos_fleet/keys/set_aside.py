@@ -1,0 +1,64 @@
+"""Encrypts the data that a former master has set aside, so that only the operator key opens it.
+
+The directory stays, and then contains one file in the format of a backup, with the member `snapshot/data.tar`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import shutil
+import tarfile
+import time
+from pathlib import Path
+
+from kairos_core import PeerId, Snapshot
+from kairos_fleet.backup import packing
+from kairos_fleet.files import commit, make_directory
+
+logger = logging.getLogger(__name__)
+
+ENCRYPTED, _WORK = "set-aside.age", ".encrypting"
+
+
+async def encrypt_directory(path: str, operator: PeerId, machine: str) -> None:
+    """Replace a directory's content with an encrypted archive. After an interruption, call this again.
+
+    Nothing is deleted before the archive was read back, and is on the disk. Raises FleetError, OSError.
+    """
+    directory = Path(path)
+    if not await asyncio.to_thread(_readable_entries, directory):
+        return
+    archive, work = directory / ENCRYPTED, directory / _WORK
+    try:
+        if not await asyncio.to_thread(archive.exists):
+            await asyncio.to_thread(_collect, directory, work / "files")
+            # No engine has this name, so `kairos restore` refuses the file.
+            label = Snapshot(engine="set-aside data", version="-", kind="tar", cluster_uid="-", node_name=machine)
+            await packing.pack(work / "files", label, int(time.time()), operator, work / ENCRYPTED)
+            await asyncio.to_thread(commit, work / ENCRYPTED, archive)
+    finally:
+        await asyncio.to_thread(shutil.rmtree, work, ignore_errors=True)
+    await asyncio.to_thread(_delete_readable, directory)
+    logger.info("the old control plane data in %s is encrypted for the operator key", directory)
+
+
+def _readable_entries(directory: Path) -> list[Path]:
+    return [each for each in directory.iterdir() if each.name != ENCRYPTED] if directory.is_dir() else []
+
+
+def _collect(directory: Path, files: Path) -> None:
+    shutil.rmtree(files.parent, ignore_errors=True)
+    entries = _readable_entries(directory)
+    make_directory(files)
+    with tarfile.open(files / "data.tar", "w") as tar:
+        for each in entries:
+            tar.add(each, each.name)
+
+
+def _delete_readable(directory: Path) -> None:
+    for each in _readable_entries(directory):
+        if each.is_dir() and not each.is_symlink():
+            shutil.rmtree(each)
+        else:
+            each.unlink()
