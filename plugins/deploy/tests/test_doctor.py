@@ -1,4 +1,4 @@
-"""What a deployment does with the doctor's findings."""
+"""A deployment reports the doctor's findings before it installs anything."""
 
 import json
 from pathlib import Path

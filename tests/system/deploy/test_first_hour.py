@@ -7,8 +7,10 @@ import re
 import shlex
 import shutil
 import sys
+import time
 
 import pytest
+import yaml
 
 from kairos_testing.lab import Machine
 from kairos_testing.lab.sshd import add_user, start_sshd
@@ -89,6 +91,29 @@ async def test_firewalls_are_found_before_anything_changes_and_can_be_opened(sit
     assert re.findall(r"^(\w+) +opening the firewall", result.stdout, re.MULTILINE) == ["two"]
 
 
+async def test_a_current_k3s_is_refused_only_on_cgroup_v1_and_the_advised_flag_helps(site):
+    node = await site.add("node")
+    site.publish_fake_k3s("v1.36.4+k3s1")
+    if not node.path("/sys/fs/cgroup/cgroup.controllers").exists():  # the lab's machines have the host's cgroups
+        problem = (await problems(site, "node"))["node"]
+        assert "does not run on a machine with cgroup v1" in problem
+        flag, *blocks = re.search(r"set (\S+) in (\S+)\.args and (\S+)\.args", problem).groups()
+        file = site.file(".config/kairos/kairos.yaml")
+        content = yaml.safe_load(file.read_text())
+        for block in blocks:
+            content.setdefault(block, {})["args"] = [flag]
+        file.write_text(f"#cloud-config\n{yaml.safe_dump(content)}")
+    assert "node  ready (master)" in (await site.sh("kairos deploy node")).stdout
+
+
+async def test_the_advised_doctor_command_runs_although_sudo_has_its_own_path(site):
+    node = await site.add("node")
+    site.publish_fake_k3s(first='[ "$1" != server ] || exec sleep 600')
+    await sh(node, "echo 'Defaults secure_path=/sbin:/bin:/usr/sbin:/usr/bin' >>/etc/sudoers")
+    said = (await site.sh("kairos deploy node --timeout 1", check=False)).stderr
+    assert "configuration" in (await site.sh(re.search(r"ssh .*doctor.*", said)[0], check=False)).stdout
+
+
 async def test_a_purged_machine_gets_a_new_cluster_although_the_old_bridge_runs(site):
     await site.add("node")
     site.publish_fake_k3s()
@@ -117,8 +142,11 @@ async def test_a_reinstalled_master_is_named_and_the_advised_restore_works(site)
     with site.file(".ssh/known_hosts").open("a") as known_hosts:
         known_hosts.write(host_key)
 
+    began = time.monotonic()
     problem = (await problems(site, "node-1 node-2"))[name]
+    print(f"the cause was named after {time.monotonic() - began:.0f} s")
 
     assert "was reinstalled" in problem
     restored = await site.sh(f"{re.search('`(.*? restore.*?)`', problem)[1]} --yes")
     assert f"The cluster is restored on {name}" in restored.stdout
+    assert f"{name}  ready (master)" in (await site.sh("kairos deploy node-1 node-2")).stdout

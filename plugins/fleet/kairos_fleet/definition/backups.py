@@ -36,7 +36,7 @@ class BackupDefinition:
     def __init__(self, definitions: Definitions, store: BlobStore) -> None:
         self._definitions, self._store = definitions, store
         self.omitted: Mapping[str, str] = {}
-        """What the settings name and the last backup lacks, with the reasons."""
+        """The files that the settings name and the last backup lacks, with the reasons."""
 
     def targets(self) -> Mapping[str, Any]:
         """Return the version and the applied settings, as the metadata of a backup names them."""
