@@ -13,9 +13,9 @@ from typing import Any
 
 from kairos_core import EngineError, Sandbox, finish_in_thread
 
-_PRIVATE = ("/etc", "/run", "/tmp", "/var")  # noqa: S108 - the sandbox's own
+_PRIVATE, _TEMPORARY = ("/etc", "/run", "/var"), "/tmp"  # noqa: S108 - the sandbox's own
 _PROGRAMS = "/run/programs"
-_ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/run"}
+_ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/run", "TMPDIR": "/run"}
 _MAX_ANSWER = 4 << 20
 
 
@@ -28,6 +28,8 @@ class NamespaceSandbox(Sandbox):
         (scratch / "root").mkdir()
         for name in (*_PRIVATE, _PROGRAMS, "/var/log"):
             self.path(name).mkdir(parents=True)
+        if not Path(sys.prefix).is_relative_to(_TEMPORARY):  # otherwise this installation would be hidden
+            self.path(_TEMPORARY).mkdir()
         self.path("/etc/hosts").write_text("127.0.0.1 localhost\n::1 localhost\n")
         self.path("/etc/passwd").write_text("root:x:0:0::/run:/bin/sh\n")
 
