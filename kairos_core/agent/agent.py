@@ -192,7 +192,7 @@ class Node:
         return host
 
     def _secrets(self) -> set[str]:
-        from kairos_core.doctor.known_secrets import known_secrets  # noqa: PLC0415 - few agents need it
+        from kairos_core.agent.known_secrets import known_secrets  # noqa: PLC0415 - few agents need it
 
         return known_secrets(self.config)
 
