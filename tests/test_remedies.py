@@ -41,6 +41,7 @@ CLEARED_BY = {
     **dict.fromkeys(("kairos rollout abort", "kairos rollout resume"), _ROLLOUT),
     "kairos bridge": "test_first_advice.py::test_the_doctor_on_a_laptop_advises_a_bridge",
     "kairos backup create": _BACKUPS,
+    "kairos cluster defragment": "test_kubernetes_bad_days.py::test_a_full_etcd_is_reported_and_repaired",
     "kairos apply": "test_definition.py::test_apply_repairs_an_edited_file_and_a_restore_brings_back_the_settings_of_the_backup",  # noqa: E501
     "kairos upgrade": "test_upgrade.py::test_the_suggested_command_downgrades_a_machine_that_joined_after_a_rollback",
     "kairos rollout undo": "test_apply.py::test_applied_settings_can_be_combined_removed_and_undone",

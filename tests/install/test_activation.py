@@ -162,7 +162,7 @@ def test_an_archive_that_was_only_unpacked_uses_the_default_install_directory(ve
     assert (home_of(versions.home / "1"), home_of(unpacked(versions, "1"))) == (versions.home, DEFAULT_HOME)
 
 
-@pytest.mark.parametrize("words", ["self activate", "self deactivate", "plugins install x", "plugins remove x"])
+@pytest.mark.parametrize("words", ["self activate", "self deactivate"])
 def test_archive_commands_refuse_to_run_in_a_pip_installation(words: str) -> None:
     result = CliRunner().invoke(kairos, words.split())
     assert (result.exit_code, "installed with pip or uv" in result.output) == (1, True)

@@ -45,7 +45,7 @@ async def test_prometheus_scrapes_through_the_vpn_and_raises_an_alert_for_a_dead
     options = ("--config.file=/run/prometheus.yml", "--storage.tsdb.path=/run/prometheus-data")
     await laptop.start("prometheus", *options, "--web.listen-address=127.0.0.1:9090", log="prometheus")
     await wait_for_labels(laptop, "up == 1", "instance", {"master", "worker"})
-    used = set(re.findall(r"kairos_\w+", rules))
+    used = set(re.findall(r"kairos_(?!etcd_)\w+", rules))  # this cluster has no etcd: see test_etcd_space.py
     await wait_for_labels(laptop, f'{{__name__=~"{"|".join(used)}"}}', "__name__", used)
     await wait_for_labels(laptop, "ALERTS", "alertname", set())
 

@@ -1,5 +1,8 @@
 """An etcd near or at its quota is reported, and `kairos cluster defragment` repairs it."""
 
+import re
+from importlib.resources import files
+
 import pytest
 from kairos_fleet.errors import FleetError
 from kairos_fleet.etcd import grpc
@@ -13,6 +16,11 @@ from kairos_core import Identity
 
 def space(percent, *, has_alarm=False):
     return Space(size=percent * 1_000_000, quota=100_000_000, has_alarm=has_alarm)
+
+
+def test_the_alert_rules_use_the_metrics_that_a_master_exports():
+    rules = files("kairos_core.builtin.monitoring").joinpath("alerts.yml").read_text()
+    assert set(re.findall(r"kairos_(etcd_\w+)", rules)) == {each.name for each in space(50).metrics()}
 
 
 def test_integers_survive_the_encoding():
