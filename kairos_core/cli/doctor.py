@@ -159,8 +159,8 @@ def _check_machine(documents: list[tuple[str, str]], *, has_agent: bool) -> Iter
 
 
 def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]], api: str | None) -> None:
-    from kairos_core.config import parse_config
     from kairos_core.agent.known_secrets import engine_secrets, known_secrets
+    from kairos_core.config import parse_config
     from kairos_core.doctor.support_bundle import write_bundle
     from kairos_core.host.files import read_documents
     from kairos_core.host.network_files import with_applied

@@ -21,7 +21,7 @@ VOLUMES = "Backups contain the cluster's objects and keys. Volumes are not inclu
 
 @click.group("backup", epilog=VOLUMES)
 def group() -> None:
-    """List, create, verify, test and download backups of the cluster."""
+    """List, create, test and download backups of the cluster."""
 
 
 group.add_command(backup_test)
