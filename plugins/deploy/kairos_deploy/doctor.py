@@ -69,6 +69,8 @@ async def examine_machines(
 def _describe(problem: Finding) -> str:
     if problem.check == FIREWALL:
         return f"{problem.message}. Repeat this command with --open-firewall, or run there as root: {problem.remedy}"
+    if problem.check == "cgroup v1":  # a new cluster has no file yet in which to set a flag
+        return f"{problem.message}. For a new cluster, add --k3s-version v1.34; otherwise {problem.remedy}"
     return f"{problem.message}. To fix it: {problem.remedy}" if problem.remedy else f"{problem.message}."
 
 

@@ -73,12 +73,14 @@ def _obstacle(machine: Machine, bridge: Bridge) -> tuple[str, float, str]:
     status = machine.status
     if status.cluster_id and (status.lost_masters or not status.has_master):
         cause = "the cluster's master does not answer. Start it. If it is lost,"
+        restore = "restore"
         if status.name in status.lost_masters:
+            restore = f"restore --to {status.peer}"  # unless it is named, a new machine does not get the keys
             cause = "this machine was a master, and was reinstalled, so the cluster has lost its data or quorum. Now"
         elif status.lost_masters:
             cause = f"the cluster needs its master {', '.join(status.lost_masters)}. Start it. If it is lost,"
         advice = (
-            f"{cause} run `{bridge.shell_command('restore')}`; or, for an empty cluster, "
+            f"{cause} run `{bridge.shell_command(restore)}`; or, for an empty cluster, "
             f"`{bridge.shell_command('cluster new-generation')}`. Then run this command again."
         )
         if status.name in status.lost_masters:  # the name is further evidence

@@ -10,7 +10,6 @@ import sys
 import time
 
 import pytest
-import yaml
 
 from kairos_testing.lab import Machine
 from kairos_testing.lab.sshd import add_user, start_sshd
@@ -91,19 +90,16 @@ async def test_firewalls_are_found_before_anything_changes_and_can_be_opened(sit
     assert re.findall(r"^(\w+) +opening the firewall", result.stdout, re.MULTILINE) == ["two"]
 
 
-async def test_a_current_k3s_is_refused_only_on_cgroup_v1_and_the_advised_flag_helps(site):
-    node = await site.add("node")
+async def test_a_current_k3s_is_refused_only_on_cgroup_v1_and_the_advised_version_works(site):
+    node, options = await site.add("node"), ""
+    older = site.publish_fake_k3s()
+    older.with_name("v1.34").write_text(older.name)
     site.publish_fake_k3s("v1.36.4+k3s1")
     if not node.path("/sys/fs/cgroup/cgroup.controllers").exists():  # the lab's machines have the host's cgroups
         problem = (await problems(site, "node"))["node"]
         assert "does not run on a machine with cgroup v1" in problem
-        flag, *blocks = re.search(r"set (\S+) in (\S+)\.args and (\S+)\.args", problem).groups()
-        file = site.file(".config/kairos/kairos.yaml")
-        content = yaml.safe_load(file.read_text())
-        for block in blocks:
-            content.setdefault(block, {})["args"] = [flag]
-        file.write_text(f"#cloud-config\n{yaml.safe_dump(content)}")
-    assert "node  ready (master)" in (await site.sh("kairos deploy node")).stdout
+        options = re.search(r"add (--k3s-version [\w.]+)", problem)[1]
+    assert "node  ready (master)" in (await site.sh(f"kairos deploy node {options}")).stdout
 
 
 async def test_the_advised_doctor_command_runs_although_sudo_has_its_own_path(site):
