@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import shlex
 import time
 from collections.abc import Sequence
 
@@ -75,7 +76,7 @@ def _obstacle(machine: Machine, bridge: Bridge) -> tuple[str, float, str]:
         cause = "the cluster's master does not answer. Start it. If it is lost,"
         restore = "restore"
         if status.name in status.lost_masters:
-            restore = f"restore --to {status.peer}"  # unless it is named, a new machine does not get the keys
+            restore = f"restore --to {shlex.quote(status.peer)}"  # a new machine gets the keys only if it is named
             cause = "this machine was a master, and was reinstalled, so the cluster has lost its data or quorum. Now"
         elif status.lost_masters:
             cause = f"the cluster needs its master {', '.join(status.lost_masters)}. Start it. If it is lost,"

@@ -29,7 +29,7 @@ class Examined(Connection):
         (["MTU"], False, ["MTU"], ""),
         (["firewall"], False, ["firewall"], "--open-firewall, or run there as root: fix firewall"),
         (["firewall"], True, [], ""),
-        (["firewall", "cgroup v1"], True, ["firewall", "cgroup v1"], "cgroup v1. To fix it: fix cgroup v1"),
+        (["firewall", "cgroup v1"], True, ["firewall", "cgroup v1"], "v1.34; otherwise fix cgroup v1"),
     ],
 )
 async def test_a_firewall_is_opened_only_on_request_and_if_nothing_else_is_wrong(checks, may_open, left, error) -> None:
