@@ -38,7 +38,17 @@ def install_fake_k3s(directory: Path, root: Path = Path("/"), *, flannel: bool =
         f'exec {shlex.quote(sys.executable)} -m kairos_testing.k3s "$@"\n'
     )
     program.chmod(0o755)
+    if version and directory.match("usr/local/bin"):
+        _allow_cgroup_v1(directory.parents[2])
     return program
+
+
+def _allow_cgroup_v1(machine: Path) -> None:
+    """Let a lab machine upgrade to 1.35 although it has the host's cgroup v1. The fake needs no cgroups."""
+    settings_file = machine / "var/lib/kubelet/config.yaml"
+    if any(machine.glob("sys/fs/cgroup/*/tasks")) and not settings_file.exists():
+        settings_file.parent.mkdir(parents=True, exist_ok=True)
+        settings_file.write_text("failCgroupV1: false\n")
 
 
 install_stand_in = install_fake_k3s  # released name
