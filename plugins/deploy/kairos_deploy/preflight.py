@@ -5,11 +5,12 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from getpass import getpass
 from ipaddress import ip_address
 
 import click
 
-from kairos_core import Address, KairosError
+from kairos_core import Address, KairosError, printable
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.facts import find_problems
 from kairos_deploy.machine import Machine, on_each, raise_for
@@ -82,12 +83,18 @@ async def _log_in_with_prompts(machine: Machine, error: KairosError) -> None:
 
 async def _ask_for_password(machine: Machine) -> None:
     """Ask for one machine's sudo password: it must not be sent to a machine that it does not belong to."""
+    refusal = ""
     for _ in range(PASSWORD_ATTEMPTS):
-        with interruptible():
-            password = click.prompt(f"sudo password on {machine.name}", hide_input=True, err=True)
+        try:
+            with interruptible():  # getpass discards earlier input, so it must print everything that invites input
+                password = getpass(f"{refusal}sudo password on {machine.name}: ")
+        except (KeyboardInterrupt, EOFError):
+            raise click.Abort from None
         try:
             return await machine.ssh.check_sudo(password)
         except SudoPasswordError as error:
-            machine.say(error)
+            refusal = f"{printable(str(error))}\n"
     check = machine.ssh.shell_command("true", as_root=True)
-    raise DeployError(f"the password is wrong, or this user may not run sudo. Check that this works: {check}")
+    raise DeployError(
+        f"{refusal.strip()}. The password is wrong, or this user may not run sudo. Check that this works: {check}"
+    )
