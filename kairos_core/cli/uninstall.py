@@ -87,7 +87,7 @@ def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: boo
 
 
 def _stop_without_kairos(agent: AgentService | None) -> str:
-    """Return the init system's command that stops Kubernetes for good, or "" if there is no Kubernetes."""
+    """Return the init system's command that stops and disables Kubernetes, or "" if there is no Kubernetes."""
     from kairos_core.cli.engine import configured_engine
 
     try:
