@@ -26,8 +26,10 @@ import backup_files
 import click
 from kairos_fleet.backup.client import BackupClient
 
-from kairos_core import ApiClient, KairosError, format_columns
-from kairos_core.api.agent_address import Endpoint
+from kairos_app.api.agent_address import Endpoint
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.output import format_columns
+from kairos_core import KairosError
 from kairos_testing.agents import SOCKET, Network
 from kairos_testing.demo import DemoOptions, DemoResult, run_demo
 from kairos_testing.demo.engines import choose_engine

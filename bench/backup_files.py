@@ -21,7 +21,9 @@ from pathlib import Path
 import click
 from kairos_fleet.backup import packing
 
-from kairos_core import Identity, SnapshotFiles, format_columns
+from kairos_app.cli.output import format_columns
+from kairos_core import Identity
+from kairos_sdk.datastore.files import SnapshotFiles
 
 SIZES, OBJECT_SIZE = (200, 2000), 250_000
 HEADINGS = ("DATA", "FILE", "BACKUP", "RESTORE", "CPU", "CPU PER MB", "PEAK", "CHILD PEAK")

@@ -22,7 +22,7 @@ from statistics import median
 import click
 from kairos_engine_kubeadm.pod_network import CNI_CONFIG, cni_config
 
-from kairos_core import format_manifest
+from kairos_sdk.engine.manifests import format_manifest
 from kairos_testing.agents import Network, launch
 from kairos_testing.kubernetes import Distribution, fetch_kubernetes
 from kairos_testing.lab import Lab, LabError, Machine

@@ -36,8 +36,10 @@ from kairos_fleet.rollout.client import Options, Proposal, RolloutClient
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.rules import Need
 
-from kairos_core import ApiClient, KairosError, PeerId, format_columns
-from kairos_core.cli import main as kairos
+from kairos_app.api.client import ApiClient
+from kairos_app.cli import main as kairos
+from kairos_app.cli.output import format_columns
+from kairos_core import KairosError, PeerId
 from kairos_testing.agents import CONFIG, SOCKET, Agent, Network, install_engine, until
 from kairos_testing.lab import Lab, LabError, Machine
 from kairos_testing.lab.site import add_neighbour, add_site

@@ -40,12 +40,13 @@ def keep_old_names(module: str) -> None:
 
 
 def _forward(module: str, name: str) -> Any:
-    new_module, new_name = _resolve(module, name)
+    # Each import from a module asks for `__path__`, which must not load the table.
+    new_module, new_name = (module, name) if name == "__path__" else _resolve(module, name)
     if (new_module, new_name) == (module, name):
         raise AttributeError(f"module {module!r} has no attribute {name!r}")
     current = import_module(new_module)
     if name == "__all__":  # for `import *`
-        return getattr(current, name, [each for each in vars(current) if not each.startswith("_")])
+        return [each for each in vars(current) if not each.startswith("_")]
     if new_name != name or module not in _renamed():
         _warn(f"{module}.{name}", f"{new_module}.{new_name}")
     return getattr(current, new_name)

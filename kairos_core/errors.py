@@ -31,7 +31,7 @@ class PluginError(KairosError):
 class ProtocolError(KairosError):
     """A peer sent data that violates the protocol.
 
-    `drop` is the name under which the drop is counted (see `kairos_core.drops.Drop`).
+    `drop` is the name under which the drop is counted (see `kairos_core.net.drops.Drop`).
     """
 
     def __init__(self, drop: str, detail: str = "") -> None:

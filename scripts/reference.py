@@ -16,9 +16,8 @@ from types import ModuleType
 
 import click
 
-import kairos_core
-from kairos_core.api.app import route_table
-from kairos_core.cli import kairos
+from kairos_app.api.app import route_table
+from kairos_app.cli import kairos
 from kairos_core.registry.registry import load_plugins
 
 
@@ -108,11 +107,12 @@ def limits(*names: str) -> Iterator[str]:
 def classes(*names: str) -> Iterator[str]:
     """Yield a section for each public class, with its attributes and methods, including the inherited ones."""
     for name in names:
-        interface = getattr(kairos_core, name)
-        yield f"### {name}\n"
+        module, _, short = name.rpartition(".")
+        interface = getattr(import_module(module or "kairos_core"), short)
+        yield f"### {short}\n"
         yield from paragraphs(interface.__doc__)
         for base in interface.__mro__:
-            if base.__module__.startswith("kairos_core."):
+            if base.__module__.startswith("kairos_"):
                 yield from members(base)
         yield ""
 

@@ -15,8 +15,8 @@ import pytest
 ROOT = Path(__file__).parents[1]
 PROJECTS = [ROOT / "pyproject.toml", ROOT / "testing/pyproject.toml", *sorted(ROOT.glob("plugins/*/pyproject.toml"))]
 
-PARTS = {"pydantic-core": "pydantic"}
-"""Distributions whose version is pinned by another one, which is declared instead."""
+PARTS = {"pydantic-core": "pydantic", "kairos-sdk": "kairos-core", "kairos-app": "kairos-core"}
+"""Packages that come with another distribution, which is declared instead."""
 
 OPTIONAL = {"kairos-core": {"kairos-testing"}, "kairos-testing": {"py-rattler", "kairos-engine-k3s"}}
 """The dependencies that only one feature needs. test_layers.py says which modules may import them."""

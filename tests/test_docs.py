@@ -22,9 +22,9 @@ from kairos_discovery_relay.drops import RelayDrop
 from kairos_net_vpn.records.drops import VpnDrop
 from kairos_transport_tls.drops import TlsDrop
 
+from kairos_app.cli import kairos
+from kairos_app.cli.command_table import ALIASES, COMMANDS
 from kairos_core import Drop, hookspecs, interfaces
-from kairos_core.cli import kairos
-from kairos_core.cli.command_table import ALIASES, COMMANDS
 from kairos_core.config import parse_config
 from kairos_core.config.introspection import Model, fields, models
 from kairos_core.crypto.token import format_token, new_token
@@ -344,7 +344,12 @@ def test_the_limits_in_the_reference_are_those_of_the_code() -> None:
 
 def test_every_source_path_named_in_a_page_exists() -> None:
     for page in PAGES:
-        folders = [ROOT, ROOT / "kairos_core", ROOT / "plugins/net_vpn/kairos_net_vpn", ROOT / "plugins/transport_tls"]
+        folders = [
+            ROOT,
+            *ROOT.glob("kairos_*"),
+            ROOT / "plugins/net_vpn/kairos_net_vpn",
+            ROOT / "plugins/transport_tls",
+        ]
         for path in re.findall(r"`((?:[\w-]+/)+[\w-]+\.(?:py|md|txt))`", prose(page)):
             places = [*folders, page.parent, *page.parent.glob("kairos_*")]
             assert any((place / path).exists() for place in places), f"{name_of(page)} names {path}"

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import ast
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from functools import cache
 from graphlib import TopologicalSorter
 from importlib import import_module
 from pathlib import Path
@@ -14,59 +15,43 @@ import pytest
 import kairos_core
 
 ROOT = Path(__file__).parent.parent
-CORE = sorted((ROOT / "kairos_core").rglob("*.py"))
+CORE = sorted(path for name in ("kairos_core", "kairos_sdk", "kairos_app") for path in (ROOT / name).rglob("*.py"))
+"""The modules of the distribution kairos-core."""
+BUILT_IN = sorted(ROOT.glob("kairos_app/builtin/*/*.py"))
 KIT = sorted((ROOT / "testing/kairos_testing").rglob("*.py"))
 PLUGINS = sorted(path for path in ROOT.glob("plugins/*/kairos_*/**/*.py"))
 PACKAGES = [path.parent for path in (*CORE, *KIT, *PLUGINS) if path.match("kairos_*/__init__.py")]
 """The top package of each distribution."""
 PLUGIN_TESTS = sorted(path for path in ROOT.glob("plugins/*/tests/**/*.py"))
 
-LAYERS = [
-    "crypto",
-    "ledger",
-    "gossip",
-    "trust",
-    "config",
-    "interfaces",
-    "hookspecs",
-    "cluster",
-    "health",
-    "node",
-    "host",
-    "kernel",
-    "firewall",
-    "overlay",
-    "service",
-    "datastore",
-    "kubernetes",
-    "registry",
-    "runtime",
-    "agent",
-    "doctor",
-    "install",
-    "control",
-    "api",
-    "cli",
-    "builtin",
-    "testing",
-]
-"""From the lowest to the highest. A package may import those before it; the other top-level modules are below all."""
+MAX_CORE_LINES = 27_000
+"""To stay below it, move a feature to a plugin, or a library to `kairos_sdk`. Never compress code."""
 
-RANK = {path.stem: 0 for path in (ROOT / "kairos_core").glob("*.py")} | {
-    name: rank for rank, name in enumerate(LAYERS, 1)
+LAYERS = {
+    "kairos_core": "errors version deprecation settings model yaml net crypto ledger gossip trust config interfaces "
+    "hookspecs cluster health node host kubernetes registry runtime agent",
+    "kairos_sdk": "host kernel firewall overlay service datastore engine kubernetes",
+    "kairos_app": "health kubeconfig load_balancer doctor install control api cli builtin",
 }
+"""From the lowest to the highest. A package may import those before it."""
+
+ALIASES = ("kairos_core.cli", "kairos_core.install", "kairos_core.testing")
+"""Released names for programs and packages that are now elsewhere. Nothing else imports them."""
+
+ORDER = [*(f"{top}.{name}" for top, names in LAYERS.items() for name in names.split()), *ALIASES]
+RANK = {name: rank for rank, name in enumerate(ORDER)}
 
 VPN = ROOT / "plugins/net_vpn/kairos_net_vpn"
 VPN_LAYERS = ["host", "records", "wireguard", "peers", "dataplane", "routing", "members", "supervision"]
 """The VPN's packages, lowest first. A package may import those before it; top-level modules may import all."""
 
 PURE = {
-    *("errors", "settings", "vpn_settings", "model", "drops", "rate_limit", "yaml_loading", "guest_access"),
-    *("machine_names", "release_names"),
-    *("port_ranges", "prefixes", "crypto", "ledger", "gossip", "trust", "config", "cluster", "health", "node"),
+    *(f"kairos_core.{name}" for name in ("errors", "settings", "model", "yaml", "net", "crypto", "ledger", "gossip")),
+    *(f"kairos_core.{name}" for name in ("trust", "config", "cluster", "health", "node")),
+    *("kairos_app.health", "kairos_app.kubeconfig"),
 }
 PURE_OVERLAY = ("entries", "guests", "pods", "subnets", "topology", "ula")
-PURE_MODULES = ("forward/wire.py", "kubernetes/kubeconfig*.py", *(f"overlay/{name}.py" for name in PURE_OVERLAY))
+PURE_MODULES = ("forward/wire.py", "engine/release_names.py", *(f"overlay/{name}.py" for name in PURE_OVERLAY))
 """Pure modules in packages that do I/O."""
 
 IMPURE = {
@@ -103,25 +88,39 @@ def _whole_name(node: ast.ImportFrom, path: Path) -> str:
 
 
 def layer_of(path: Path) -> str:
-    parts = path.relative_to(ROOT / "kairos_core").parts
-    return parts[0].removesuffix(".py")
+    return ".".join(path.relative_to(ROOT).with_suffix("").parts[:2])
 
 
-def imported_layers(path: Path) -> Iterator[tuple[str, str]]:
-    for name, line in imports(path):
-        parts = name.split(".")
-        if parts[0] == "kairos_core" and len(parts) > 1 and parts[1] in RANK:
-            yield parts[1], f"{relative(path)}:{line}"
+def imported_layer(name: str) -> str:
+    """Return the layer that an imported name is in. The names that `kairos_core` exports may be in any layer."""
+    package, _, rest = name.partition(".")
+    if package == "kairos_core" and rest in kairos_core.__all__:
+        name = kairos_core._MODULES[kairos_core._ALIASES.get(rest, rest)]
+    return ".".join(name.split(".")[:2])
 
 
-@pytest.mark.parametrize(
-    "path", [path for path in CORE if path.parent.name != "kairos_core" or path.stem != "__init__"], ids=relative
-)
-def test_a_core_package_imports_only_lower_layers(path: Path) -> None:
+@cache
+def public_names(module: str) -> Sequence[str]:
+    return getattr(import_module(module), "__all__", ())
+
+
+def is_public(name: str) -> bool:
+    module, _, member = name.rpartition(".")
+    return not module or member in public_names(module)
+
+
+def test_the_core_stays_small() -> None:
+    assert sum(path.read_text().count("\n") for path in (ROOT / "kairos_core").rglob("*.py")) <= MAX_CORE_LINES
+
+
+@pytest.mark.parametrize("path", [path for path in CORE if not layer_of(path).endswith("__init__")], ids=relative)
+def test_a_package_imports_only_lower_layers(path: Path) -> None:
     layer = layer_of(path)
     assert layer in RANK, f"{layer} has no layer: put it into LAYERS, and into docs/explanation"
-    for other, where in imported_layers(path):
-        assert RANK[other] <= RANK[layer], f"{where}: {layer} is below {other} and must not import it"
+    for name, line in imports(path):
+        other = imported_layer(name)
+        if other in RANK:
+            assert RANK[other] <= RANK[layer], f"{relative(path)}:{line}: {layer} must not import {other}"
 
 
 @pytest.mark.parametrize("layer", VPN_LAYERS)
@@ -143,10 +142,10 @@ def test_the_simulator_reaches_the_controller_only_through_the_node_state_machin
 
 
 def test_the_api_reaches_the_agent_only_through_its_control_interface() -> None:
-    for path in (ROOT / "kairos_core/api").rglob("*.py"):
+    for path in (ROOT / "kairos_app/api").rglob("*.py"):
         for name, line in imports(path):
-            is_internal = name.startswith(("kairos_core.runtime", "kairos_core.agent", "kairos_core.control"))
-            is_allowed = name.startswith(("kairos_core.control.interface.", "kairos_core.agent.traffic."))
+            is_internal = name.startswith(("kairos_core.runtime", "kairos_core.agent", "kairos_app.control"))
+            is_allowed = name.startswith(("kairos_app.control.interface.", "kairos_core.agent.traffic."))
             assert is_allowed or not is_internal, f"{relative(path)}:{line}: {name}"
 
 
@@ -180,33 +179,29 @@ def test_the_demo_is_the_only_core_module_that_imports_the_test_kit() -> None:
     users = {
         relative(path)
         for path in CORE
-        if layer_of(path) != "testing" and "testing" in path.read_text()
+        if layer_of(path) != "kairos_core.testing" and "testing" in path.read_text()
         if any(name.startswith(("kairos_testing", "kairos_core.testing")) for name, _ in imports(path))
     }
-    assert users == {"kairos_core/cli/demo.py"}
+    assert users == {"kairos_app/cli/demo.py"}
 
 
 @pytest.mark.parametrize("path", PLUGINS, ids=relative)
 def test_plugins_import_public_names_only_and_no_other_plugin(path: Path) -> None:
     own = path.relative_to(ROOT).parts[2]
     for name, line in imports(path):
-        package, _, rest = name.partition(".")
-        if name.startswith("kairos_core.overlay."):
-            assert "._" not in name, f"{relative(path)}:{line}: {name} is private"
-        elif package == "kairos_core":
-            assert rest in ("", *kairos_core.__all__), (
-                f"{relative(path)}:{line}: {name} is not a public name of kairos_core"
-            )
+        package = name.partition(".")[0]
+        if package in LAYERS:
+            assert is_public(name), f"{relative(path)}:{line}: {name} is not in its module's __all__"
         elif package.startswith("kairos_"):
             assert package == own, f"{relative(path)}:{line}: plugins meet as data, never as imports ({name})"
 
 
-@pytest.mark.parametrize("path", sorted(ROOT.glob("kairos_core/builtin/*/*.py")), ids=relative)
+@pytest.mark.parametrize("path", BUILT_IN, ids=relative)
 def test_built_in_plugins_import_public_names_only_and_no_other_plugin(path: Path) -> None:
-    public = {f"kairos_core.{name}" for name in kairos_core.__all__}
     for name, line in imports(path):
-        if name.startswith("kairos_") and not name.startswith(f"kairos_core.builtin.{path.parent.name}."):
-            assert name in public, f"{relative(path)}:{line}: {name} is not a public name of kairos_core"
+        if name.startswith("kairos_") and not name.startswith(f"kairos_app.builtin.{path.parent.name}."):
+            assert name.partition(".")[0] in LAYERS, f"{relative(path)}:{line}: {name} belongs to a plugin"
+            assert is_public(name), f"{relative(path)}:{line}: {name} is not in its module's __all__"
 
 
 @pytest.mark.parametrize("path", [*CORE, *KIT, *PLUGINS], ids=relative)
@@ -222,7 +217,7 @@ def test_every_module_has_a_docstring(path: Path) -> None:
 
 def test_core_packages_except_the_cli_have_at_most_30_modules() -> None:
     sizes = Counter(relative(path.parent) for path in CORE if path.stem != "__init__")
-    assert {package for package, size in sizes.items() if size > 30} <= {"kairos_core/cli"}
+    assert {package for package, size in sizes.items() if size > 30} <= {"kairos_app/cli"}
 
 
 @pytest.mark.parametrize("package", PACKAGES, ids=relative)

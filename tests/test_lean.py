@@ -18,7 +18,7 @@ NOT_IMPORTED = ("pydantic", "pydantic_core", "cryptography.x509", "prometheus_cl
 GOSSIP = "import kairos_testing.gossiper, kairos_transport_tls"
 
 AGENT = """
-from kairos_core.cli.start import read_config
+from kairos_app.cli.start import read_config
 from kairos_core.agent.assembly import make_parts
 from kairos_core.agent.agent import Node
 from kairos_core.registry.registry import load_plugins
@@ -53,14 +53,14 @@ def test_a_configured_agent_has_not_imported_pydantic(
     modules = loaded(AGENT.format(file=str(file), state=str(tmp_path / "state"), token=TOKEN))
     assert {"kairos_core.agent.agent", "kairos_transport_tls", "kairos_engine_k3s", "uvicorn"} <= modules
     assert not modules & set(NOT_IMPORTED)
-    assert not modules & {"kairos_core.builtin.forward.server", "kairos_shares.sync", "kairos_fleet.fleet", "pyrage"}
+    assert not modules & {"kairos_app.builtin.forward.server", "kairos_shares.sync", "kairos_fleet.fleet", "pyrage"}
     assert not modules & {"kairos_net_vpn.records.sealing", "kairos_net_wireguard.node", "kairos_engine_k0s.engine"}
 
 
 def test_the_status_command_does_not_search_for_plugins() -> None:
     modules = loaded("from kairos_core.cli import kairos; kairos(['status', '--help'], standalone_mode=False)")
-    assert "kairos_core.api.client" in modules
-    assert not modules & {"kairos_core.cli.plugin_commands", "asyncio", "cryptography", "pyroute2"}
+    assert "kairos_app.api.client" in modules
+    assert not modules & {"kairos_app.cli.plugin_commands", "asyncio", "cryptography", "pyroute2"}
 
 
 @pytest.mark.parametrize("module", ["kairos_core.model", "kairos_core.settings", "kairos_core.crypto.token"])

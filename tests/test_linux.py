@@ -13,10 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core import TCP_NOTSENT_LOWAT, linux, memfd_create, pidfd_open, pidfd_send_signal, spawn_in_session
+from kairos_core import TCP_NOTSENT_LOWAT, memfd_create, pidfd_open, pidfd_send_signal, spawn_in_session
+from kairos_core.host import linux
 
 ROOT = Path(__file__).parent.parent
-SOURCES = ("kairos_core/**/*.py", "testing/kairos_testing/**/*.py", "plugins/*/kairos_*/**/*.py")
+SOURCES = ("kairos_*/**/*.py", "testing/kairos_testing/**/*.py", "plugins/*/kairos_*/**/*.py")
 
 NOT_PORTABLE = re.compile(
     r"os\.(pidfd_open|memfd_create|posix_spawnp?|copy_file_range|P_PIDFD|MFD_\w+|RWF_\w+|setns|unshare|CLONE_\w+)"
@@ -43,7 +44,7 @@ def test_only_one_module_uses_system_calls_that_some_python_builds_lack() -> Non
         for path in ROOT.glob(pattern)
         if any(map(NOT_PORTABLE.fullmatch, dotted_names(path.read_text())))
     }
-    assert users == {"kairos_core/linux.py"}
+    assert users == {"kairos_core/host/linux.py"}
 
 
 @pytest.fixture(params=["as built", "without the calls"])

@@ -12,8 +12,8 @@ from pathlib import Path
 from click.testing import CliRunner
 
 import kairos_core
-from kairos_core.cli import kairos
-from kairos_core.service.sd_notify import Notifier
+from kairos_app.cli import kairos
+from kairos_sdk.service.sd_notify import Notifier
 from kairos_testing.served import served_node
 
 PAGE = (Path(__file__).parents[1] / "docs/how-to/write-a-plugin.md").read_text()

@@ -19,9 +19,9 @@ from kairos_core.registry.providers import Kind, Misuse, Provider, Registrar
 from kairos_core.registry.registry import PluginRegistry, load_plugins
 from kairos_testing.transports import token_for_test
 
-CORE = Path(__file__).parent.parent / "kairos_core"
+ROOT = Path(__file__).parent.parent
 
-HOMES = ("builtin/", "config/", "registry/builtin_names.py")
+HOMES = ("builtin/", "config/", "yaml/", "registry/builtin_names.py")
 """The places that may name plugins: the built-in plugins, the configuration parser, and the core's list of names."""
 
 SAME_WORD = {
@@ -61,8 +61,11 @@ def words_in(source: str, names: set[str]) -> set[str]:
 def test_plugin_names_appear_in_the_core_only_in_the_allowed_modules(offers: list[Provider]) -> None:
     names = {name for offer in offers for name in (offer.name, *offer.services)} - {"files", "forward"}  # common words
     assert words_in('a.name == "dht" or p2p.vpn.use or get("p2p.mdns")', names) == {"dht", "vpn", "mdns"}
-    files = (file for path in CORE.rglob("*.py") if not (file := str(path.relative_to(CORE))).startswith(HOMES))
-    found = {file: words_in((CORE / file).read_text(), names) - SAME_WORD.get(file, set()) for file in files}
+    found = {}
+    for path in ROOT.glob("kairos_*/**/*.py"):
+        file = "/".join(path.relative_to(ROOT).parts[1:])
+        if not file.startswith(HOMES):
+            found[file] = found.get(file, set()) | words_in(path.read_text(), names) - SAME_WORD.get(file, set())
     assert {file: words for file, words in found.items() if words} == {}, (
         "let the provider declare it: see hookspecs.py"
     )

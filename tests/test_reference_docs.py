@@ -9,13 +9,13 @@ from pathlib import Path
 import click
 import pytest
 
-import kairos_core
+import kairos_app
+from kairos_app.api.app import route_table
+from kairos_app.api.metrics import NodeCollector
+from kairos_app.api.route import Route
+from kairos_app.cli import kairos
+from kairos_app.cli.command_table import COMMANDS
 from kairos_core.agent.traffic import Traffic
-from kairos_core.api.app import route_table
-from kairos_core.api.metrics import NodeCollector
-from kairos_core.api.route import Route
-from kairos_core.cli import kairos
-from kairos_core.cli.command_table import COMMANDS
 from kairos_core.registry.registry import load_plugins
 from kairos_testing.control import FakeControl
 
@@ -50,7 +50,7 @@ def test_every_route_in_the_api_reference_exists() -> None:
 
 
 def test_each_error_code_is_in_the_api_reference() -> None:
-    sources = (each for part in ("api", "builtin") for each in Path(kairos_core.__path__[0], part).rglob("*.py"))
+    sources = (each for part in ("api", "builtin") for each in Path(kairos_app.__path__[0], part).rglob("*.py"))
     found = {code for each in sources for code in re.findall(r'Refusal\(\s*\d+, "(\w+)"', each.read_text())}
     assert len(found) > 10
     assert {code for code in found if f"`{code}`" not in API} == set()

@@ -14,6 +14,8 @@ from pathlib import Path
 
 import pytest
 
+import kairos_core
+
 ROOT = Path(__file__).parent.parent
 RELEASES = ("a69363a0", "d64500a3")
 DISTRIBUTIONS = ["kairos_core", "kairos_testing", *sorted(path.name for path in ROOT.glob("plugins/*/kairos_*"))]
@@ -129,6 +131,11 @@ def test_no_name_of_the_stable_api_is_listed_as_removed_or_changed():
 
 def run_python(code):
     return subprocess.run([sys.executable, "-Walways", "-c", code], capture_output=True, text=True, check=True).stderr
+
+
+def test_the_names_that_kairos_core_exports_are_frozen():
+    aliases = kairos_core._ALIASES.keys()
+    assert set(kairos_core.__all__) - aliases == released_api() - aliases
 
 
 def test_the_released_plugin_api_gives_no_warning():

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).parent.parent
-SOURCES = [*(ROOT / "kairos_core").rglob("*.py"), *ROOT.glob("plugins/*/kairos_*/**/*.py")]
+SOURCES = [*ROOT.glob("kairos_*/**/*.py"), *ROOT.glob("plugins/*/kairos_*/**/*.py")]
 REMEDY_ARGUMENT = {"Finding": 3, "AgentError": 1, "HungAgentError": 1, "LeftError": 1}
 GROUPS = "cluster|engine|role|operator|vpn|name|ledger|plugins|backup|rollout|node"
 COMMAND = re.compile(

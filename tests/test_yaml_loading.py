@@ -12,12 +12,12 @@ import pytest
 import yaml
 
 from kairos_core import ConfigError, load_yaml, load_yaml_documents
-from kairos_core.config.yaml.composer import compose
 from kairos_core.crypto.token import format_token, new_token
-from kairos_core.yaml_loading import load_yaml_strings
+from kairos_core.yaml.composer import compose
+from kairos_core.yaml.parsers import load_yaml_strings
 
 ROOT = Path(__file__).parent.parent
-SOURCES = ("kairos_core/**/*.py", "testing/kairos_testing/**/*.py", "plugins/*/kairos_*/**/*.py")
+SOURCES = ("kairos_*/**/*.py", "testing/kairos_testing/**/*.py", "plugins/*/kairos_*/**/*.py")
 
 
 @pytest.fixture(params=["as built", "without libyaml"])
@@ -30,7 +30,7 @@ def any_pyyaml(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
 def test_only_one_module_refers_to_the_libyaml_classes() -> None:
     libyaml = re.compile(r"\b(C(Safe|Base|Full|Unsafe)?(Loader|Dumper)|cyaml)\b")
     users = {path for pattern in SOURCES for path in ROOT.glob(pattern) if libyaml.search(path.read_text())}
-    assert users == {ROOT / "kairos_core/yaml_loading.py"}
+    assert users == {ROOT / "kairos_core/yaml/parsers.py"}
 
 
 @pytest.mark.usefixtures("any_pyyaml")

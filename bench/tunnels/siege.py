@@ -17,7 +17,7 @@ from typing import Any
 
 from arena.meters import cpu_seconds
 
-from kairos_core.api.client import ApiClient
+from kairos_app.api.client import ApiClient
 from kairos_testing.agents import SOCKET
 from kairos_testing.lab import LabError, Machine, Process
 from tunnels import trials

@@ -18,17 +18,16 @@ import random
 import time
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import closing
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from kairos_core.agent import assembly
 from kairos_core.agent.clone_detection import CloneDetection
-from kairos_core.agent.firewall_job import PortFilterJob
 from kairos_core.agent.standalone import with_network
 from kairos_core.agent.state_directory import StateDirectory
 from kairos_core.agent.traffic import Meter, MeteredTransport
-from kairos_core.cluster import leave_requests, roles, succession
+from kairos_core.cluster import leave_requests, roles
 from kairos_core.config import Config
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import Terms, parse_token
@@ -45,8 +44,7 @@ from kairos_core.model import Address, PeerId, PodNetworks
 from kairos_core.node.reconciler import Sources
 from kairos_core.node.state_machine import DEPARTURE_TIME, LOOK_AT_ADDRESSES, PureNode
 from kairos_core.registry.registry import PluginRegistry
-from kairos_core.runtime.api_failover import Failover, Forward
-from kairos_core.runtime.belongings import inherit_guests, inherited_address, publish_set_aside_data
+from kairos_core.runtime.belongings import inherited_address, publish_set_aside_data
 from kairos_core.runtime.clock import SystemClock
 from kairos_core.runtime.connectivity import publish_reach
 from kairos_core.runtime.gossip_driver import GossipDriver
@@ -56,16 +54,16 @@ from kairos_core.runtime.master_reports import publish_master_report
 from kairos_core.runtime.nat_traversal import GOSSIP, NatTraversal
 from kairos_core.runtime.networks import NetworkRunner
 from kairos_core.runtime.node_ip import wanted_addresses
-from kairos_core.runtime.peer_services import FORWARD_SERVICE, PeerServices
+from kairos_core.runtime.peer_services import PeerServices
 from kairos_core.runtime.plugin_hosts import NodeCallbacks, NodeDiscoveryHost, NodeTransportHost, SharedResources
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 from kairos_core.runtime.remote_leave import obey_leave_requests
 from kairos_core.runtime.restarts import SafeRestarts
 from kairos_core.runtime.sessions import Sessions
 from kairos_core.version import __version__
+from kairos_sdk.firewall.job import PortFilterJob
 
 if TYPE_CHECKING:
-    from kairos_core.cluster.view import ApiServer
     from kairos_core.crypto.identity import Identity
     from kairos_core.node.enrollment import TrustState
     from kairos_core.runtime.enrollment_driver import EnrollmentDriver
@@ -135,12 +133,6 @@ class Node:
         self._services = PeerServices(self.parts.peer_services, self.job_host)
         self.jobs = JobRunner(self.parts.jobs, self.job_host)
         self._connect_jobs_to_engine()
-        self.failover = Failover(
-            lambda: (self.reconciler.view, self.reconciler.actions.decision),
-            closes_all=kind == "node",
-            find_forward=self._find_forward,
-            always_listens=kind == "operator",
-        )
 
     def _connect_jobs_to_engine(self) -> None:
         runner, engine, jobs = self.reconciler.engine, self.parts.engine, list(self.parts.jobs.values())
@@ -290,7 +282,7 @@ class Node:
             works.append(self.trust.run())
         if self.kind == "node":
             works.append(self._run_if_not_clone(lambda: obey_leave_requests(self.driver, self.reconciler)))
-            works += [self._run_if_not_clone(work) for work in (self._sync_nodes, self._inherit_guests)]
+            works.append(self._run_if_not_clone(self._sync_nodes))
         if self.parts.engine is not None:
             works.append(publish_set_aside_data(self.driver, self.reconciler, self.parts.engine))
         if self.doorkeeper is not None:
@@ -321,14 +313,6 @@ class Node:
         self.reconciler.expeller.prepare = sync.prepare
         await sync.run(self.driver, self.trust.book if self.trust else None)
 
-    async def _inherit_guests(self) -> None:
-        async for _ in self.driver.changes():
-            view, actions = self.reconciler.view, self.reconciler.actions
-            mine = succession.inherited(view, actions.decision).get(view.me)
-            if mine and not succession.pending(view, actions.decision, actions.local.durable):
-                await inherit_guests(self.driver, mine.peer, self._state.path)
-                return
-
     async def _run_if_not_clone(self, work: Callable[[], Work]) -> None:
         """Run a task only after confirming that this machine is not a disk clone with another node's identity."""
         await self.twins.is_certain.wait()
@@ -352,15 +336,6 @@ class Node:
     def network_host(self) -> NetworkHost:
         """Return the access to this node for a network plugin that is not attached."""
         return self._networks.new_host()
-
-    def _find_forward(self, server: ApiServer) -> Forward | None:
-        """Return a port forward to an API server in the VPN. Only `kairos bridge` without a VPN tunnel gets one."""
-        run_client = getattr(self.parts.peer_services.get(FORWARD_SERVICE), "run_client", None)
-        if self.kind != "operator" or self.parts.networks or run_client is None:
-            return None
-        if not any(each.is_in_vpn and each.address == server.endpoint for each in self.job_host.members()):
-            return None
-        return partial(run_client, self.job_host, Address(server.endpoint, server.port))
 
     async def _has_kubernetes(self) -> bool:
         """Return True if Kubernetes is installed on this machine.

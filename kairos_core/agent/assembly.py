@@ -24,6 +24,7 @@ from kairos_core.host.fingerprint import machine_id
 from kairos_core.interfaces import Discovery, Engine, LedgerStore, Network, Transport
 from kairos_core.interfaces.job import Job
 from kairos_core.interfaces.peer_service import PeerService
+from kairos_core.interfaces.service_settings import ServiceSettings
 from kairos_core.model import PeerId, Role
 from kairos_core.registry.builtin_names import (
     DEFAULT_OFFERS,
@@ -35,7 +36,6 @@ from kairos_core.registry.builtin_names import (
 from kairos_core.registry.providers import Kind, Provider
 from kairos_core.registry.registry import PluginRegistry
 from kairos_core.registry.selection import selected_names
-from kairos_core.service.settings import ServiceSettings
 from kairos_core.settings import SecretStr
 
 logger = logging.getLogger(__name__)

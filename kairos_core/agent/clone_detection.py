@@ -17,13 +17,13 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from kairos_core.config.yaml.tree import printable
 from kairos_core.gossip.join import addresses_of
 from kairos_core.host.fingerprint import FingerprintFile
 from kairos_core.host.lan_addresses import lan_addresses
 from kairos_core.ledger.buckets import PEERS
 from kairos_core.ledger.entry import Entry
 from kairos_core.runtime.gossip_driver import GossipDriver
+from kairos_core.yaml.tree import printable
 
 logger = logging.getLogger(__name__)
 

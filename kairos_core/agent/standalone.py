@@ -10,9 +10,9 @@ from itertools import count
 
 from kairos_core.config import P2P, Auto, Config, Plugins, Vpn
 from kairos_core.crypto.token import format_token, new_token
+from kairos_core.interfaces.service_settings import ServiceSettings
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import PluginRegistry
-from kairos_core.service.settings import ServiceSettings
 from kairos_core.settings import SecretStr
 
 

@@ -1,5 +1,5 @@
 """Runs the `kairos` command as `python -m kairos_core.cli`."""
 
-from kairos_core.cli import main
+from kairos_app.cli import main
 
 main()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ipaddress import IPv4Network
 
 from kairos_core.model import Finding, Severity
-from kairos_core.vpn_settings import DEFAULT_SUBNET
+from kairos_core.net.vpn_settings import DEFAULT_SUBNET
 
 WARN_AT = 0.8
 """The used share of the pool from which the status warns."""

@@ -19,12 +19,12 @@ from dataclasses import dataclass, replace
 from kairos_core.cluster import roles
 from kairos_core.cluster.actions import Publication
 from kairos_core.cluster.durable_state import DurableState
+from kairos_core.cluster.machine_names import safe_name
 from kairos_core.cluster.paxos import Continuation, Decision
 from kairos_core.cluster.secret_distribution import JOIN_TOKEN, KUBECONFIG, SERVER_TOKEN, WORKER_TOKEN
 from kairos_core.cluster.view import View
 from kairos_core.errors import ControlError
 from kairos_core.ledger import buckets
-from kairos_core.machine_names import safe_name
 from kairos_core.model import PeerId, Role
 
 FEATURE = "continuation"

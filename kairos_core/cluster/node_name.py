@@ -9,6 +9,9 @@ from kairos_core.cluster.view import View
 _OTHERS = re.compile(r"[^A-Za-z0-9-]+")
 _LONGEST, _LONGEST_LABEL = 253, 63
 
+NODE_NAME = re.compile(r"[a-z0-9]([-.a-z0-9]{0,251}[a-z0-9])?")
+"""Valid node names (RFC 1123 subdomains). A malicious member could name itself `--selector=all-others`."""
+
 
 def kubernetes_name(host_name: str) -> str:
     """Convert a host name to a valid node name: `rpi-node1` for `rpi_node1`. A valid name is unchanged."""

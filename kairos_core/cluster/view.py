@@ -8,9 +8,9 @@ from functools import cached_property
 from operator import attrgetter
 from typing import Any
 
+from kairos_core.cluster.machine_names import is_safe_name
 from kairos_core.cluster.paxos import Ballot, Decision, VoterRegister
 from kairos_core.deprecation import keep_old_names
-from kairos_core.machine_names import is_safe_name
 from kairos_core.model import API_PORT, PeerId, Role
 
 GENERATION_BYTES = 4

@@ -8,9 +8,9 @@ from dataclasses import replace
 from kairos_core.config.error_messages import dotted
 from kairos_core.config.introspection import Model, fields
 from kairos_core.config.migration import Migration
-from kairos_core.config.yaml.characters import PLAIN_SPACES, plain_flags
-from kairos_core.config.yaml.loader import FIX_ADVICE
-from kairos_core.config.yaml.tree import YamlNode, with_node
+from kairos_core.yaml.characters import PLAIN_SPACES, plain_flags
+from kairos_core.yaml.loader import FIX_ADVICE
+from kairos_core.yaml.tree import YamlNode, with_node
 
 ENABLE = (("p2p", "auto"), ("p2p", "auto", "ha"), ("kubevip",))
 """Blocks whose key is `enable`; `enabled` is accepted too."""

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from kairos_core.config.error_messages import nearest
 from kairos_core.config.migration import Migration
-from kairos_core.config.yaml.tree import YamlNode, show_key, with_node
+from kairos_core.yaml.tree import YamlNode, show_key, with_node
 
 _DHT = "EDGEVPNDHT"
 _USED = ("ADDRESS", "DHCP", "ROUTER", _DHT)

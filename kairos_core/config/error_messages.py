@@ -12,9 +12,9 @@ from pydantic import ValidationError
 
 from kairos_core.config.introspection import Model, is_secret
 from kairos_core.config.sections import CloudConfig
-from kairos_core.config.yaml.composer import resolve
-from kairos_core.config.yaml.tree import Mark, YamlNode, printable, show_key
 from kairos_core.errors import ConfigError
+from kairos_core.yaml.composer import resolve
+from kairos_core.yaml.tree import Mark, YamlNode, printable, show_key
 
 MAX_PROBLEMS = 5
 """Maximum problems listed in one error. More would hide the first, which often causes the others."""

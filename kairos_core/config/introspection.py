@@ -19,8 +19,8 @@ import pydantic
 from pydantic import AliasChoices, BaseModel
 from pydantic.fields import FieldInfo
 
-from kairos_core.config.yaml.tree import YamlNode
 from kairos_core.settings import SecretStr, Settings, settings_fields
+from kairos_core.yaml.tree import YamlNode
 
 Model: TypeAlias = type[BaseModel] | type[Settings]
 

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from kairos_core.config.error_messages import Problem, dotted, nearest, unknown_key
 from kairos_core.config.migration import Migration
-from kairos_core.config.yaml.tree import Path, YamlNode, without_node
+from kairos_core.yaml.tree import Path, YamlNode, without_node
 
 _VPN_OFF = (("p2p", "vpn", "create"), ("p2p", "vpn", "use"))
 

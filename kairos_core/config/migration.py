@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kairos_core.config.error_messages import Problem, dotted
-from kairos_core.config.yaml.tree import Path, YamlNode, leaves, with_node, without_node
+from kairos_core.yaml.tree import Path, YamlNode, leaves, with_node, without_node
 
 
 class Migration:

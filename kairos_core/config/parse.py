@@ -28,9 +28,9 @@ from kairos_core.config.legacy import LEGACY_BLOCKS, modernise
 from kairos_core.config.migration import Migration
 from kairos_core.config.sections import CloudConfig, Config
 from kairos_core.config.warnings import config_warnings, unused_engine_warnings, wants_kubernetes
-from kairos_core.config.yaml.loader import Document, read_document
-from kairos_core.config.yaml.tree import Mark, YamlNode, merge, printable, show_key, without_node
 from kairos_core.errors import ConfigError
+from kairos_core.yaml.loader import Document, read_document
+from kairos_core.yaml.tree import Mark, YamlNode, merge, printable, show_key, without_node
 
 Sections: TypeAlias = Mapping[str, Model]
 

@@ -29,7 +29,7 @@ from kairos_core.config.values import (
     Subnet,
     TunnelName,
 )
-from kairos_core.port_ranges import ALL_PORTS, PortRanges
+from kairos_core.net.port_ranges import ALL_PORTS, PortRanges
 from kairos_core.settings import Settings, setting
 
 DEFAULT_NODES_TO_START = 2

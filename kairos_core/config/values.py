@@ -16,7 +16,7 @@ from kairos_core.config.hostname import render_hostname
 from kairos_core.crypto.token import compact, parse_token
 from kairos_core.errors import ConfigError
 from kairos_core.model import Address, PeerId, Role
-from kairos_core.port_ranges import PortRanges
+from kairos_core.net.port_ranges import PortRanges
 from kairos_core.settings import After, Before, SecretStr, Shown
 
 DEFAULT_TUNNEL = "kairos0"

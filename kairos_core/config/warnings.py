@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator
 from kairos_core.config.cidr_overlap import overlap_warnings
 from kairos_core.config.sections import P2P, CloudConfig
 from kairos_core.config.values import DEFAULT_TUNNEL
-from kairos_core.config.yaml.tree import YamlNode
+from kairos_core.yaml.tree import YamlNode
 
 REFERENCE_TUNNEL = "edgevpn0"
 

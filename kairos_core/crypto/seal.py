@@ -19,9 +19,9 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from kairos_core.crypto.identity import Identity, recipient_key_of
 from kairos_core.crypto.keyring import NetworkKey, hkdf
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.model import PeerId
+from kairos_core.net.drops import Drop
 
 VERSION = 1
 _HEAD = struct.Struct("!BI")

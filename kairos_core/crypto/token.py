@@ -23,7 +23,7 @@ import yaml
 
 from kairos_core.errors import ConfigError
 from kairos_core.model import PeerId
-from kairos_core.yaml_loading import load_yaml_strings
+from kairos_core.yaml.parsers import load_yaml_strings
 
 MAX_TOKEN = 16 * 1024
 """Maximum characters in a token; real ones have about 700. Prevents parsing a pasted file as YAML."""

@@ -13,7 +13,6 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from math import inf
 
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.gossip.callbacks import Send
 from kairos_core.gossip.dissemination import Disseminator, WantStream
@@ -22,6 +21,7 @@ from kairos_core.gossip.wire import MAX_CELLS, Cells, Compare
 from kairos_core.ledger.ledger import Ledger
 from kairos_core.ledger.sketch import CELLS, decode_cells
 from kairos_core.model import Address, PeerId
+from kairos_core.net.drops import Drop
 
 FIRST_CELLS = 32
 """Cells requested in the first round: 512 bytes, enough for ten differences. More would be wasted on small ones."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 
-from kairos_core.rate_limit import RateLimiter
+from kairos_core.net.rate_limit import RateLimiter
 
 FORGERY_RATE, FORGERIES = 0.1, 8.0
 """Rate per second and burst of forged entries tolerated before blocking. Each costs 140 us to verify."""

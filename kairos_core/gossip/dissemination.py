@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from math import inf
 
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.gossip.callbacks import Send
 from kairos_core.gossip.failure_detector import FailureDetector
@@ -22,7 +21,8 @@ from kairos_core.gossip.wire import MAX_BODY, MAX_PUSH, Bulk, Have, Pull, in_dat
 from kairos_core.ledger.entry import SHORT_ID, Entry
 from kairos_core.ledger.ledger import Ledger
 from kairos_core.model import Address, PeerId
-from kairos_core.rate_limit import RateLimiter
+from kairos_core.net.drops import Drop
+from kairos_core.net.rate_limit import RateLimiter
 
 PUSH_FANOUT = 3
 """Peers that get a new entry immediately: our ring successor and random ones. More: fewer hops, more duplicates."""

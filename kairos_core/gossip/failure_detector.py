@@ -16,7 +16,6 @@ from itertools import count
 from math import inf
 from random import Random
 
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.gossip.callbacks import ProbeCallbacks
 from kairos_core.gossip.late_answers import MAX_DELAY, LateAnswers
@@ -26,7 +25,8 @@ from kairos_core.gossip.probe_targets import HELPERS, MAX_RELAYS, ask_for_help, 
 from kairos_core.gossip.relayed_probes import RelayedProber
 from kairos_core.gossip.wire import Ack, Life, MembershipUpdate, Ping, Probe, Reached, Updates
 from kairos_core.model import Address, PeerId
-from kairos_core.rate_limit import RateLimiter
+from kairos_core.net.drops import Drop
+from kairos_core.net.rate_limit import RateLimiter
 
 PROBE_INTERVAL = 1.0
 """Seconds between probes (2 x 86 bytes each), and until one has failed. A lower value detects failures sooner."""

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from ipaddress import ip_address
 
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.gossip.callbacks import Send
 from kairos_core.gossip.dissemination import Disseminator
@@ -25,6 +24,7 @@ from kairos_core.ledger.buckets import PEERS
 from kairos_core.ledger.entry import Entry, decode_entry
 from kairos_core.ledger.ledger import Ledger
 from kairos_core.model import Address, PeerId
+from kairos_core.net.drops import Drop
 
 
 class Introducer:

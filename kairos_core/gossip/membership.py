@@ -22,10 +22,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from math import log10
 
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.gossip.wire import TAG, Life, MembershipUpdate
 from kairos_core.model import Address, PeerId
+from kairos_core.net.drops import Drop
 
 SUSPICION = 1.2
 """Seconds that a suspect has to refute a suspicion, multiplied by log10 of the members: the time for an update to reach

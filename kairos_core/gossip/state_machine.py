@@ -16,7 +16,6 @@ from random import Random
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.seal import DatagramSeal, nonce_of
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.gossip.anti_entropy import AntiEntropy
 from kairos_core.gossip.blocklist import Blocklist
@@ -48,6 +47,7 @@ from kairos_core.ledger.buckets import PEERS
 from kairos_core.ledger.entry import SHORT_ID, SIGNATURE, Entry, entry_id
 from kairos_core.ledger.ledger import Change, Ledger
 from kairos_core.model import Address, PeerId
+from kairos_core.net.drops import Drop
 
 REPLAY_MEMORY = 4096
 """Nonces remembered in each of two generations. A datagram that is replayed later proves nothing anyway."""

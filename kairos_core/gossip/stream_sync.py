@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.gossip.wire import Done, Entries, Message, Offer, Want, in_batches, split_ids
 from kairos_core.ledger.entry import SHORT_ID
 from kairos_core.ledger.ledger import Ledger
 from kairos_core.ledger.quota import MAX_ENTRIES
+from kairos_core.net.drops import Drop
 
 
 def offer(ledger: Ledger) -> Offer:

@@ -41,11 +41,11 @@ from enum import IntEnum
 from typing import Any
 
 from kairos_core.crypto.seal import SEAL_OVERHEAD
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.ledger.entry import MAX_ENTRY, SHORT_ID, pack, unpack
 from kairos_core.ledger.sketch import CELL
 from kairos_core.model import PeerId
+from kairos_core.net.drops import Drop
 
 TAG = 8
 MAX_BODY = 1200 - SEAL_OVERHEAD - 1 - TAG

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from kairos_core.health.summary import Situation
+from kairos_core.health.situation import Situation
 from kairos_core.model import Finding, PeerId, Severity
 
 MAX_NAMED = 8

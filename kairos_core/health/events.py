@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from kairos_core.health.summary import Situation
+from kairos_core.health.situation import Situation
 from kairos_core.model import EngineState, PeerId, Role, Severity
 
 MAX_EVENTS = 100

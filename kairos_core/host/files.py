@@ -7,10 +7,12 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from kairos_core.config.yaml.encoding import MAX_TEXT, decode_text
-from kairos_core.config.yaml.tree import printable
 from kairos_core.deprecation import keep_old_names
 from kairos_core.errors import ConfigError
+from kairos_core.yaml.encoding import MAX_TEXT, decode_text
+from kairos_core.yaml.tree import printable
+
+__all__ = ["APPLIED_SETTINGS", "read_text_file", "sync_to_disk"]
 
 DEFAULT_DIRECTORIES = (Path("/etc/kairos"), Path("/usr/local/cloud-config"), Path("/oem"))
 """The default directories of configuration files, in Kairos' order; its installer writes to `/oem`."""

@@ -100,3 +100,11 @@ def machine_id() -> str:
     except OSError:
         found = ""
     return found or hashlib.sha256(os.fsencode(socket.gethostname())).hexdigest()[:32]
+
+
+def boot_id() -> str:
+    """Return the first 8 characters of the kernel's boot_id, which changes at each boot (random(4))."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text()[:8]
+    except OSError:
+        return "0"

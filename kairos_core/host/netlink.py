@@ -31,7 +31,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from kairos_core.host.netlink_events import Cache as Cache  # noqa: PLC0414 - part of this public module
 from kairos_core.host.netlink_events import Monitor as Monitor  # noqa: PLC0414
-from kairos_core.prefixes import Prefix
+from kairos_core.net.prefixes import Prefix
 
 Ip: TypeAlias = IPv4Address | IPv6Address
 _T = TypeVar("_T")

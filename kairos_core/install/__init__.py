@@ -1,1 +1,1 @@
-"""Installs, uninstalls and purges the service of the agent or of a relay."""
+"""The name under which an installed service starts the trial's watchdog. The installer is `kairos_app.install`."""

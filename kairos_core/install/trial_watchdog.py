@@ -1,42 +1,8 @@
-"""The program of the service `kairos-trial`, which undoes a change that the agent does not confirm.
+"""Runs `kairos_app.install.trial_watchdog` for the service `kairos-trial`."""
 
-It runs the version of Kairos that began the trial, and reads no settings, so the change cannot break it.
-"""
+from kairos_app.install.trial_watchdog import main, watch
 
-from __future__ import annotations
-
-import logging
-import signal
-import sys
-import time
-from pathlib import Path
-
-from kairos_core.errors import ServiceError
-from kairos_core.install.init_system import Init, find_init
-from kairos_core.install.trial import TIMEOUT, Trial, TrialStep
-
-logger = logging.getLogger(__name__)
-
-POLL = 0.5
-
-
-def watch(trial: Trial, agent: Init, timeout: float = TIMEOUT) -> None:
-    """Wait until a change to the agent is confirmed or fails. On failure, roll back and restart. Raises OSError."""
-    deadline = time.monotonic() + timeout
-    while trial.is_open and trial.step in (None, TrialStep.PENDING):
-        if time.monotonic() >= deadline:
-            trial.reject()
-        time.sleep(POLL)
-    if trial.step is TrialStep.FAILED:
-        logger.warning("undoing the change to the agent, because it failed: %s", trial.reason)
-        trial.restore()
-        try:
-            agent.start(afresh=True)
-        except ServiceError as error:  # the init system keeps trying
-            logger.warning("%s", error)
-        trial.mark_undone()
-
+__all__ = ["watch"]
 
 if __name__ == "__main__":
-    watch(Trial(Path(sys.argv[1])), find_init(Path("/"), must_run=True))
-    signal.pause()  # the agent removes this service; if it exited, the init system would start it again
+    main()

@@ -10,6 +10,8 @@ from kairos_core.interfaces.datastore import Snapshot
 from kairos_core.model import NodePlan
 from kairos_core.settings import SecretStr
 
+__all__ = ["BackupTest", "Sandbox"]
+
 
 class Sandbox(ABC):
     """Runs programs that reach no network and cannot change this machine's files. Methods raise EngineError, OSError.

@@ -12,6 +12,8 @@ from typing import Any
 from kairos_core.model import Role
 from kairos_core.settings import SecretStr
 
+__all__ = ["ClusterSetting", "ClusterSettings", "SettingScope", "files_in_option"]
+
 _READS_FILE = re.compile(r"(.*(?<!log-)(file|config|-ca|certificate|authority|-key)|auth-token)", re.IGNORECASE)
 
 

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 import yaml
 
-from kairos_core.yaml_loading import load_yaml
+from kairos_core.yaml.parsers import load_yaml
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 
+from kairos_core.host.linux import memfd_create
 from kairos_core.kubernetes.credentials import Credentials, parse_kubeconfig
-from kairos_core.linux import memfd_create
 
 HEALTH_TIMEOUT = 5.0
 """Timeout of one request, in seconds. A healthy local server needs milliseconds, a busy one a second. A server whose

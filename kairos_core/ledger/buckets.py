@@ -17,10 +17,10 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Any
 
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.ledger.entry import Entry
 from kairos_core.model import PeerId
+from kairos_core.net.drops import Drop
 
 
 class Policy(StrEnum):

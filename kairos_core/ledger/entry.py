@@ -16,10 +16,10 @@ from typing import Any
 import msgpack
 
 from kairos_core.crypto.identity import Identity, is_signed_by
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.ledger.hybrid_clock import unix_time
 from kairos_core.model import PeerId
+from kairos_core.net.drops import Drop
 
 FORMAT = 1
 MAX_BUCKET = 32

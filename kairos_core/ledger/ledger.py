@@ -17,7 +17,6 @@ from itertools import chain, islice
 from typing import Any, Protocol
 
 from kairos_core.crypto.identity import Identity
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.ledger.archive import Archive
 from kairos_core.ledger.buckets import (
@@ -44,7 +43,8 @@ from kairos_core.ledger.quota import MAKES_ROOM, Demand, Quota
 from kairos_core.ledger.republished import originals_in
 from kairos_core.ledger.sketch import Sketch
 from kairos_core.model import PeerId
-from kairos_core.rate_limit import RateLimiter
+from kairos_core.net.drops import Drop
+from kairos_core.net.rate_limit import RateLimiter
 
 AUTHOR_RATE, AUTHOR_BURST = 20.0, 256.0
 """Rate per second and burst of entries that one author may replace, or push unrequested. Stops a member from

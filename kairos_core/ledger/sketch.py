@@ -17,8 +17,8 @@ from collections.abc import Sequence
 from functools import lru_cache
 from math import ceil, sqrt
 
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
+from kairos_core.net.drops import Drop
 
 CELLS = 512
 """Number of cells kept up to date. They decode differences of up to about 350 IDs; larger ones need a stream.

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TypeVar
 
-from kairos_core.drops import Drop
 from kairos_core.gossip.state_machine import Gossip
 from kairos_core.model import Address, PeerId
-from kairos_core.rate_limit import RateLimiter
+from kairos_core.net.drops import Drop
+from kairos_core.net.rate_limit import RateLimiter
 
 MAX_WAITING = 128
 """Maximum dials in progress or queued. Bounds memory during a flood of forged announcements."""

@@ -8,9 +8,9 @@ from __future__ import annotations
 import re
 from collections import Counter
 
+from kairos_core.cluster.machine_names import is_safe_name
 from kairos_core.ledger.buckets import PEERS
 from kairos_core.ledger.entry import Entry
-from kairos_core.machine_names import is_safe_name
 from kairos_core.model import PeerId
 
 _SHORT_ID = re.compile(r"(?<!\S)[1-9A-HJ-NP-Za-km-z]{8}(?=[,.:;]?(?:\s|$))")

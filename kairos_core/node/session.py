@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.gossip import stream_sync
 from kairos_core.gossip.wire import Done, Entries, Hello, Message
 from kairos_core.model import Address, PeerId
+from kairos_core.net.drops import Drop
 from kairos_core.node.dialer import WHOLE, SyncRequest
 from kairos_core.node.replica import Replica
 

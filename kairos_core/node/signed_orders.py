@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from math import inf
 
-from kairos_core.drops import Drop
 from kairos_core.errors import ControlError, ProtocolError
 from kairos_core.ledger.buckets import ORDERS
 from kairos_core.ledger.entry import Entry
+from kairos_core.net.drops import Drop
 from kairos_core.node.replica import HOUSEKEEPING, Replica
 from kairos_core.trust.order_publisher import OrderPublisher
 from kairos_core.trust.signed_orders import REVOKE, OrderBook

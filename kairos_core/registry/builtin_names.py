@@ -13,8 +13,8 @@ from typing import Any
 
 from kairos_core.config import P2P, Config
 from kairos_core.hookspecs import Feature
+from kairos_core.net.vpn_settings import VpnSettings
 from kairos_core.registry.providers import Kind, Provider
-from kairos_core.vpn_settings import VpnSettings
 
 DEFAULT_OFFERS = {Kind.TRANSPORT: "tls", Kind.LEDGER_STORE: "sqlite", Kind.ENGINE: "k3s"}
 """The providers used if the configuration names none. If a default is not installed, the only installed one is used.

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 
 from kairos_core.cluster.view import View
 from kairos_core.health.connectivity import Connectivity, members_of
-from kairos_core.health.summary import Situation
+from kairos_core.health.situation import Situation
 from kairos_core.interfaces import Network
 from kairos_core.ledger.buckets import REACH
 from kairos_core.model import PeerId

@@ -20,7 +20,7 @@ from kairos_core.cluster.view_builder import MAX_NAME
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.errors import KairosError
-from kairos_core.health.summary import Situation
+from kairos_core.health.situation import Situation
 from kairos_core.interfaces import Engine, Stream
 from kairos_core.interfaces.datastore import Snapshot
 from kairos_core.interfaces.job import ClusterInfo, Job, JobHost, Member

@@ -6,7 +6,7 @@ import asyncio
 import logging
 
 from kairos_core.health.master_reports import DeletedNodes, MasterReport
-from kairos_core.health.summary import Situation
+from kairos_core.health.situation import Situation
 from kairos_core.ledger.buckets import MASTER_REPORTS
 from kairos_core.model import EngineState, PeerId
 from kairos_core.runtime.gossip_driver import GossipDriver

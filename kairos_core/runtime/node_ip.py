@@ -17,10 +17,10 @@ from pathlib import Path
 from kairos_core.config import Config
 from kairos_core.host.files import write_whole
 from kairos_core.host.lan_addresses import attachment_of, lan_addresses, lan_attachment, lan_attachment_of
+from kairos_core.interfaces.service_settings import ServiceSettings
 from kairos_core.ledger.buckets import REPORTS
 from kairos_core.model import Address, Attachment, PeerId
 from kairos_core.runtime.gossip_driver import GossipDriver
-from kairos_core.service.settings import ServiceSettings
 
 logger = logging.getLogger(__name__)
 

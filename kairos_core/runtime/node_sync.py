@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING
 
 from kairos_core.cluster import node_sync, succession
 from kairos_core.cluster.continuation import has_current_data
+from kairos_core.cluster.node_name import NODE_NAME
 from kairos_core.cluster.node_sync import Action, Machines, Node, Record, is_needed
 from kairos_core.errors import EngineError
-from kairos_core.kubernetes.drain import NODE_NAME
 from kairos_core.kubernetes.node_records import NodeRecords
 from kairos_core.ledger.buckets import PEERS, SAVED_LABELS
 from kairos_core.ledger.entry import LEASE

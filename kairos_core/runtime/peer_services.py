@@ -13,7 +13,6 @@ import logging
 from collections import Counter
 from collections.abc import Mapping
 
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError, TransportError
 from kairos_core.gossip.wire import DIAL
 from kairos_core.interfaces import Stream
@@ -22,6 +21,7 @@ from kairos_core.interfaces.peer_service import PeerService
 from kairos_core.ledger.buckets import PEERS
 from kairos_core.ledger.entry import pack, unpack
 from kairos_core.model import PeerId
+from kairos_core.net.drops import Drop
 from kairos_core.runtime.gossip_driver import GossipDriver
 
 logger = logging.getLogger(__name__)

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any
 
 from kairos_core.cluster import leases as addresses
 from kairos_core.crypto.keyring import Keyring, NetworkKey
-from kairos_core.drops import Drop
 from kairos_core.errors import NetworkError, ProtocolError
 from kairos_core.interfaces import (
     Discovery,
@@ -29,6 +28,7 @@ from kairos_core.interfaces import (
 from kairos_core.interfaces.discovery_host import Receive, Send
 from kairos_core.ledger.buckets import LEASES
 from kairos_core.model import Address, PeerId, PodNetworks
+from kairos_core.net.drops import Drop
 from kairos_core.node.replica import INTRODUCTION
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.last_lease import LastLease

@@ -18,7 +18,7 @@ from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import RemovalStatus, Report, View
 from kairos_core.errors import StoreError
 from kairos_core.health.events import History
-from kairos_core.health.summary import Situation
+from kairos_core.health.situation import Situation
 from kairos_core.interfaces import Engine
 from kairos_core.node.ready import Ready
 from kairos_core.node.reconciler import SAVE_AGAIN, Observation, Reconciler, pause_after

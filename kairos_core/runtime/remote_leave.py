@@ -1,21 +1,14 @@
-"""Checks and reports the removal of a machine from the network, and makes a removed machine leave.
-
-`cluster.leave_requests` describes the request.
-"""
+"""Makes a removed machine leave the network. `cluster.leave_requests` describes the request."""
 
 from __future__ import annotations
 
 import logging
-from typing import Any
 
-from kairos_core.cluster import leave_requests, node_removal, roles
-from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.view import NodeEntry, Report, View
-from kairos_core.errors import ControlError, KairosError
-from kairos_core.health.summary import Situation
-from kairos_core.machine_names import is_safe_name, safe_name
-from kairos_core.model import PeerId, Role
-from kairos_core.runtime.admin_requests import ready_masters, request_leave
+from kairos_core.cluster import leave_requests
+from kairos_core.deprecation import keep_old_names
+from kairos_core.errors import KairosError
+from kairos_core.model import Role
+from kairos_core.runtime.admin_requests import request_leave
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 
@@ -23,110 +16,6 @@ logger = logging.getLogger(__name__)
 
 
 LEAVE_REQUEST = leave_requests.LEAVE_REQUEST  # released name
-
-
-def check_leave_request(view: View, decision: Decision | None, peer: PeerId) -> None:
-    """Run `check_removal` for a listed machine, assuming that the datastore is etcd. Raises ControlError."""
-    if peer not in view.nodes:
-        raise ControlError(f"{peer.short} is not a machine of this cluster. See: kairos status")
-    check_removal(view, decision, view.nodes[peer], has_etcd=True)
-
-
-def check_removal(view: View, decision: Decision | None, machine: NodeEntry, *, has_etcd: bool) -> None:
-    """Raise ControlError if a machine cannot be removed now, or if the cluster would not survive its removal."""
-    name = safe_name(machine.name, machine.peer)
-    if machine.kind != "node":
-        raise ControlError(f"{name} is a `kairos bridge`, not a machine of the cluster. To disconnect it, stop it")
-    if view.mandate is None and machine.peer != view.me and not leave_requests.may_request(view, decision, view.me):
-        raise ControlError(
-            "only a master or `kairos bridge` can remove another machine. Run the command there, or on "
-            f"{name}: kairos leave"
-        )
-    if decision is None:
-        if machine.node:
-            raise ControlError(f"no elected master is known that can remove {name}. On {name}: kairos leave")
-        return
-    if machine.peer in roles.masters(view, decision):
-        _check_remaining_masters(view, decision, machine.peer, name, has_etcd=has_etcd)
-    if machine.node and not ready_masters(view, decision):
-        raise ControlError(f"no master is ready to remove {name} from Kubernetes. See: kairos status")
-    if machine.node and machine.peer not in view.alive and not node_removal.offline_removers(view, decision):
-        node = leave_requests.deletable_name(view, machine).lower()
-        raise ControlError(
-            f"{name} is offline, and the masters run a Kairos that cannot remove offline machines. Upgrade a master, "
-            f"or run: kubectl delete node {node if is_safe_name(node) else 'NAME'}"
-        )
-
-
-def _check_remaining_masters(view: View, decision: Decision, peer: PeerId, name: str, *, has_etcd: bool) -> None:
-    """Raise ControlError unless the other masters can keep the cluster running without the master `peer`."""
-    others = roles.masters(view, decision) - {peer}
-    if not others:
-        advice = (
-            "First move the control plane: kairos cluster move-master NODE"
-            if peer in view.alive
-            else "First restore a backup on another machine: kairos restore"
-        )
-        raise ControlError(f"{name} is the only master, so its removal would end the cluster. {advice}")
-    ready = {each for each in ready_masters(view, decision) if view.wish_of(each) is not Role.NONE}
-    # etcd needs a majority to delete the member, and a majority of the remaining members afterwards.
-    keeps_quorum = 2 * len(ready) > len(others) + 1 and 2 * len(ready - {peer}) > len(others)
-    if keeps_quorum if has_etcd else ready - {peer}:
-        return
-    problem = "etcd would have no quorum" if has_etcd else "no other master is ready"
-    unready = Situation(view, decision).names_of(others - ready or {peer})
-    advice = "remove the lost master first" if 2 * len(ready) > len(others) + 1 else "run: kairos restore"
-    raise ControlError(
-        f"the master {name} cannot be removed, because {problem}. Not ready: {unready}. Wait until all masters are "
-        f"ready. If a master is permanently lost, {advice}"
-    )
-
-
-def describe_removal(view: View, decision: Decision | None, machine: NodeEntry, *, has_etcd: bool) -> dict[str, Any]:
-    """Return the plan and the progress of a machine's removal, as `api.node_removal.RemovalShape` describes them."""
-    peer, refusal = machine.peer, ""
-    is_requested = peer in leave_requests.requested(view, decision)
-    is_master = decision is not None and peer in roles.masters(view, decision)
-    if not is_requested:
-        try:
-            check_removal(view, decision, machine, has_etcd=has_etcd)
-        except ControlError as error:
-            refusal = str(error)
-    pending = _pending_step(view, decision, machine) if is_requested else ""
-    # Older versions ignore a signed request to leave the network, and most of them obey an unsigned one.
-    is_old = peer in view.nodes and peer in view.alive and leave_requests.FEATURE not in machine.reads
-    return {
-        "peer": str(peer),
-        "name": machine.name,
-        "node": leave_requests.deletable_name(view, machine),
-        "is_me": peer == view.me,
-        "alive": peer in view.alive,
-        "is_master": is_master,
-        "is_etcd_member": is_master and has_etcd,
-        "stays_in_network": is_old and (view.mandate is not None or (is_requested and not pending)),
-        "refusal": refusal,
-        "state": "present" if not is_requested else "removing" if pending else "removed",
-        "message": pending,
-    }
-
-
-def _pending_step(view: View, decision: Decision | None, machine: NodeEntry) -> str:
-    """Return the step that a requested removal is waiting for, or "" if the removal is complete."""
-    peer = machine.peer
-    if peer in view.nodes and peer in view.alive:
-        report = view.reports.get(peer, Report())
-        if leave_requests.FEATURE not in machine.reads and (report.role, report.phase) == (Role.NONE, "ready"):
-            return ""
-        return (report.phase == "leaving" and report.message) or "waiting for the machine to leave"
-    name = leave_requests.deletable_name(view, machine)
-    if decision is None or not name:
-        return ""
-    statuses = node_removal.statuses_of(view, decision, peer)
-    if any(status.is_done for status in statuses):
-        return ""
-    if not node_removal.offline_removers(view, decision):
-        return "waiting for a ready master"
-    return next((status.message for status in statuses if status.message), f"a master is deleting the Node {name}")
 
 
 async def obey_leave_requests(driver: GossipDriver, reconciler: ReconcilerDriver) -> None:
@@ -150,3 +39,6 @@ async def obey_leave_requests(driver: GossipDriver, reconciler: ReconcilerDriver
         else:
             logger.warning("an administrator has removed this machine, so it leaves. To rejoin later: kairos join")
             return
+
+
+keep_old_names(__name__)

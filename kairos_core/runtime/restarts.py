@@ -15,13 +15,13 @@ from dataclasses import replace
 from pathlib import Path
 
 from kairos_core.errors import EngineError
+from kairos_core.host.fingerprint import boot_id
 from kairos_core.interfaces import Engine
 from kairos_core.interfaces.job import Job
-from kairos_core.kernel.sysctls import boot_id
+from kairos_core.interfaces.restart_gate import RESTART_GATE, RestartGate
 from kairos_core.model import EngineState, EngineStatus, Finding, NodePlan, Severity
 from kairos_core.runtime.arguments_record import ArgumentsRecord, Rejected, Working, digest_of
 from kairos_core.runtime.startup import Startup
-from kairos_core.service.restart_gate import RESTART_GATE, RestartGate
 from kairos_core.settings import SecretStr
 
 logger = logging.getLogger(__name__)

@@ -9,13 +9,13 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from contextlib import AsyncExitStack
 from typing import Any
 
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError, TransportError
 from kairos_core.gossip.wire import Message, Want, decode_message, encode_message
 from kairos_core.host.memory import expect_large_buffers
 from kairos_core.interfaces import Stream, Transport, TransportHost
 from kairos_core.ledger.entry import SHORT_ID
 from kairos_core.model import Address, PeerId
+from kairos_core.net.drops import Drop
 from kairos_core.node.dialer import WHOLE, Dial, SyncRequest, remember
 from kairos_core.node.session import SyncSession
 from kairos_core.runtime.gossip_driver import GossipDriver

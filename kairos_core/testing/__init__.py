@@ -52,7 +52,7 @@ class AliasLoader(Loader):
 
 
 if find_spec(KIT) is None:
-    from kairos_core.cli.testkit_hint import missing_kit
+    from kairos_app.cli.testkit_hint import missing_kit
 
     # Not ModuleNotFoundError: `from kairos_core import testing` would drop its message.
     raise ImportError(missing_kit(__name__), name=__name__)

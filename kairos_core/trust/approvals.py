@@ -10,9 +10,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from kairos_core.guest_access import read_guests, write_guests
 from kairos_core.ledger.buckets import VPN_PEERS
 from kairos_core.model import PeerId
+from kairos_core.net.guest_access import read_guests, write_guests
 from kairos_core.trust.signed_orders import GUEST, ROUTES, Order, OrderBook
 
 VPN = "vpn"

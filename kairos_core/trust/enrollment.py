@@ -29,10 +29,10 @@ from typing import TypeVar
 
 from kairos_core.crypto.keyring import Keyring, NetworkKey
 from kairos_core.crypto.seal import NONCE, SEAL_OVERHEAD, DatagramSeal, key_id_of
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.model import Address, PeerId
-from kairos_core.rate_limit import RateLimiter
+from kairos_core.net.drops import Drop
+from kairos_core.net.rate_limit import RateLimiter
 
 COOKIE, DIGEST = 6, 10
 _HEAD = struct.Struct(f"!B{COOKIE}s{DIGEST}sH")

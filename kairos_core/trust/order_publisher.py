@@ -14,12 +14,12 @@ from __future__ import annotations
 import hashlib
 from itertools import islice
 
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.ledger.buckets import ORDERS
 from kairos_core.ledger.entry import LEASE, Entry
 from kairos_core.ledger.ledger import Ledger
 from kairos_core.model import PeerId
+from kairos_core.net.drops import Drop
 from kairos_core.trust.signed_orders import Order, OrderBook
 
 COPIES = 3

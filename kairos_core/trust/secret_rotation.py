@@ -11,10 +11,10 @@ import hmac
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import Terms
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.ledger.entry import Entry, pack, unpack
 from kairos_core.model import PeerId
+from kairos_core.net.drops import Drop
 from kairos_core.trust.secret_versions import (
     SecretHistory,
     has_inherited_secret,

@@ -19,10 +19,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from kairos_core.crypto.identity import Identity, is_signed_by
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.ledger.entry import SIGNATURE, pack, unpack
 from kairos_core.model import PeerId
+from kairos_core.net.drops import Drop
 
 REVOKE = "revoke"  # <peer id> {name, node, at}: this machine is no longer a member
 ERA = "era"  # a new version of the network's secret

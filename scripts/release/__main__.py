@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from kairos_core.install.versions import COMPLETIONS, MAN_PAGE
+from kairos_app.install.versions import COMPLETIONS, MAN_PAGE
 from release import debian
 from release.archive import archive, kairos_files
 from release.cache import FILES, ROOT, BuildError, say, sha256

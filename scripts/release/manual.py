@@ -9,8 +9,8 @@ from pathlib import Path
 import click
 from click.shell_completion import get_completion_class
 
-from kairos_core.cli import kairos
-from kairos_core.install.versions import COMPLETIONS, MAN_PAGE
+from kairos_app.cli import kairos
+from kairos_app.install.versions import COMPLETIONS, MAN_PAGE
 from kairos_core.version import __version__
 
 _HEAD = f""".TH KAIROS 1 "" "Kairos {__version__}" "User Commands"

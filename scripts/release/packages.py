@@ -11,7 +11,7 @@ import os
 import tempfile
 from pathlib import Path
 
-from kairos_core.install.versions import DEFAULT_HOME, PACKAGED
+from kairos_app.install.versions import DEFAULT_HOME, PACKAGED
 from kairos_core.version import __version__
 from release.cache import run
 from release.runtime import MACHINES

@@ -16,8 +16,8 @@ from typing import Any, Protocol
 
 import yaml
 
-from kairos_core.api.client import ApiClient
-from kairos_core.cli.operator_key import SEED_BYTES, format_phrase
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.operator_key import SEED_BYTES, format_phrase
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.errors import ControlError
@@ -25,7 +25,7 @@ from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.lab import ForkServer, Lab, LabError, Machine, Process
 
 Status = Mapping[str, Any]
-"""The output of `kairos status --json`: `kairos_core.control.interface.NodeStatus` as JSON types."""
+"""The output of `kairos status --json`: `kairos_app.control.interface.NodeStatus` as JSON types."""
 
 CONFIG = "/etc/kairos/kairos.yaml"
 SOCKET = "/run/kairos/api.sock"
@@ -96,14 +96,15 @@ def fork_server() -> ForkServer:
 
 def preload() -> None:
     """Import the modules of the `kairos` commands and the plugins, and read a configuration."""
-    from kairos_core.cli.command_table import COMMANDS
+    from kairos_app.cli.command_table import COMMANDS
     from kairos_core.config import parse_config
     from kairos_core.registry.registry import load_plugins
 
     for command in COMMANDS.values():
         import_module(command.target.partition(":")[0])
-    for module in ("api.server", "control.agent_control", "doctor.host_checks", "host.fork_call"):
-        import_module(f"kairos_core.{module}")
+    for module in ("api.server", "control.agent_control", "doctor.host_checks"):
+        import_module(f"kairos_app.{module}")
+    import_module("kairos_sdk.host.fork_call")
     import_module("kairos_testing.k3s.kubectl")
     import_module("pyroute2")
     parse_config([("preload", Network.new(1).cloud_config())], load_plugins().sections())

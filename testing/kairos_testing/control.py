@@ -7,10 +7,10 @@ from collections.abc import AsyncIterator, Mapping
 from dataclasses import replace
 from typing import Any
 
+from kairos_app.control.interface import Control, MachineStatus, NodeStatus
+from kairos_app.health.summary import MachineState
 from kairos_core.agent.traffic import Traffic
-from kairos_core.control.interface import Control, MachineStatus, NodeStatus
 from kairos_core.errors import ControlError
-from kairos_core.health.summary import MachineState
 from kairos_core.model import Finding, PeerId, Role, Severity
 
 

@@ -13,8 +13,8 @@ from collections.abc import Mapping
 from contextlib import closing
 from pathlib import Path
 
-from kairos_core.datastore.bolt import BoltFile, create_bolt_file
-from kairos_core.datastore.stored_objects import MASTER_LEASES, SYSTEM_NAMESPACE, protobuf_field
+from kairos_sdk.datastore.bolt import BoltFile, create_bolt_file
+from kairos_sdk.datastore.stored_objects import MASTER_LEASES, SYSTEM_NAMESPACE, protobuf_field
 
 _STATE = "/registry/fake/state"
 _TABLE = (

@@ -17,14 +17,14 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from kairos_core.datastore.compatibility import check_restorable
-from kairos_core.datastore.files import SnapshotFiles, check_restore_space
 from kairos_core.errors import EngineError, ExternalDatastoreError
 from kairos_core.host.lan_addresses import lan_attachment
 from kairos_core.interfaces import Engine, EngineService
 from kairos_core.interfaces.datastore import Datastore, Snapshot
 from kairos_core.model import Attachment, EngineState, EngineStatus, Join, NodePlan, Role
 from kairos_core.settings import SecretStr
+from kairos_sdk.datastore.compatibility import check_restorable
+from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
 from kairos_testing.database_files import read_database, write_database
 
 CLUSTER_TOKEN = "conformance-cluster-token"

@@ -11,8 +11,8 @@ from collections.abc import Callable
 
 from kairos_core.errors import EngineError
 from kairos_core.interfaces import Engine
-from kairos_core.kubernetes.drain import Kubectl
 from kairos_core.model import EngineState, Role
+from kairos_sdk.engine.drain import Kubectl
 from kairos_testing.machines import EngineMachine, M, begun, joined, knows, reached
 
 HELD = r'second cannot be drained: evicting pods/"web".*disruption budget.*--force'

@@ -12,10 +12,10 @@ from collections import deque
 from collections.abc import Callable
 
 from kairos_core.crypto.keyring import NetworkKey
-from kairos_core.drops import Drop
 from kairos_core.errors import TransportError
 from kairos_core.interfaces import MAX_DATAGRAM, MAX_MESSAGE, Stream, Transport, TransportHost
 from kairos_core.model import Address, PeerId
+from kairos_core.net.drops import Drop
 
 WINDOW = 4
 """The number of messages in flight before the sender blocks."""

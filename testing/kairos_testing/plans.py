@@ -11,8 +11,8 @@ from typing import Any, Protocol, TypeVar
 
 from kairos_core.errors import EngineError
 from kairos_core.model import Attachment, Join, Manifest, NodePlan, Role
-from kairos_core.service.definition import File
 from kairos_core.settings import SecretStr
+from kairos_sdk.service.definition import File
 
 CLUSTER_TOKEN = "cluster-token"
 """The cluster token in the plan of an initialising master."""

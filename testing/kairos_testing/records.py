@@ -18,9 +18,9 @@ from typing import Any
 
 from kairos_core.interfaces import Engine
 from kairos_core.model import EngineState
-from kairos_core.service.child_process import ChildProcess
-from kairos_core.service.definition import Home, Service
-from kairos_core.service.installed_files import Disk
+from kairos_sdk.service.child_process import ChildProcess
+from kairos_sdk.service.definition import Home, Service
+from kairos_sdk.service.installed_files import Disk
 
 
 @dataclass(frozen=True, slots=True)

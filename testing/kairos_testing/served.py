@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from kairos_core.api.agent_address import Endpoint
-from kairos_core.api.server import Listen, Served, serving
+from kairos_app.api.agent_address import Endpoint
+from kairos_app.api.server import Listen, Served, serving
 from kairos_testing.control import FakeControl
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from kairos_core.service.definition import File, Service
-from kairos_core.service.supervisor import Supervisor
+from kairos_sdk.service.definition import File, Service
+from kairos_sdk.service.supervisor import Supervisor
 
 
 class FakeSupervisor(Supervisor):

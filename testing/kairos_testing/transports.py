@@ -21,10 +21,10 @@ from typing import TypeVar
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import Keyring, NetworkKey
 from kairos_core.crypto.token import Token, new_token
-from kairos_core.drops import Drop
 from kairos_core.errors import TransportError
 from kairos_core.interfaces import MAX_DATAGRAM, MAX_MESSAGE, Stream, Transport, TransportHost
 from kairos_core.model import Address
+from kairos_core.net.drops import Drop
 
 T = TypeVar("T")
 MakeTransport = Callable[[], Transport]

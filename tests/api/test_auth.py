@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 from starlette.datastructures import Headers
 
-from kairos_core.api import app, connection
-from kairos_core.api.auth import MAX_REQUEST_BODY, Authenticator, host_name, make_guard
-from kairos_core.api.route import Refusal, Route
+from kairos_app.api import app, connection
+from kairos_app.api.auth import MAX_REQUEST_BODY, Authenticator, host_name, make_guard
+from kairos_app.api.route import Refusal, Route
 from kairos_core.registry.registry import load_plugins
 from kairos_testing.served import ServedNode, served_node
 

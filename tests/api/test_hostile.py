@@ -8,8 +8,8 @@ from typing import Any
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from kairos_core.api.app import route_table
-from kairos_core.api.json_codec import format_json, parse_json
+from kairos_app.api.app import route_table
+from kairos_app.api.json_codec import format_json, parse_json
 from kairos_core.registry.registry import load_plugins
 from kairos_testing.served import ServedNode
 

@@ -9,8 +9,8 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from kairos_core.api import concurrency, connection
-from kairos_core.api.json_stream import CHUNK_SIZE, json_table, json_tables
+from kairos_app.api import concurrency, connection
+from kairos_app.api.json_stream import CHUNK_SIZE, json_table, json_tables
 from kairos_testing.served import ServedNode
 
 LEDGER = b"GET /api/v1/ledger HTTP/1.1\r\nHost: localhost\r\n\r\n"

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core.api.listener import unix_listener
-from kairos_core.api.server import Listen, serving
+from kairos_app.api.listener import unix_listener
+from kairos_app.api.server import Listen, serving
 from kairos_core.errors import ControlError
 from kairos_testing.control import FakeControl
 
@@ -113,7 +113,7 @@ async def test_the_api_server_does_not_replace_the_agents_signal_handlers(tmp_pa
 async def test_server_shutdown_closes_all_streams_and_idle_connections(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kairos_core.api.server.GOODBYE", 60)
+    monkeypatch.setattr("kairos_app.api.server.GOODBYE", 60)
     control, path = FakeControl(), tmp_path / "run" / "api.sock"
     before = asyncio.all_tasks()
     async with serving(control, _listen(tmp_path)):
@@ -143,7 +143,7 @@ ACTIVATED = """
 import asyncio, os, sys
 os.dup2(int(sys.argv[1]), 3)
 os.environ.update(LISTEN_PID=str(os.getpid()), LISTEN_FDS="1")
-from kairos_core.api.server import Listen, serving
+from kairos_app.api.server import Listen, serving
 from kairos_testing.control import FakeControl
 
 async def main():

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from kairos_core.api import connection, sse
-from kairos_core.api.client import ApiClient
-from kairos_core.api.sse import EventStream, encode_event, ledger_events
+from kairos_app.api import connection, sse
+from kairos_app.api.client import ApiClient
+from kairos_app.api.sse import EventStream, encode_event, ledger_events
 from kairos_testing.control import FakeControl
 from kairos_testing.served import ServedNode
 

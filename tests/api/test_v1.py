@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
+from kairos_app.api.app import build_app, route_table
+from kairos_app.api.auth import make_guard
+from kairos_app.api.json_codec import MAX_DEPTH
+from kairos_app.api.schema import MachineShape, StatusShape
+from kairos_app.control.interface import MachineStatus, NodeStatus
 from kairos_core.agent.traffic import Traffic
-from kairos_core.api.app import build_app, route_table
-from kairos_core.api.auth import make_guard
-from kairos_core.api.json_codec import MAX_DEPTH
-from kairos_core.api.schema import MachineShape, StatusShape
-from kairos_core.control.interface import MachineStatus, NodeStatus
 from kairos_core.errors import ControlError, StoreError
 from kairos_core.model import Finding, PeerId, Role, Severity
 from kairos_core.registry.registry import load_plugins

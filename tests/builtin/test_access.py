@@ -18,8 +18,8 @@ import pytest
 import yaml
 from click.testing import CliRunner, Result
 
+from kairos_app.cli import kairos
 from kairos_core import ClusterObjects, with_server
-from kairos_core.cli import kairos
 from kairos_core.kubernetes import objects as cluster_objects
 from kairos_core.trust.signed_orders import OrderBook
 from kairos_testing.k3s.in_process import api_server

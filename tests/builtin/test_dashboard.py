@@ -9,16 +9,17 @@ from pathlib import Path
 import click
 import pytest
 
-import kairos_core.builtin.dashboard.routes
-from kairos_core import Finding, Role, Severity, machine_document
-from kairos_core.builtin.dashboard.overview import overview
-from kairos_core.cli.status_text import format_machines
-from kairos_core.health.summary import MachineState
+import kairos_app.builtin.dashboard.routes
+from kairos_app.api.schema import machine_document
+from kairos_app.builtin.dashboard.overview import overview
+from kairos_app.cli.status_text import format_machines
+from kairos_app.health.summary import MachineState
+from kairos_core import Finding, Role, Severity
 from kairos_testing.control import FakeControl, fake_machine
 from kairos_testing.jobs import FakeJobHost
 from kairos_testing.served import ServedNode
 
-WEB = Path(kairos_core.builtin.dashboard.routes.__file__).with_name("web")
+WEB = Path(kairos_app.builtin.dashboard.routes.__file__).with_name("web")
 VISIT = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Dest": "document", "Sec-Fetch-Mode": "navigate"}
 
 

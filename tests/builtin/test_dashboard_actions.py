@@ -16,14 +16,14 @@ import click
 import pytest
 from click.testing import CliRunner
 
+from kairos_app.api import sessions
+from kairos_app.api.agent_address import Endpoint
+from kairos_app.api.socket_owner import socket_owner
+from kairos_app.builtin.dashboard import command_run
+from kairos_app.builtin.dashboard.command import dashboard
+from kairos_app.cli import kairos
+from kairos_app.cli.operator_key import format_phrase
 from kairos_core import ActionParameter, DashboardAction, Identity
-from kairos_core.api import sessions
-from kairos_core.api.agent_address import Endpoint
-from kairos_core.api.socket_owner import socket_owner
-from kairos_core.builtin.dashboard import command_run
-from kairos_core.builtin.dashboard.command import dashboard
-from kairos_core.cli import kairos
-from kairos_core.cli.operator_key import format_phrase
 from kairos_core.registry.registry import load_plugins
 from kairos_testing.jobs import FakeJobHost
 from kairos_testing.served import ServedNode

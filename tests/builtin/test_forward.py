@@ -12,16 +12,16 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core.builtin.forward import access_log, multiplexer, server
-from kairos_core.builtin.forward import client as caller
-from kairos_core.builtin.forward.channel import refuse
-from kairos_core.builtin.forward.client import ForwardClient, find_machine
-from kairos_core.builtin.forward.wire import HEADER, MAX_WINDOW, FrameKind, Reason, encode_control
+from kairos_app.builtin.forward import access_log, multiplexer, server
+from kairos_app.builtin.forward import client as caller
+from kairos_app.builtin.forward.channel import refuse
+from kairos_app.builtin.forward.client import ForwardClient, find_machine
+from kairos_app.builtin.forward.wire import HEADER, MAX_WINDOW, FrameKind, Reason, encode_control
 from kairos_core.errors import TransportError
 from kairos_core.gossip.wire import DIAL
 from kairos_core.interfaces.job import Member
 from kairos_core.model import Address, PeerId
-from kairos_core.port_ranges import ALL_PORTS, PortRanges
+from kairos_core.net.port_ranges import ALL_PORTS, PortRanges
 from kairos_core.runtime import sessions
 from kairos_core.runtime.jobs import NodeJobHost
 from kairos_core.runtime.peer_services import PeerServices

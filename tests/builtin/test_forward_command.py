@@ -9,8 +9,8 @@ import pytest
 import yaml
 from click.testing import CliRunner, Result
 
-from kairos_core.builtin.forward.command import forward
-from kairos_core.cli import kairos
+from kairos_app.builtin.forward.command import forward
+from kairos_app.cli import kairos
 from kairos_core.config import parse_config
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.model import Address

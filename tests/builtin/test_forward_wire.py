@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from kairos_core.builtin.forward.wire import HEADER, FrameKind, decode_frame, encode_control, window_among
+from kairos_app.builtin.forward.wire import HEADER, FrameKind, decode_frame, encode_control, window_among
 from kairos_core.errors import ProtocolError
 
 

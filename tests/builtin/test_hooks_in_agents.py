@@ -10,9 +10,10 @@ from contextlib import ExitStack, closing, suppress
 
 import pytest
 
-from kairos_core import PluginError, Route
-from kairos_core.api.agent_address import Endpoint
-from kairos_core.api.app import route_table
+from kairos_app.api.agent_address import Endpoint
+from kairos_app.api.app import route_table
+from kairos_app.api.route import Route
+from kairos_core import PluginError
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.registry.providers import Kind, Provider
 from kairos_core.registry.registry import PluginRegistry, load_plugins
@@ -21,7 +22,8 @@ from kairos_testing.ports import free_port
 TOKEN = format_token(new_token(random.Random(1).choice))
 
 PLUGIN = """
-    from kairos_core import PeerId, PeerService, Route, hookimpl, json_response
+    from kairos_core import PeerId, PeerService, hookimpl
+    from kairos_app.api.route import Route, json_response
 
     class Greeter(PeerService):
         async def serve(self, stream, host):

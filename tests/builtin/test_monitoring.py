@@ -11,10 +11,10 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
+from kairos_app.api.metrics import scrape
+from kairos_app.builtin.monitoring.commands import metrics
+from kairos_app.builtin.monitoring.job import MetricsJob, MetricsSettings
 from kairos_core import ConfigError, ControlError, SecretStr
-from kairos_core.api.metrics import scrape
-from kairos_core.builtin.monitoring.commands import metrics
-from kairos_core.builtin.monitoring.job import MetricsJob, MetricsSettings
 from kairos_core.config import parse_config
 from kairos_core.registry.registry import load_plugins
 from kairos_testing.agents import Network

@@ -8,9 +8,9 @@ from dataclasses import replace
 
 import pytest
 
-from kairos_core.builtin.dashboard import overview_feed
-from kairos_core.builtin.dashboard.overview import CABLE, WATCH, overview
-from kairos_core.health import summary
+from kairos_app.builtin.dashboard import overview_feed
+from kairos_app.builtin.dashboard.overview import CABLE, WATCH, overview
+from kairos_app.health import summary
 from kairos_core.model import Finding, Severity
 from kairos_testing.control import FakeControl, fake_machine
 from kairos_testing.served import ServedNode

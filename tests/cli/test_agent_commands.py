@@ -15,15 +15,15 @@ import click
 import pytest
 from click.testing import CliRunner, Result
 
+from kairos_app.cli import cluster as cluster_command
+from kairos_app.cli import doctor as doctor_command
+from kairos_app.cli import kairos, status
+from kairos_app.cli import kubeconfig as kubeconfig_command
+from kairos_app.cli import ledger as ledger_command
+from kairos_app.cli import role as role_command
+from kairos_app.cli.leave import join, leave
+from kairos_app.cli.output import format_columns, printable
 from kairos_core.agent.state_directory import StateDirectory
-from kairos_core.cli import cluster as cluster_command
-from kairos_core.cli import doctor as doctor_command
-from kairos_core.cli import kairos, status
-from kairos_core.cli import kubeconfig as kubeconfig_command
-from kairos_core.cli import ledger as ledger_command
-from kairos_core.cli import role as role_command
-from kairos_core.cli.leave import join, leave
-from kairos_core.cli.output import format_columns, printable
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ControlError
 from kairos_core.model import Finding, Role, Severity
@@ -181,7 +181,7 @@ def test_ledger_set_fails_when_the_agent_rejects_the_write(agent: ServedNode) ->
 
 
 def test_ledger_watch_prints_each_change_until_ctrl_c(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    from kairos_core.api.client import ApiClient
+    from kairos_app.api.client import ApiClient
 
     def changes(_self: Any, bucket: str | None = None) -> Any:
         yield {"bucket": "b", "key": "k", "value": {"a": "\x1b"}}
@@ -279,7 +279,7 @@ def test_leave_prints_its_progress_and_reports_a_timeout(agent: ServedNode, monk
 
     monkeypatch.setattr(agent.control, "leave", begin)
     clock = SimpleNamespace(monotonic=count(step=0.2).__next__, sleep=lambda _: None)
-    monkeypatch.setattr("kairos_core.cli.progress.time", clock)
+    monkeypatch.setattr("kairos_app.cli.progress.time", clock)
     result = CliRunner().invoke(leave, ["--timeout", "3", "--api", agent.unix])
     assert isinstance(result.exception, ControlError)
     assert "not removed yet: leaving: the drain is blocked" in str(result.exception)

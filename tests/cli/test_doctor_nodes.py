@@ -6,7 +6,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from kairos_core.cli import kairos, plugin_commands
+from kairos_app.cli import kairos, plugin_commands
 
 HEALTHY = {"check": "disk", "verdict": "ok", "message": "has room", "remedy": ""}
 HOSTILE = {"check": "disk", "verdict": "wrong", "message": "\x1b[2Jfull\nnode-3: ok", "remedy": "free some"}

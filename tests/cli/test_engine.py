@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from kairos_core.cli import kairos
+from kairos_app.cli import kairos
 from kairos_core.crypto.token import format_token, new_token
 from kairos_testing.engines import FakeService
 

@@ -11,10 +11,10 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner, Result
 
-from kairos_core.cli import kairos
-from kairos_core.cli.uninstall import _stop_without_kairos
+from kairos_app.cli import kairos
+from kairos_app.cli.uninstall import _stop_without_kairos
+from kairos_app.install.definition import read_record
 from kairos_core.crypto.token import format_token, new_token
-from kairos_core.install.definition import read_record
 
 TOKEN = format_token(new_token(lambda alphabet: alphabet[3]))
 PROGRAM = Path(sys.executable).with_name("kairos")
@@ -278,6 +278,6 @@ def test_the_advice_at_a_package_removal_needs_no_kairos(
         return SimpleNamespace(name="k3s")
 
     monkeypatch.delenv("SUDO_USER", raising=False)
-    monkeypatch.setattr("kairos_core.cli.engine.configured_engine", lambda _: SimpleNamespace(service=service))
+    monkeypatch.setattr("kairos_app.cli.engine.configured_engine", lambda _: SimpleNamespace(service=service))
     monkeypatch.setattr("shutil.which", lambda _: init)
     assert _stop_without_kairos(None).partition(";")[0] == command

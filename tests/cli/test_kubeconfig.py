@@ -9,9 +9,9 @@ import pytest
 import yaml
 from click.testing import CliRunner, Result
 
-from kairos_core.api.client import NotFoundError
-from kairos_core.cli.kubeconfig import default_file, get_kubeconfig
-from kairos_core.cli.progress import Progress
+from kairos_app.api.client import NotFoundError
+from kairos_app.cli.kubeconfig import default_file, get_kubeconfig
+from kairos_app.cli.progress import Progress
 from kairos_core.errors import ConfigError
 from kairos_testing.served import ServedNode, served_node
 
@@ -94,7 +94,7 @@ def test_the_wait_option_shows_progress_until_the_kubeconfig_exists(
     agent: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     agent.control.config = None
-    monkeypatch.setattr("kairos_core.cli.progress.QUIET_TIME", 0)
+    monkeypatch.setattr("kairos_app.cli.progress.QUIET_TIME", 0)
     monkeypatch.setattr(Progress, "pause", lambda _: setattr(agent.control, "config", KUBECONFIG))
     result = get(agent, "--wait", "5m")
     assert (result.stdout, result.stderr.startswith("Waiting for the kubeconfig: ")) == (KUBECONFIG, True)

@@ -8,9 +8,9 @@ from click.testing import CliRunner
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
+from kairos_app.cli import kairos
+from kairos_app.cli.operator_key import format_phrase, parse_phrase
 from kairos_core.agent.assembly import operator_of
-from kairos_core.cli import kairos
-from kairos_core.cli.operator_key import format_phrase, parse_phrase
 from kairos_core.config import parse_config
 from kairos_core.errors import ConfigError
 

@@ -8,8 +8,8 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from kairos_core import json_option
-from kairos_core.cli import kairos
+from kairos_app.cli import kairos
+from kairos_app.cli.options import json_option
 
 
 @click.command()

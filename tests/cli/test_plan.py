@@ -14,8 +14,8 @@ from unittest.mock import patch
 import pytest
 from click.testing import CliRunner, Result
 
+from kairos_app.cli.plan import plan
 from kairos_core import Attachment
-from kairos_core.cli.plan import plan
 from kairos_core.crypto.token import format_token, new_token
 
 HERE = Path(__file__).parent
@@ -43,7 +43,7 @@ def machine() -> Iterator[None]:
 
 
 def same_machine() -> ExitStack:
-    from kairos_core.service.systemd import Systemd
+    from kairos_sdk.service.systemd import Systemd
 
     stack = ExitStack()
     lan = Attachment("eth0", "192.168.1.7")

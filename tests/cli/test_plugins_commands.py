@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from kairos_core.cli import kairos
-from kairos_core.cli.plugins import KINDS
-from kairos_core.cli.scaffold import PATTERNS
+from kairos_app.cli import kairos
+from kairos_app.cli.plugins import KINDS
+from kairos_app.cli.scaffold import PATTERNS
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import load_plugins

@@ -6,8 +6,8 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from kairos_core.cli import progress
-from kairos_core.cli.progress import Progress, parse_duration, wait_option
+from kairos_app.cli import progress
+from kairos_app.cli.progress import Progress, parse_duration, wait_option
 
 
 @click.command()
@@ -53,7 +53,7 @@ def test_progress_prints_each_new_message_once_after_the_first_second(monkeypatc
 
 def test_a_long_wait_repeats_its_message(monkeypatch, capsys) -> None:
     clock = SimpleNamespace(now=0.0, sleep=lambda _: None, monotonic=lambda: clock.now)
-    monkeypatch.setattr("kairos_core.cli.progress.time", clock)
+    monkeypatch.setattr("kairos_app.cli.progress.time", clock)
     waiting = Progress()
     for second in range(40):
         clock.now = second

@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from kairos_core.api.client import NotFoundError
-from kairos_core.cli.revoke import _find
+from kairos_app.api.client import NotFoundError
+from kairos_app.cli.revoke import _find
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
 

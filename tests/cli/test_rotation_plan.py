@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from kairos_app.cli.rotate import plan_rotation
 from kairos_core import ControlError, Identity
-from kairos_core.cli.rotate import plan_rotation
 
 
 def plan(kind: str, *, force: bool):

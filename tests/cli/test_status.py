@@ -14,9 +14,9 @@ import pytest
 from click.shell_completion import ShellComplete
 from click.testing import CliRunner
 
-from kairos_core.cli import kairos
-from kairos_core.cli.status_text import format_machine, format_status, format_verbose_status
-from kairos_core.health.summary import CABLE, MachineState
+from kairos_app.cli import kairos
+from kairos_app.cli.status_text import format_machine, format_status, format_verbose_status
+from kairos_app.health.summary import CABLE, MachineState
 from kairos_core.model import Finding, Role, Severity
 from kairos_testing.control import fake_machine
 from kairos_testing.served import ServedNode, served_node
@@ -186,7 +186,7 @@ def test_status_watch_prints_again_only_when_its_output_changes(
                 raise KeyboardInterrupt
             agent.control.change(**changes.pop(0))
 
-        monkeypatch.setattr("kairos_core.cli.status.time.sleep", sleep)
+        monkeypatch.setattr("kairos_app.cli.status.time.sleep", sleep)
         return status(agent, *arguments)
 
     assert watch([{"entries": 8}, {"machines": (ONE,)}], "-w").count("NAME") == 2
@@ -213,6 +213,10 @@ def test_status_imports_only_click_and_light_standard_modules(agent: ServedNode)
     result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert "node-2" in result.stdout
     loaded = set(result.stderr.split())
-    assert {name.partition(".")[0] for name in loaded} - sys.stdlib_module_names == {"click", "kairos_core"}
+    assert {name.partition(".")[0] for name in loaded} - sys.stdlib_module_names == {
+        "click",
+        "kairos_app",
+        "kairos_core",
+    }
     assert not loaded & {"asyncio", "importlib.metadata", "logging", "subprocess"}
-    assert len([name for name in loaded if name.startswith("kairos_core")]) <= 20
+    assert len([name for name in loaded if name.startswith("kairos_")]) <= 22

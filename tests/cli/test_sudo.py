@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from kairos_core.cli import kairos
-from kairos_core.cli.sudo import runnable, sudo_command
+from kairos_app.cli import kairos
+from kairos_app.cli.sudo import runnable, sudo_command
 from kairos_core.errors import ControlError
 
 NOBODY = 65534
@@ -75,7 +75,7 @@ def test_suggested_commands_name_the_full_path_if_the_shell_would_not_find_kairo
     program.touch(0o755)
     monkeypatch.setattr(sys, "argv", [str(program)])
     monkeypatch.setattr(sys, "prefix", str(tmp_path))
-    monkeypatch.setattr("kairos_core.cli.sudo.SUDO_PATH", "/nowhere")
+    monkeypatch.setattr("kairos_app.cli.sudo.SUDO_PATH", "/nowhere")
     monkeypatch.setenv("PATH", "/nowhere" if started_by == "its path" else f"{program.parent}:/nowhere")
     monkeypatch.setenv("KAIROS_SHELL_PATH", "/nowhere" if started_by == "./run" else "")
     monkeypatch.delenv("UV", raising=False)

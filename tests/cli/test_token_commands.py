@@ -10,12 +10,12 @@ import pytest
 import yaml
 from click.testing import CliRunner, Result
 
-from kairos_core.cli import kairos
-from kairos_core.cli.bridge import _p2p as bridge_settings
+from kairos_app.cli import kairos
+from kairos_app.cli.bridge import _p2p as bridge_settings
 from kairos_core.config import parse_config
 from kairos_core.config.cidr_overlap import kubernetes_ranges
 from kairos_core.crypto.token import parse_token
-from kairos_core.overlay.random_pool import random_pool
+from kairos_sdk.overlay.random_pool import random_pool
 
 
 def run(*arguments: str) -> Result:

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from kairos_core.cli.validate import schema, validate
+from kairos_app.cli.validate import schema, validate
 from kairos_core.crypto.token import format_token, new_token
 
 TOKEN = format_token(new_token(lambda alphabet: alphabet[0]))

@@ -2,10 +2,10 @@
 
 from dataclasses import replace
 
+from kairos_app.health.etcd_latency import examine_distance
 from kairos_core.cluster import roles
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
-from kairos_core.health.etcd_latency import examine_distance
 from kairos_core.model import PeerId, Role
 
 PEERS = tuple(PeerId(bytes([n]) * 32) for n in range(1, 10))

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kairos_core.config.yaml.encoding import decode_text
 from kairos_core.errors import ConfigError
+from kairos_core.yaml.encoding import decode_text
 
 TEXT = "#cloud-config\r\nhostname: straße\r\n"
 

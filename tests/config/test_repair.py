@@ -8,9 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kairos_core.config import Config, parse_config
-from kairos_core.config.yaml.loader import read_document
-from kairos_core.config.yaml.repair import repair
 from kairos_core.errors import ConfigError
+from kairos_core.yaml.loader import read_document
+from kairos_core.yaml.repair import repair
 
 
 def clean(token: str) -> str:

@@ -3,14 +3,14 @@ import json
 
 import pytest
 
+from kairos_app.api.route import Call
+from kairos_app.builtin.edgevpn_api.routes import OPERATIONS
+from kairos_app.control.agent_control import AgentControl, as_json, figures
 from kairos_core.agent.agent import Node
-from kairos_core.api.route import Call
-from kairos_core.builtin.edgevpn_api.routes import OPERATIONS
 from kairos_core.cluster.controller import Actions, LocalState
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import View
 from kairos_core.config import parse_config
-from kairos_core.control.agent_control import AgentControl, as_json, figures
 from kairos_core.crypto.token import format_token
 from kairos_core.errors import ControlError, StoreError
 from kairos_core.ledger import quota

@@ -13,7 +13,7 @@ from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.seal import SEAL_OVERHEAD, DatagramSeal, nonce_of, open_sealed, seal_to
 from kairos_core.crypto.token import new_token
-from kairos_core.drops import Drop
+from kairos_core.net.drops import Drop
 
 NOON = 1_800_001_800.0
 NONCE = bytes(range(12))

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core import SnapshotFiles
-from kairos_core.datastore.bolt import BoltFile
-from kairos_core.datastore.stored_objects import MASTER_LEASES, protobuf_field
+from kairos_sdk.datastore.bolt import BoltFile
+from kairos_sdk.datastore.files import SnapshotFiles
+from kairos_sdk.datastore.stored_objects import MASTER_LEASES, protobuf_field
 from kairos_testing.k3s.authority import issue, new_authority
 from kairos_testing.kubernetes import fetch_kubernetes
 from kairos_testing.lab import Lab

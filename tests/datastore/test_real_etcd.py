@@ -7,8 +7,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from kairos_core import EngineError, SnapshotFiles
-from kairos_core.datastore.stored_objects import SYSTEM_NAMESPACE
+from kairos_core import EngineError
+from kairos_sdk.datastore.files import SnapshotFiles
+from kairos_sdk.datastore.stored_objects import SYSTEM_NAMESPACE
 from kairos_testing.kubernetes import fetch_kubernetes
 from kairos_testing.ports import free_port
 

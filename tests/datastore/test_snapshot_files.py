@@ -8,10 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core import EngineError, Snapshot, SnapshotFiles, check_restorable, datastore_errors
-from kairos_core.datastore import etcd, files
-from kairos_core.datastore.bolt import BoltFile
-from kairos_core.datastore.stored_objects import restored_revision, uid_of
+from kairos_core import EngineError, Snapshot
+from kairos_sdk.datastore import etcd, files
+from kairos_sdk.datastore.bolt import BoltFile
+from kairos_sdk.datastore.compatibility import check_restorable
+from kairos_sdk.datastore.files import SnapshotFiles
+from kairos_sdk.datastore.operations import datastore_errors
+from kairos_sdk.datastore.stored_objects import restored_revision, uid_of
 from kairos_testing.database_files import read_database, read_leases, write_database
 from kairos_testing.datastores import check_datastore
 from kairos_testing.engines import PLAN, FakeEngine

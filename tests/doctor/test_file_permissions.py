@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from kairos_app.doctor.file_permissions import public_documents, secrecy, secret_settings
 from kairos_core.config import Config, parse_config
 from kairos_core.crypto.token import format_token, new_token
-from kairos_core.doctor.file_permissions import public_documents, secrecy, secret_settings
 from kairos_core.model import Severity
 from kairos_core.registry.registry import load_plugins
 

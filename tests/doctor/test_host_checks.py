@@ -6,9 +6,9 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
+from kairos_app.doctor.host_checks import BORN, MIN_FREE_BYTES, MachineFacts, examine_health, examine_machine
 from kairos_core.config import Config, parse_config
 from kairos_core.crypto.token import format_token, new_token
-from kairos_core.doctor.host_checks import BORN, MIN_FREE_BYTES, MachineFacts, examine_health, examine_machine
 from kairos_core.errors import EngineError
 from kairos_core.host.lan_addresses import LanAddress
 from kairos_core.model import EngineState, EngineStatus, Finding, Severity

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core.doctor.kairos_image import examine_image, lasting_directory
-from kairos_core.service.systemd import examine_drop_ins
+from kairos_app.doctor.kairos_image import examine_image, lasting_directory
+from kairos_sdk.service.systemd import examine_drop_ins
 
 OVERRIDE = "\n[Service]\nExecStart=\nExecStart=/usr/bin/k3s server --cluster-init\n"
 

@@ -7,9 +7,9 @@ from ipaddress import ip_interface
 
 import pytest
 
+from kairos_app.doctor.network_conflicts import HostNetworks, examine_host_networks, read_host_networks
 from kairos_core.config import parse_config
 from kairos_core.crypto.token import format_token, new_token
-from kairos_core.doctor.network_conflicts import HostNetworks, examine_host_networks, read_host_networks
 from kairos_core.host.netlink import InterfaceAddress
 from kairos_core.model import Finding, Severity
 from kairos_core.registry.registry import load_plugins

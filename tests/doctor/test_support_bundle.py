@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core.doctor.support_bundle import LINES, write_bundle
+from kairos_app.doctor.support_bundle import LINES, write_bundle
 from kairos_core.errors import ConfigError
 
 HUSH = "hush-hush-hush"

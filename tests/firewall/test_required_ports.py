@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from kairos_core.firewall.required_ports import RequiredPorts, examine_firewall, openings_of
 from kairos_core.host.lan_addresses import LanAddress
 from kairos_core.model import Attachment, Finding, Inbound, NodePlan, Preview, Role, Severity
+from kairos_sdk.firewall.required_ports import RequiredPorts, examine_firewall, openings_of
 
 LAN = [LanAddress("eth0", "192.168.1.7")]
 INBOUND = Inbound(("6443/tcp", "2379-2380/tcp", "10250/tcp", "8472/udp"), ("10.42.0.0/16", "10.43.0.0/16"))

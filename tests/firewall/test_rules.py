@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from kairos_core.firewall.rules import TABLE_NAME, PortFilter, examine_closed, examine_open
 from kairos_core.host.lan_addresses import LanAddress
 from kairos_core.model import Inbound, Severity
+from kairos_sdk.firewall.rules import TABLE_NAME, PortFilter, examine_closed, examine_open
 
 PORTS = PortFilter(interface="kairos0", inbound=Inbound(("6443/tcp", "8472/udp")))
 DROP_ALL = [{"chain": {"family": "inet", "table": "filter", "name": "input", "hook": "input", "policy": "drop"}}]

@@ -9,7 +9,7 @@ from kairos_core.errors import ProtocolError
 from kairos_core.gossip.state_machine import Gossip, PeerAlive, PeerDead, SyncWanted
 from kairos_core.ledger.ledger import MAX_RENEWALS, Ledger, draft
 from kairos_core.model import Address
-from kairos_core.rate_limit import MAX_BUCKETS, RateLimiter
+from kairos_core.net.rate_limit import MAX_BUCKETS, RateLimiter
 
 UNIX = 1_800_000_000.0
 KEYRING = Keyring(new_token(Random(1).choice))

@@ -2,7 +2,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.gossip.wire import (
     MAX_BODY,
@@ -33,6 +32,7 @@ from kairos_core.gossip.wire import (
     in_batches,
     in_datagrams,
 )
+from kairos_core.net.drops import Drop
 
 IDS = st.lists(st.binary(min_size=8, max_size=8), min_size=1, max_size=20).map(tuple)
 U32 = st.integers(0, (1 << 32) - 1)

@@ -2,12 +2,12 @@
 
 from dataclasses import replace
 
+from kairos_app.health.cluster_checks import ClusterFacts, examine
+from kairos_app.health.summary import judge
 from kairos_core.cluster.controller import Actions, DurableState, LocalState, Spec
 from kairos_core.cluster.election import Rules
 from kairos_core.cluster.paxos import Ballot, Ballots, Decision, Recovery, VoterRegister
 from kairos_core.cluster.view import NodeEntry, OrderedState, RemovalStatus, Report, View
-from kairos_core.health.cluster_checks import ClusterFacts, examine
-from kairos_core.health.summary import judge
 from kairos_core.model import Finding, PeerId, Role, Severity
 
 A, B, C, D = (PeerId(bytes([n]) * 32) for n in range(1, 5))

@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from kairos_core.cluster.view import NodeEntry, View
 from kairos_core.health.connectivity import MAX_NAMED, Connectivity, examine_reach
-from kairos_core.health.summary import Situation
+from kairos_core.health.situation import Situation
 from kairos_core.model import PeerId
 
 A, B, C, *MANY = (PeerId(bytes([number]) * 32) for number in range(30))

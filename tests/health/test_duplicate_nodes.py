@@ -1,7 +1,7 @@
 """The findings on machines that share an identity or a node address."""
 
+from kairos_app.health.duplicate_nodes import examine_addresses, examine_copies
 from kairos_core.cluster.view import NodeEntry, Report, View
-from kairos_core.health.duplicate_nodes import examine_addresses, examine_copies
 from kairos_core.model import PeerId, Severity
 
 ME, TWICE, GONE = (PeerId(bytes([number]) * 32) for number in (1, 2, 3))

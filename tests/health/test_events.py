@@ -3,7 +3,7 @@
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.health.events import MAX_EVENTS, History
-from kairos_core.health.summary import Situation
+from kairos_core.health.situation import Situation
 from kairos_core.model import PeerId
 
 A, B = PeerId(b"a" * 32), PeerId(b"b" * 32)

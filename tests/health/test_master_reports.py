@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
+from kairos_app.health.etcd_latency import examine_etcd_size
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
-from kairos_core.health.etcd_latency import examine_etcd_size
 from kairos_core.health.master_reports import DeletedNodes, MasterReport
-from kairos_core.health.summary import Situation
+from kairos_core.health.situation import Situation
 from kairos_core.model import PeerId
 
 A, B, C = (PeerId(bytes([number]) * 32) for number in range(1, 4))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kairos_core.health.peer_paths import PathFacts, PeerPath, examine_paths, explain_path
+from kairos_app.health.peer_paths import PathFacts, PeerPath, examine_paths, explain_path
 from kairos_core.model import Address, Severity
 
 INSIDE, OUTSIDE = "192.168.5.2:7373", "203.0.113.5:7373"

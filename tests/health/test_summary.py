@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from kairos_app.health.summary import LOOK_AT_CABLE, judge, left_out, machine_states
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
-from kairos_core.health.summary import LOOK_AT_CABLE, Situation, judge, left_out, machine_states
+from kairos_core.health.situation import Situation
 from kairos_core.model import Finding, PeerId, Severity
 
 A, B, C, D, E, LAPTOP = (PeerId(bytes([number]) * 32) for number in range(1, 7))

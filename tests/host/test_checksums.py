@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core import parse_checksums
+from kairos_sdk.host.checksums import parse_checksums
 
 SUM, NAME = "0a" * 32, "kairos-1.0.0-linux-amd64.tar.gz"
 SCRIPT = (Path(__file__).parents[2] / "scripts/release/files/install.sh").read_text()

@@ -6,12 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core import Home, Supervisor
+from kairos_app.install.init_system import Init, OpenRcInit, SystemdInit
 from kairos_core.errors import EngineError, ServiceError
-from kairos_core.host.commands import Command
-from kairos_core.install.init_system import Init, OpenRcInit, SystemdInit
-from kairos_core.service.openrc import OpenRc
-from kairos_core.service.systemd import Systemd
+from kairos_sdk.host.commands import Command
+from kairos_sdk.service.definition import Home
+from kairos_sdk.service.openrc import OpenRc
+from kairos_sdk.service.supervisor import Supervisor
+from kairos_sdk.service.systemd import Systemd
 
 
 @pytest.fixture

@@ -9,7 +9,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from kairos_core import Address, close_connections
+from kairos_core import Address
+from kairos_sdk.host.connections import close_connections
 
 
 @pytest.mark.system
@@ -36,7 +37,8 @@ def test_only_connections_to_the_given_host_and_port_are_closed(host: str, diale
 def test_closing_connections_without_privileges_fails_and_logs_the_reason_once() -> None:
     script = """
 import os, socket
-from kairos_core import Address, close_connections
+from kairos_core import Address
+from kairos_sdk.host.connections import close_connections
 server = socket.create_server(("127.0.0.1", 0))
 client = socket.create_connection(server.getsockname())
 if os.getuid() == 0:

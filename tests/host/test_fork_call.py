@@ -12,7 +12,7 @@ import pytest
 from pydantic import BaseModel
 
 from kairos_core import ConfigError, KairosError
-from kairos_core.host.fork_call import ForkCall
+from kairos_sdk.host.fork_call import ForkCall
 
 
 def test_the_return_value_of_the_child_reaches_the_parent() -> None:
@@ -68,7 +68,7 @@ def test_a_result_that_cannot_be_pickled_raises_an_error() -> None:
 
 def test_the_cleanup_code_of_the_parent_does_not_run_in_the_child() -> None:
     code = (
-        "import atexit, sys; from kairos_core.host.fork_call import ForkCall\n"
+        "import atexit, sys; from kairos_sdk.host.fork_call import ForkCall\n"
         "atexit.register(print, 'end'); sys.stdout.write('waits ')\n"
         "try: ForkCall(lambda: sys.exit(3)).result()\n"
         "except Exception as error: print(error)\n"

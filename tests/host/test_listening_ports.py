@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core import Finding, Port, Severity, check_ports
+from kairos_core import Finding, Severity
+from kairos_sdk.host.listening_ports import Port, check_ports
 from kairos_testing.ports import free_port
 
 API = Port("tcp", 6443, "the Kubernetes API", "set --https-listen-port in k3s.args")

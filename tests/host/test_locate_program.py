@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core import locate_program
+from kairos_sdk.host.commands import locate_program
 
 PLACES = ("/usr/local/bin/example", "/opt/bin/example")
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kairos_core.host.nftables import Packet, Passage, passage, shutting_chain
+from kairos_sdk.host.nftables import Packet, Passage, passage, shutting_chain
 
 INPUT = {"family": "inet", "table": "filter", "name": "input", "type": "filter", "hook": "input", "prio": 0}
 PEERS = Packet("udp", 7373)

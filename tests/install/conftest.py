@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kairos_core.install.init_system import SystemdInit
+from kairos_app.install.init_system import SystemdInit
 
 
 class FakeInit(SystemdInit):

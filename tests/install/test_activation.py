@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from kairos_core.cli import kairos
+from kairos_app.cli import kairos
+from kairos_app.install import activation
+from kairos_app.install.definition import AgentService
+from kairos_app.install.executable import running_program
+from kairos_app.install.installer import Installation
+from kairos_app.install.versions import DEFAULT_HOME, PACKAGED, Versions, home_of
 from kairos_core.errors import ServiceError
-from kairos_core.install import activation
-from kairos_core.install.definition import AgentService
-from kairos_core.install.executable import running_program
-from kairos_core.install.installer import Installation
-from kairos_core.install.versions import DEFAULT_HOME, PACKAGED, Versions, home_of
 
 
 @pytest.fixture
@@ -71,7 +71,7 @@ def test_a_version_that_fails_its_self_test_changes_nothing(versions: Versions) 
 
 def test_a_self_test_that_hangs_fails(versions: Versions, monkeypatch: pytest.MonkeyPatch) -> None:
     activate(versions, "1")
-    monkeypatch.setattr("kairos_core.install.activation.SELF_TEST_TIMEOUT", 0.05)
+    monkeypatch.setattr("kairos_app.install.activation.SELF_TEST_TIMEOUT", 0.05)
     with pytest.raises(ServiceError, match="nothing was changed: it did not end within"):
         activate(versions, unpacked(versions, "2", "exec sleep 600"))
     assert listing(versions) == ["1", "current=1"]

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from kairos_app.install.executable import foreign_owner, program_in, running_program
 from kairos_core.errors import ServiceError
-from kairos_core.install.executable import foreign_owner, program_in, running_program
 
 
 @pytest.fixture

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from kairos_app.install.init_system import OpenRcInit, SystemdInit, find_init, installed_init, running_init
 from kairos_core.errors import ServiceError
-from kairos_core.install.init_system import OpenRcInit, SystemdInit, find_init, installed_init, running_init
 
 
 @pytest.mark.parametrize(

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
+from kairos_app.install.definition import AgentService
+from kairos_app.install.installer import OWED, Installation
 from kairos_core.errors import ServiceError
-from kairos_core.install.definition import AgentService
-from kairos_core.install.installer import OWED, Installation
 
 SERVICE = AgentService(("/opt/kairos/bin/kairos",))
 OTHER = replace(SERVICE, api="127.0.0.1:8080")

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
+from kairos_app.install.definition import AgentService
+from kairos_app.install.installer import Installation
+from kairos_app.install.purge import _STATE, Leftovers, purge, remove_all, without_agent
 from kairos_core.agent import state_directory
 from kairos_core.agent.state_directory import StateDirectory
 from kairos_core.errors import EngineError, StoreError
-from kairos_core.install.definition import AgentService
-from kairos_core.install.installer import Installation
-from kairos_core.install.purge import _STATE, Leftovers, purge, remove_all, without_agent
 from kairos_core.interfaces import Network, NetworkHost
 from kairos_core.model import EngineState, PeerId
 from kairos_core.runtime.signed_orders_driver import OrderFile

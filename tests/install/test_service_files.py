@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core.install.definition import AgentService, Part, RelayService, ServiceFile, read_record
-from kairos_core.install.openrc_script import openrc_parts
-from kairos_core.install.relay_service import relay_openrc_parts, relay_systemd_parts
-from kairos_core.install.systemd_unit import format_unit, systemd_parts
+from kairos_app.install.definition import AgentService, Part, RelayService, ServiceFile, read_record
+from kairos_app.install.openrc_script import openrc_parts
+from kairos_app.install.relay_service import relay_openrc_parts, relay_systemd_parts
+from kairos_app.install.systemd_unit import format_unit, systemd_parts
 
 GOLDEN = Path(__file__).parent / "golden"
 PLAIN = AgentService(("/opt/kairos/bin/kairos",))

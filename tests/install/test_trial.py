@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from kairos_app.install.definition import AgentService, ServiceFile
+from kairos_app.install.init_system import SystemdInit
+from kairos_app.install.trial import Trial, TrialStep, watched
+from kairos_app.install.trial_service import OpenRcWatchdog
+from kairos_app.install.trial_watchdog import watch
 from kairos_core.errors import ServiceError
-from kairos_core.install.definition import AgentService, ServiceFile
-from kairos_core.install.init_system import SystemdInit
-from kairos_core.install.trial import Trial, TrialStep, watched
-from kairos_core.install.trial_service import OpenRcWatchdog
-from kairos_core.install.trial_watchdog import watch
 
 
 class FakeInit(SystemdInit):

@@ -2,9 +2,9 @@
 
 from ipaddress import ip_interface, ip_network
 
-from kairos_core import DesiredLink, DesiredState, netlink
-from kairos_core.kernel.diff import History, diff
-from kairos_core.kernel.state import ObservedState
+from kairos_core import netlink
+from kairos_sdk.kernel.diff import History, diff
+from kairos_sdk.kernel.state import DesiredLink, DesiredState, ObservedState
 
 ANY = ip_network("0.0.0.0/0"), ip_network("::/0")
 LINK = DesiredLink(name="vpn0", index=7, mtu=1420, addresses=(ip_interface("10.1.0.2/24"), ip_interface("fd00::2/64")))

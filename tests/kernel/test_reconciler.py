@@ -10,12 +10,14 @@ from ipaddress import ip_address, ip_interface, ip_network
 
 import pytest
 
-from kairos_core import DesiredLink, DesiredState, KernelReconciler, Severity, has_ipv6, netlink
-from kairos_core.kernel import contention, reconciler
-from kairos_core.kernel.contention import Contention
-from kairos_core.kernel.events import NFTABLES, ROUTING, RoutingFilter, Subscription, transactions
-from kairos_core.kernel.sysctls import read_sysctl
-from kairos_core.overlay.forwarding import want_loose_reverse_path
+from kairos_core import Severity, netlink
+from kairos_sdk.kernel import contention, reconciler
+from kairos_sdk.kernel.contention import Contention
+from kairos_sdk.kernel.events import NFTABLES, ROUTING, RoutingFilter, Subscription, transactions
+from kairos_sdk.kernel.reconciler import KernelReconciler
+from kairos_sdk.kernel.state import DesiredLink, DesiredState
+from kairos_sdk.kernel.sysctls import has_ipv6, read_sysctl
+from kairos_sdk.overlay.forwarding import want_loose_reverse_path
 
 pytestmark = pytest.mark.system
 

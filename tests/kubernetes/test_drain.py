@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core import ClusterNode, EngineError, Kubectl
+from kairos_core import EngineError
 from kairos_core.cluster.view import MAX_SENTENCE
-from kairos_core.kubernetes.drain import MAX_COMPLAINT, complaint
+from kairos_sdk.engine.drain import MAX_COMPLAINT, ClusterNode, Kubectl, complaint
 
 BUDGET = """Warning: ignoring DaemonSet-managed Pods: kube-system/svclb
 error when evicting pods/"web-1" -n "shop" (will retry after 5s): Cannot evict pod as it would violate the pod's \
@@ -116,7 +116,7 @@ async def test_a_drain_does_not_wait_for_the_pods_of_an_unreachable_node(program
 async def test_a_drain_stops_waiting_when_the_node_becomes_unreachable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kairos_core.kubernetes.drain.LOOK_FOR_SILENCE", 0.01)
+    monkeypatch.setattr("kairos_sdk.engine.drain.LOOK_FOR_SILENCE", 0.01)
     script = f"""case "$*" in
         get*) echo '{node_text("Unknown")}';;
         *--skip-wait-for-delete-timeout*) touch {tmp_path}/drained;;

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core.kubernetes.kernel_checks import check_kernel
 from kairos_core.model import Severity
+from kairos_sdk.engine.kernel_checks import check_kernel
 
 V1 = "#subsys_name\thierarchy\tnum_cgroups\tenabled\ncpuset\t3\t1\t1\ncpu\t1\t1\t1\nmemory\t4\t1\t{}\npids\t5\t1\t1\n"
 BUILTIN = "kernel/fs/overlayfs/overlay.ko\nkernel/drivers/net/vxlan/vxlan.ko\n"

@@ -5,8 +5,8 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kairos_app.kubeconfig.rewrite import MAX_KUBECONFIG, rewrite_kubeconfig, server_address
 from kairos_core.errors import ConfigError, EngineError
-from kairos_core.kubernetes.kubeconfig import MAX_KUBECONFIG, rewrite_kubeconfig, server_address
 
 SERVER = "https://10.1.0.7:6443"
 K3S = """\

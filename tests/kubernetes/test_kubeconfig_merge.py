@@ -7,8 +7,8 @@ import yaml
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from kairos_app.kubeconfig.merge import merge_kubeconfig
 from kairos_core.errors import ConfigError, EngineError
-from kairos_core.kubernetes.kubeconfig_merge import merge_kubeconfig
 
 OURS = """\
 apiVersion: v1

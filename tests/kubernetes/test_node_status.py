@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core.kubernetes import node_status
 from kairos_core.kubernetes.credentials import read_kubeconfig
-from kairos_core.kubernetes.node_status import (
+from kairos_sdk.engine import node_status
+from kairos_sdk.engine.node_status import (
     FIRST_REPORT_TIMEOUT,
     GRACE,
     POLL_INTERVAL,
@@ -21,7 +21,7 @@ from kairos_core.kubernetes.node_status import (
     OwnNode,
     node_name,
 )
-from kairos_core.kubernetes.services import ServiceCheck
+from kairos_sdk.engine.services import ServiceCheck
 from kairos_testing.k3s.authority import issue, new_authority
 from kairos_testing.k3s.identity import KubeletIdentity, issue_identity
 

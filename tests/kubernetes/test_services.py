@@ -7,9 +7,9 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from kairos_core.kubernetes import services
 from kairos_core.kubernetes.credentials import Credentials
-from kairos_core.kubernetes.services import INTERVAL, RECHECK, ServiceCheck
+from kairos_sdk.engine import services
+from kairos_sdk.engine.services import INTERVAL, RECHECK, ServiceCheck
 
 METRIC = "kubeproxy_sync_proxy_rules_last_queued_timestamp_seconds"
 

@@ -4,7 +4,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kairos_core.crypto.identity import Identity
-from kairos_core.drops import Drop
 from kairos_core.errors import ProtocolError
 from kairos_core.ledger.entry import (
     LEASE,
@@ -17,6 +16,7 @@ from kairos_core.ledger.entry import (
     sign_entry,
     unpack,
 )
+from kairos_core.net.drops import Drop
 
 NETWORK = b"n" * 16
 ALICE = Identity(b"a" * 32)

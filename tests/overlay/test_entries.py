@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kairos_core import MAX_ROUTES, Address
-from kairos_core.overlay.entries import MAX_ENTRY_HOSTS, MAX_ENTRY_SEEN, parse_entry
-from kairos_core.overlay.pods import MAX_SHARES
+from kairos_sdk.overlay.entries import MAX_ENTRY_HOSTS, MAX_ENTRY_SEEN, parse_entry
+from kairos_sdk.overlay.pods import MAX_SHARES
 
 KEY = bytes(range(32))
 ENTRY = {

@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kairos_core import PeerId, PodNetworks, Prefix
-from kairos_core.overlay.local_pods import LocalPods
-from kairos_core.overlay.pods import MAX_SHARES, PodClaim, PodPrefixes, assign_pods, halves, parse_pod_prefixes
+from kairos_sdk.overlay.local_pods import LocalPods
+from kairos_sdk.overlay.pods import MAX_SHARES, PodClaim, PodPrefixes, assign_pods, halves, parse_pod_prefixes
 from kairos_testing.networks import FakeNetworkHost, SharedLedger
 
 A, B, C = (PeerId(bytes([number]) * 32) for number in (1, 2, 3))

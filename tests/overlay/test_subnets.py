@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kairos_core import DEFAULT_ROUTES, MAX_ROUTES, PeerId, Prefix
-from kairos_core.overlay.subnets import MAX_ACCEPTED, RouteFilter, SubnetOffer, assign_subnets
+from kairos_sdk.overlay.subnets import MAX_ACCEPTED, RouteFilter, SubnetOffer, assign_subnets
 
 LOW, MIDDLE, HIGH = (PeerId(bytes([number]) * 32) for number in (1, 2, 3))
 ALL = RouteFilter(accepted=DEFAULT_ROUTES)

@@ -19,8 +19,8 @@ from kairos_fleet.agent.archive import read_archive
 from kairos_fleet.files import file_digest
 from release.runtime import MACHINES, native_architecture
 
+from kairos_app.cli import kairos
 from kairos_core import __version__
-from kairos_core.cli import kairos
 from kairos_testing.agents import CONFIG, Agent, Network, until
 from kairos_testing.lab import Lab, Machine
 

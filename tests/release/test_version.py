@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner
 from packaging.requirements import Requirement
 
-from kairos_core.cli import kairos
+from kairos_app.cli import kairos
 from kairos_core.version import __version__
 
 ROOT = Path(__file__).parents[2]

@@ -12,13 +12,14 @@ from dataclasses import replace
 
 import pytest
 
+from kairos_app.load_balancer import failover as api_failover
+from kairos_app.load_balancer import tcp_proxy as load_balancer
+from kairos_app.load_balancer.failover import Failover, LocalPort
+from kairos_app.load_balancer.tcp_proxy import Streams, connect_first
 from kairos_core import Address, PeerId
 from kairos_core.cluster.api_servers import balancer_port
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import ApiServer, View
-from kairos_core.runtime import api_failover, load_balancer
-from kairos_core.runtime.api_failover import Failover, LocalPort
-from kairos_core.runtime.load_balancer import Streams, connect_first
 
 A, B, WORKER = (PeerId(bytes([number]) * 32) for number in range(1, 4))
 

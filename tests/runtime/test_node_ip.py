@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from kairos_core.config import Config
+from kairos_core.interfaces.service_settings import ServiceSettings
 from kairos_core.ledger.buckets import PEERS, REPORTS
 from kairos_core.model import Attachment
 from kairos_core.runtime import node_ip
 from kairos_core.runtime.node_ip import NodeAddress, wanted_addresses
-from kairos_core.service.settings import ServiceSettings
 
 NAT, SHARED = "10.0.2.15", "192.168.56.11"
 OWN = {NAT: Attachment("eth0", NAT), SHARED: Attachment("eth1", SHARED)}

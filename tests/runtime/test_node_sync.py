@@ -11,11 +11,11 @@ from kairos_core.cluster.paxos import Continuation, Decision
 from kairos_core.cluster.view import Departure, NodeEntry, RemovalStatus, Replacement, Report, View
 from kairos_core.crypto.identity import Identity
 from kairos_core.kubernetes import node_pods
-from kairos_core.kubernetes.local_volumes import local_volumes
 from kairos_core.kubernetes.node_records import NodeRecords
 from kairos_core.runtime import node_sync
 from kairos_core.runtime.node_sync import MAX_AGE, NodeSync, sweep_start
 from kairos_core.trust.signed_orders import REVOKE, Order, OrderBook, sign_order
+from kairos_sdk.kubernetes.local_volumes import local_volumes
 from kairos_testing.k3s.api import Api
 from kairos_testing.k3s.in_process import api_server
 from kairos_testing.k3s.store import Heartbeat, Store

@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from kairos_app.control.removal import describe_removal
 from kairos_core.cluster import leave_requests
 from kairos_core.cluster.durable_state import DurableState
 from kairos_core.cluster.node_removal import NodeRemoval, failed_offline_removals, forgotten, nodes_to_remove
@@ -17,7 +18,7 @@ from kairos_core.ledger.buckets import ROLES
 from kairos_core.ledger.ledger import draft
 from kairos_core.model import PeerId, Role
 from kairos_core.runtime import remote_leave
-from kairos_core.runtime.remote_leave import describe_removal, obey_leave_requests
+from kairos_core.runtime.remote_leave import obey_leave_requests
 
 PEERS = FIRST, SECOND, THIRD, WORKER, OTHER, BRIDGE, UNKNOWN = [PeerId(bytes([number]) * 32) for number in range(7)]
 NAMES = dict(zip(PEERS, ("first", "second", "third", "worker", "other", "bridge"), strict=False))

@@ -8,24 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core import (
-    Disk,
-    EngineState,
-    EngineStatus,
-    File,
-    Home,
-    Job,
-    NodePlan,
-    Role,
-    SecretStr,
-    ServiceSettings,
-    WantedService,
-    converge_service,
-    encode_arguments,
-    with_arguments,
-)
+from kairos_core import EngineState, EngineStatus, Job, NodePlan, Role, SecretStr, ServiceSettings
 from kairos_core.runtime.restarts import SafeRestarts
 from kairos_core.runtime.startup import STABLE, TIMEOUT, Startup
+from kairos_sdk.service.apply import WantedService, converge_service
+from kairos_sdk.service.definition import File, Home
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.saved_arguments import encode_arguments, with_arguments
 from kairos_testing.engines import PLAN, FakeEngine
 from kairos_testing.supervisors import FakeSupervisor
 

@@ -7,9 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core import Disk, EngineError, File, Home, Service, WantedService, converge_service
-from kairos_core.service.openrc import OpenRc
-from kairos_core.service.systemd import Systemd
+from kairos_core import EngineError
+from kairos_sdk.service.apply import WantedService, converge_service
+from kairos_sdk.service.definition import File, Home, Service
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.openrc import OpenRc
+from kairos_sdk.service.systemd import Systemd
 from kairos_testing.supervisors import FakeSupervisor
 
 HOME = Home("/var/lib/kairos/engine_example", "/etc/example")

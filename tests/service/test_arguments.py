@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kairos_core import Argument, CommandLine, argument_value
+from kairos_sdk.service.arguments import Argument, CommandLine, argument_value
 
 
 def _split(word: str) -> tuple[str, str, str]:

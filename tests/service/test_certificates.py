@@ -6,7 +6,10 @@ import base64
 import pytest
 from cryptography import x509
 
-from kairos_core import Disk, EngineError, File, Home, RenewedAtStart, read_certificates
+from kairos_core import EngineError
+from kairos_sdk.service.certificates import RenewedAtStart, read_certificates
+from kairos_sdk.service.definition import File, Home
+from kairos_sdk.service.installed_files import Disk
 from kairos_testing.certificates import about_to_expire
 from kairos_testing.k3s.authority import issue, new_authority
 from kairos_testing.supervisors import FakeSupervisor

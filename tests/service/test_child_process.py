@@ -11,9 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core import Disk, Home, SecretStr, Service
-from kairos_core.service import child_process as child_module
-from kairos_core.service.child_process import ChildProcess
+from kairos_core import SecretStr
+from kairos_sdk.service import child_process as child_module
+from kairos_sdk.service.child_process import ChildProcess
+from kairos_sdk.service.definition import Home, Service
+from kairos_sdk.service.installed_files import Disk
 
 pytestmark = pytest.mark.system
 HOME = Home("/var/lib/kairos/engine_example", "/etc/example")
@@ -21,8 +23,8 @@ HOME = Home("/var/lib/kairos/engine_example", "/etc/example")
 AGENT = """
 import asyncio, sys
 from pathlib import Path
-from kairos_core import Home
-from kairos_core.service.child_process import ChildProcess
+from kairos_sdk.service.definition import Home
+from kairos_sdk.service.child_process import ChildProcess
 async def agent():
     await ChildProcess(Home("/var/lib/kairos/engine_example", "/etc/example"), Path(sys.argv[1])).start("example")
     print("started", flush=True)

@@ -9,10 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core import Disk, EngineError, Home, SecretStr, Service, SupervisedService, Supervisor
-from kairos_core.service.child_process import ChildProcess
-from kairos_core.service.openrc import OpenRc
-from kairos_core.service.systemd import Systemd
+from kairos_core import EngineError, SecretStr
+from kairos_sdk.service.child_process import ChildProcess
+from kairos_sdk.service.definition import Home, Service
+from kairos_sdk.service.engine_service import SupervisedService
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.openrc import OpenRc
+from kairos_sdk.service.supervisor import Supervisor
+from kairos_sdk.service.systemd import Systemd
 from kairos_testing.supervisors import FakeSupervisor
 
 HOME = Home("/var/lib/kairos/engine_example", "/etc/example")

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kairos_core import SecretStr
-from kairos_core.service.environment import format_environment, parse_environment
+from kairos_sdk.service.environment import format_environment, parse_environment
 
 NAMES = st.from_regex(r"[A-Za-z_][A-Za-z0-9_]{0,9}", fullmatch=True)
 HARD = {

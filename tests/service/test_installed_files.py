@@ -5,7 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core import Disk, EngineError, File, Home
+from kairos_core import EngineError
+from kairos_sdk.service.definition import File, Home
+from kairos_sdk.service.installed_files import Disk
 
 UNIT = "/etc/systemd/system/example.service"
 HOME = Home("/var/lib/kairos/engine_example", "/etc/example")
@@ -80,7 +82,7 @@ def test_on_a_full_disk_a_file_is_overwritten_if_the_new_content_fits(
 
     disk = Disk(HOME, tmp_path)
     disk.converge([File("/etc/unit", "new, longer arguments")])
-    monkeypatch.setattr("kairos_core.service.installed_files.replace_file", refuse)
+    monkeypatch.setattr("kairos_sdk.service.installed_files.replace_file", refuse)
     disk.converge([File("/etc/unit", "old")])
     disk.remember(running="digest")
     for file in (File("/etc/unit", "x" * 1_000_000), File("/etc/unit", "other mode", 0o400), File("/etc/new", "")):

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kairos_core import EngineState, EngineStatus, LogParser, is_same_message
-from kairos_core.service.log_parser import MAX_SHOWN_MESSAGE, LogError
+from kairos_core import EngineState, EngineStatus
+from kairos_sdk.service.log_parser import MAX_SHOWN_MESSAGE, LogError, LogParser, is_same_message
 
 JOURNAL = LogParser(
     program="example",

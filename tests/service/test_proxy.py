@@ -7,9 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core import Attachment, Home, SecretStr, Service, detect_supervisor, node_networks, run_program
-from kairos_core.service.environment import parse_environment
-from kairos_core.service.proxy import proxy_variables
+from kairos_core import Attachment, SecretStr
+from kairos_sdk.service.definition import Home, Service
+from kairos_sdk.service.detection import detect_supervisor
+from kairos_sdk.service.environment import parse_environment
+from kairos_sdk.service.proxy import node_networks, proxy_variables
+from kairos_sdk.service.supervisor import run_program
 
 HOME = Home("/var/lib/kairos/engine_example", "/etc/example")
 SERVICE = Service("example", ("run",), {"TOKEN": SecretStr("t")}, no_proxy=("198.18.0.0/24",))

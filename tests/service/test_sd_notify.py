@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core.service.sd_notify import SOCKET_VARIABLE, Notifier
+from kairos_sdk.service.sd_notify import SOCKET_VARIABLE, Notifier
 
 
 @pytest.fixture(params=["path", "abstract"])

@@ -15,10 +15,13 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core import Home, SecretStr, Service, Supervisor, detect_supervisor
-from kairos_core.service.child_process import ChildProcess
-from kairos_core.service.openrc import OpenRc
-from kairos_core.service.systemd import Systemd, format_command
+from kairos_core import SecretStr
+from kairos_sdk.service.child_process import ChildProcess
+from kairos_sdk.service.definition import Home, Service
+from kairos_sdk.service.detection import detect_supervisor
+from kairos_sdk.service.openrc import OpenRc
+from kairos_sdk.service.supervisor import Supervisor
+from kairos_sdk.service.systemd import Systemd, format_command
 
 GOLDEN = Path(__file__).parent / "golden"
 HOME = Home("/var/lib/kairos/engine_example", "/etc/example")

@@ -8,8 +8,8 @@ import signal
 from itertools import count
 from pathlib import Path
 
+from kairos_app.cli import main
 from kairos_core import StoreBatch
-from kairos_core.cli import main
 from kairos_core.runtime.gossip_driver import GossipDriver
 
 FUSE = Path("/var/lib/kairos/fuse")

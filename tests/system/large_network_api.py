@@ -12,15 +12,15 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from kairos_app.api.server import Listen, serving
+from kairos_app.control.agent_control import AgentControl
+from kairos_app.control.interface import NodeStatus
 from kairos_core.agent.agent import Node
-from kairos_core.api.server import Listen, serving
 from kairos_core.cluster.paxos import Decision
 from kairos_core.config import parse_config
-from kairos_core.control.agent_control import AgentControl
-from kairos_core.control.interface import NodeStatus
 from kairos_core.crypto.identity import Identity
 from kairos_core.gossip.wire import Life
-from kairos_core.health.summary import Situation
+from kairos_core.health.situation import Situation
 from kairos_core.ledger.ledger import draft
 from kairos_core.model import PeerId
 from kairos_core.registry.registry import load_plugins

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from kairos_core.api.client import ApiClient
+from kairos_app.api.client import ApiClient
 from kairos_testing.agents import SOCKET, Agent, Network, Status, agree, install_engine, launch, until
 from kairos_testing.lab import Lab
 from kairos_testing.lab.site import add_site

@@ -7,7 +7,7 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
-from kairos_core.builtin.monitoring.commands import metrics
+from kairos_app.builtin.monitoring.commands import metrics
 
 pytestmark = pytest.mark.system
 

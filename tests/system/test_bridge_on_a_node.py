@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kairos_core.api.client import ApiClient
+from kairos_app.api.client import ApiClient
 from kairos_core.errors import ControlError
 from kairos_testing.agents import CONFIG, Agent, Network, Status, install_engine, launch, until
 from kairos_testing.lab import Lab, Machine

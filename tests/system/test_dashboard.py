@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
+from kairos_app.builtin.dashboard.overview import overview
+from kairos_app.health.summary import MachineState
 from kairos_core import Finding, Role, Severity
-from kairos_core.builtin.dashboard.overview import overview
-from kairos_core.health.summary import MachineState
 from kairos_testing.agents import CONFIG, Agent, Network, install_engine, launch
 from kairos_testing.control import FakeControl, fake_machine
 from kairos_testing.lab import Lab, Machine

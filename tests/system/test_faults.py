@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import yaml
 
-from kairos_core.api.client import ApiClient
+from kairos_app.api.client import ApiClient
 from kairos_testing.agents import SOCKET, Agent, Network, Status, install_engine, launch, until
 from kairos_testing.lab import Lab
 
@@ -29,7 +29,7 @@ CLOCK_OFF = """#!{python}
 import sys, time
 right = time.time
 time.time = lambda: right() + ({seconds})
-from kairos_core.cli import main
+from kairos_app.cli import main
 sys.exit(main())
 """
 

@@ -10,10 +10,10 @@ import time
 
 import pytest
 
-from kairos_core.firewall.rules import TABLE, PortFilter
 from kairos_core.host.lan_addresses import LanAddress
-from kairos_core.host.nftables import find_nft
 from kairos_core.model import Inbound
+from kairos_sdk.firewall.rules import TABLE, PortFilter
+from kairos_sdk.host.nftables import find_nft
 from kairos_testing.agents import Agent, Network, Status, install_engine, launch, until
 from kairos_testing.k3s.flannel import POD
 from kairos_testing.lab import Lab, Machine

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core.cli.operator_key import format_phrase
+from kairos_app.cli.operator_key import format_phrase
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.token import format_token, new_token
 from kairos_testing.agents import Network, launch, until

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from kairos_core.api.client import ApiClient
+from kairos_app.api.client import ApiClient
 from kairos_core.errors import ControlError
 from kairos_testing.agents import SOCKET, Agent, Network, Status, install_engine, launch, until
 from kairos_testing.lab import Lab

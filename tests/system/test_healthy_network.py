@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from kairos_core.api.client import ApiClient
+from kairos_app.api.client import ApiClient
 from kairos_core.errors import ControlError
 from kairos_testing.agents import SOCKET, Agent, Network, install_engine, launch, until
 from kairos_testing.lab import Lab

@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from kairos_core.cli.kubeconfig import merge_into
+from kairos_app.cli.kubeconfig import merge_into
 from kairos_testing.kubernetes import fetch_kubernetes
 from kairos_testing.lab import Lab
 

@@ -8,7 +8,8 @@ import os
 import pytest
 from kairos_fleet.backup import archive
 
-from kairos_core import ApiClient, PeerId
+from kairos_app.api.client import ApiClient
+from kairos_core import PeerId
 from kairos_testing.agents import CONFIG, SOCKET, Agent, Network, until
 from kairos_testing.kubernetes import fetch_kubernetes
 from kairos_testing.kubernetes.kubectl import eventually

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core import ApiClient
+from kairos_app.api.client import ApiClient
 from kairos_testing.agents import SOCKET, Agent, Network, install_engine, until
 from kairos_testing.lab import Lab
 

@@ -275,7 +275,7 @@ async def test_replacing_an_unplugged_master_does_not_affect_pods_on_other_nodes
 
 
 WITHOUT_PERSISTENCE = """
-from kairos_core.cli import main
+from kairos_app.cli import main
 from kairos_net_vpn.host import device
 from kairos_net_vpn.supervision import supervisor
 

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from kairos_core.doctor.kairos_image import examine_image
+from kairos_app.doctor.kairos_image import examine_image
 from kairos_testing.agents import Agent, Network, install_engine, until
 from kairos_testing.kubernetes.system_packages import fetch_containerd
 from kairos_testing.lab import ForkServer, Lab, Machine
@@ -28,7 +28,7 @@ mkdir /run/upper /run/work
 mount -t overlay -o lowerdir=/usr/local,upperdir=/run/upper,workdir=/run/work overlay /usr/local
 mkdir -p /usr/local/system/providers; touch /usr/local/system/providers/agent-provider-kairos
 """
-# The mounts of an upstream image, below /run/image. Source: see kairos_core.doctor.kairos_image.
+# The mounts of an upstream image, below /run/image. Source: see kairos_app.doctor.kairos_image.
 IMAGE = """
 mkdir /run/image; cd /run/image; overlay=run/overlay/etc/.overlay
 mkdir -p etc/kairos oem $overlay/upper $overlay/work

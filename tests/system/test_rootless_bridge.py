@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kairos_core.api.client import ApiClient
+from kairos_app.api.client import ApiClient
 from kairos_core.errors import ControlError
 from kairos_testing.agents import Network, Status, install_engine, launch, until
 from kairos_testing.lab import Lab, Machine

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from kairos_core.api.client import ApiClient
-from kairos_core.cli.operator_key import format_phrase
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.operator_key import format_phrase
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.token import format_token, new_token
 from kairos_testing.agents import CONFIG, SOCKET, Agent, Network, Status, install_engine, launch, until

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from kairos_core.kubernetes.drain import ClusterNode
 from kairos_core.model import Role
+from kairos_sdk.engine.drain import ClusterNode
 from kairos_testing.expulsions import (
     check_budget,
     check_dead_node_removal,

@@ -9,8 +9,8 @@ import pytest
 
 from kairos_core.errors import EngineError
 from kairos_core.model import Join, Role
-from kairos_core.service.definition import File
 from kairos_core.settings import SecretStr
+from kairos_sdk.service.definition import File
 from kairos_testing.plans import check_hidden, described, plans_of_master, plans_of_worker, table
 
 JOIN = Join("https://10.1.0.2:6443", SecretStr("join-token"))

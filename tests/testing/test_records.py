@@ -12,11 +12,11 @@ import pytest
 from kairos_core.errors import EngineError
 from kairos_core.interfaces import EngineService
 from kairos_core.model import EngineState, EngineStatus
-from kairos_core.service.definition import Home, Service
-from kairos_core.service.engine_service import SupervisedService
-from kairos_core.service.installed_files import Disk
-from kairos_core.service.supervisor import Supervisor
 from kairos_core.settings import SecretStr
+from kairos_sdk.service.definition import Home, Service
+from kairos_sdk.service.engine_service import SupervisedService
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import Supervisor
 from kairos_testing.engines import FakeEngine, FakeService
 from kairos_testing.records import (
     LeftoverMachine,

@@ -11,9 +11,10 @@ import zlib
 from dataclasses import dataclass
 from pathlib import Path
 
-from kairos_core import __version__, parse_checksums
+from kairos_core import __version__
 from kairos_deploy.facts import ARCHITECTURES
 from kairos_deploy.processes import DeployError, run
+from kairos_sdk.host.checksums import parse_checksums
 
 _CLONE = Path(__file__).parents[3]
 

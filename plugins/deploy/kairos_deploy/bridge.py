@@ -17,7 +17,9 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from kairos_core import ApiClient, ControlError, load_yaml, printable
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.output import printable
+from kairos_core import ControlError, load_yaml
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.processes import KAIROS, DeployError, own_command, run
 

@@ -11,7 +11,9 @@ from pathlib import Path
 
 import yaml
 
-from kairos_core import ConfigError, ConfigSummary, load_yaml, read_text_file, summarize_config
+from kairos_app.doctor.config_summary import ConfigSummary, summarize_config
+from kairos_core import ConfigError, load_yaml
+from kairos_core.host.files import read_text_file
 
 RELEASE = re.compile(r"v\d+\.\d+\.\d+(-[0-9A-Za-z.-]+)?\+k3s[0-9A-Za-z.-]*")
 """Matches a k3s version, as opposed to the name of a release channel."""

@@ -13,7 +13,8 @@ from typing import Any
 
 import click
 
-from kairos_core import ConfigError, WholeSeconds
+from kairos_app.cli.progress import WholeSeconds
+from kairos_core import ConfigError
 from kairos_deploy.config_file import default_path
 from kairos_deploy.deployment import Deployment, Options
 from kairos_deploy.machine import Machine

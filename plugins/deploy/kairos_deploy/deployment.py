@@ -15,7 +15,8 @@ from pathlib import Path
 
 import click
 
-from kairos_core import KairosError, printable
+from kairos_app.cli.output import printable
+from kairos_core import KairosError
 from kairos_deploy.archives import Archive, find_archive
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.config_file import ConfigFile

@@ -8,7 +8,8 @@ from collections.abc import Collection, Mapping, Sequence
 
 import click
 
-from kairos_core import Finding, KairosError, Severity, printable
+from kairos_app.cli.output import printable
+from kairos_core import Finding, KairosError, Severity
 from kairos_deploy.facts import Facts
 from kairos_deploy.machine import MAX_LINE, Machine, on_each
 from kairos_deploy.processes import DeployError, interruptible

@@ -9,7 +9,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from ipaddress import IPv4Network
 
-from kairos_core import KairosError, summarize_config
+from kairos_app.doctor.config_summary import summarize_config
+from kairos_core import KairosError
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.ssh import Report
 

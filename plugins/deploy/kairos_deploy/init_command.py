@@ -13,7 +13,8 @@ from typing import Any
 
 import click
 
-from kairos_core import ConfigError, runnable
+from kairos_app.cli.sudo import runnable
+from kairos_core import ConfigError
 from kairos_deploy.config_file import ConfigFile, default_path
 from kairos_deploy.facts import CONFIG
 from kairos_deploy.new_config import Choices, cluster_options, new_config, resolve_k3s_version

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from kairos_core import printable
+from kairos_app.cli.output import printable
 from kairos_deploy.config_file import RELEASE, ConfigFile
 from kairos_deploy.facts import disk_problems
 from kairos_deploy.machine import Machine

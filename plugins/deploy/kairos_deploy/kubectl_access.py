@@ -12,7 +12,7 @@ from typing import TypeVar
 
 import click
 
-from kairos_core import printable
+from kairos_app.cli.output import printable
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.processes import DeployError, interruptible, own_command, run, run_kairos
 

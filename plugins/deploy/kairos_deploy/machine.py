@@ -10,7 +10,8 @@ from pathlib import Path
 
 import click
 
-from kairos_core import KairosError, printable
+from kairos_app.cli.output import printable
+from kairos_core import KairosError
 from kairos_deploy.archives import Archive, sha256_of
 from kairos_deploy.facts import Facts
 from kairos_deploy.processes import DeployError

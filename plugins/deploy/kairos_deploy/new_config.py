@@ -12,9 +12,11 @@ from typing import Any
 
 import click
 
-from kairos_core import ConfigError, load_yaml, new_cloud_config, release_name
+from kairos_app.cli.token import new_cloud_config
+from kairos_core import ConfigError, load_yaml
 from kairos_deploy.config_file import RELEASE, ConfigFile
 from kairos_deploy.processes import DeployError, run_kairos
+from kairos_sdk.engine.release_names import release_name
 
 _OPTIONS = (
     click.option(

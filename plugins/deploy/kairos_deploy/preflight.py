@@ -10,7 +10,8 @@ from ipaddress import ip_address
 
 import click
 
-from kairos_core import Address, KairosError, printable
+from kairos_app.cli.output import printable
+from kairos_core import Address, KairosError
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.facts import find_problems
 from kairos_deploy.machine import Machine, on_each, raise_for

@@ -11,7 +11,9 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 
-from kairos_core import KairosError, printable, runnable
+from kairos_app.cli.output import printable
+from kairos_app.cli.sudo import runnable
+from kairos_core import KairosError
 
 KAIROS = (sys.executable, "-P", "-m", "kairos_core.cli")
 """The command line of this installation of Kairos."""

@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from kairos_core import printable
+from kairos_app.cli.output import printable
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.machine import Machine
 from kairos_deploy.processes import KAIROS, interruptible, run, run_kairos

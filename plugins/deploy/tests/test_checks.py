@@ -18,7 +18,7 @@ from kairos_deploy.new_config import Choices
 from kairos_deploy.processes import MAX_OUTPUT, DeployError, run, started
 from kairos_deploy.ssh import Connection, checked_destination
 
-from kairos_core.cli import kairos
+from kairos_app.cli import kairos
 from kairos_testing.agents import Network
 
 CONFIG = ConfigFile.parse(Path("kairos.yaml"), Network.new(3).cloud_config())

@@ -14,8 +14,9 @@ from kairos_deploy.config_file import ConfigFile, default_path
 from kairos_deploy.deploy_command import deploy
 from kairos_deploy.new_config import Choices, new_config
 
-from kairos_core import ConfigError, summarize_config
-from kairos_core.cli import kairos
+from kairos_app.cli import kairos
+from kairos_app.doctor.config_summary import summarize_config
+from kairos_core import ConfigError
 from kairos_testing.agents import Network
 from kairos_testing.releases import Releases, served
 

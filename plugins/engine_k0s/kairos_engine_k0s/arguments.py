@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
-from kairos_core import Argument, CommandLine, argument_value
 from kairos_engine_k0s.flags import ADDING, SHORT, SWITCHES
+from kairos_sdk.service.arguments import Argument, CommandLine, argument_value
 
 KUBELET = "kubelet-extra-args"
 

@@ -7,8 +7,10 @@ import platform
 import shutil
 from pathlib import Path
 
-from kairos_core import EngineError, locate_program, run_program
+from kairos_core import EngineError
 from kairos_engine_k0s.tokens import ROLES
+from kairos_sdk.host.commands import locate_program
+from kairos_sdk.service.supervisor import run_program
 
 PLACES = ("/usr/local/bin/k0s", "/usr/bin/k0s", "/opt/bin/k0s")
 """The paths where k0s' installer and Kairos' images put k0s; searched after PATH."""

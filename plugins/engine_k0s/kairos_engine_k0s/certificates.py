@@ -10,8 +10,12 @@ import asyncio
 import time
 from collections.abc import Sequence
 
-from kairos_core import Certificate, Disk, RenewedAtStart, Supervisor, argument_value, read_certificates
+from kairos_core import Certificate
 from kairos_engine_k0s.launch import KUBELET_CONFIG, Launch
+from kairos_sdk.service.arguments import argument_value
+from kairos_sdk.service.certificates import RenewedAtStart, read_certificates
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import Supervisor
 
 _NAMES = (
     "ca front-proxy-ca etcd/ca server admin ccm scheduler k0s-api front-proxy-client apiserver-kubelet-client "

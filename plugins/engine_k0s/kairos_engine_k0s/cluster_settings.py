@@ -11,23 +11,16 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from kairos_core import (
-    Argument,
-    ClusterSetting,
-    Disk,
-    EngineError,
-    NestedSettings,
-    Role,
-    SettingScope,
-    argument_value,
-    files_in_option,
-    leaves_of,
-)
+from kairos_core import EngineError, Role
+from kairos_core.interfaces.cluster_settings import ClusterSetting, SettingScope, files_in_option
 from kairos_engine_k0s.arguments import KUBELET, is_on, parse_arguments
 from kairos_engine_k0s.configuration import METRICS_PORT
 from kairos_engine_k0s.flags import ADDING, SWITCHES
 from kairos_engine_k0s.launch import CONFIG, parsed_yaml
 from kairos_engine_k0s.settings import ControllerSettings
+from kairos_sdk.service.arguments import Argument, argument_value
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.nested_settings import NestedSettings, leaves_of
 
 _SPEC = "k0s.config.spec."
 _OF_ONE_MACHINE = re.compile(

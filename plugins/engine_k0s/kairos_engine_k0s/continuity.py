@@ -6,9 +6,12 @@ import json
 from contextlib import suppress
 from dataclasses import replace
 
-from kairos_core import Disk, EngineError, File, NodePlan, leaves_of
+from kairos_core import EngineError, NodePlan
 from kairos_engine_k0s.launch import CONTROLLER, WORKER_CONFIG, Launch, parsed_yaml
 from kairos_engine_k0s.settings import ControllerSettings
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.nested_settings import leaves_of
 
 _FOR_WORKERS = ("spec.workerProfiles", "spec.featureGates", "spec.network.nodeLocalLoadBalancing.")
 

@@ -16,29 +16,19 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from kairos_core import (
-    Datastore,
-    Disk,
-    EngineError,
-    ExternalDatastoreError,
-    File,
-    NodePlan,
-    Snapshot,
-    SnapshotFiles,
-    Supervisor,
-    argument_value,
-    check_restorable,
-    check_restore_space,
-    datastore_errors,
-    finish_in_thread,
-    run_program,
-    sync_to_disk,
-)
+from kairos_core import Datastore, EngineError, ExternalDatastoreError, NodePlan, Snapshot, sync_to_disk
 from kairos_engine_k0s.binary import MISSING, find_program, program_version
 from kairos_engine_k0s.following import RESTORED, kubeconfig_for
 from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS
 from kairos_engine_k0s.launch import CONFIG, CONTROLLER, HOME, KUBELET_CONFIG, Launch
 from kairos_engine_k0s.tokens import authority_in, format_tokens
+from kairos_sdk.datastore.compatibility import check_restorable
+from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
+from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
+from kairos_sdk.service.arguments import argument_value
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import Supervisor, run_program
 
 TIMEOUT = 900.0
 """Seconds for `k0s restore`. Gigabytes on a memory card take minutes."""

@@ -11,33 +11,19 @@ from pathlib import Path
 
 from kairos_core import (
     Certificates,
-    ClusterSettings,
     Datastore,
-    Disk,
-    DiskState,
     Engine,
     EngineError,
     EngineState,
     EngineStatus,
-    File,
     Finding,
-    Kubectl,
     NodePlan,
     Preview,
     SecretStr,
     Severity,
-    SupervisedService,
-    Supervisor,
-    WantedService,
-    argument_value,
-    check_kernel,
-    converge_service,
-    detect_supervisor,
-    encode_arguments,
-    node_networks,
-    with_arguments,
     with_server,
 )
+from kairos_core.interfaces.cluster_settings import ClusterSettings
 from kairos_engine_k0s.binary import (
     MISSING,
     PLACES,
@@ -64,6 +50,17 @@ from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
 from kairos_engine_k0s.tokens import format_tokens
 from kairos_engine_k0s.upgrade import K0sUpgrader
 from kairos_engine_k0s.users import create_users, examine_users
+from kairos_sdk.engine.drain import Kubectl
+from kairos_sdk.engine.kernel_checks import check_kernel
+from kairos_sdk.service.apply import WantedService, converge_service
+from kairos_sdk.service.arguments import argument_value
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.detection import detect_supervisor
+from kairos_sdk.service.engine_service import SupervisedService
+from kairos_sdk.service.installed_files import Disk, DiskState
+from kairos_sdk.service.proxy import node_networks
+from kairos_sdk.service.saved_arguments import encode_arguments, with_arguments
+from kairos_sdk.service.supervisor import Supervisor
 
 _log = logging.getLogger(__name__)
 

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from urllib.parse import urlsplit
 
-from kairos_core import Disk, EngineError, File, NodePlan, run_program, with_server
+from kairos_core import EngineError, NodePlan, with_server
 from kairos_engine_k0s.launch import ADMIN, HOME, KUBELET_CONFIG, Launch
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import run_program
 
 RESTORED = f"{HOME.state}/restored"
 """Exists on a restored master until kube-proxy uses its address."""

@@ -10,10 +10,13 @@ import hashlib
 import json
 import re
 
-from kairos_core import Disk, EngineError, File, NodePlan, run_program
+from kairos_core import EngineError, NodePlan
 from kairos_engine_k0s.binary import create_tokens
 from kairos_engine_k0s.launch import ADMIN, HOME, Launch
 from kairos_engine_k0s.tokens import authority_of, id_of
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import run_program
 
 TOKENS = f"{HOME.state}/tokens.json"
 """The file with the tokens by role. Its existence also records that this machine has served a cluster."""

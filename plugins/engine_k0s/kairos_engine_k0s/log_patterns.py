@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from types import MappingProxyType
 
-from kairos_core import LogParser
+from kairos_sdk.service.log_parser import LogParser
 
 _BAD_CONFIG = "k0s.yaml is invalid: check k0s.config"
 

@@ -10,7 +10,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
-from kairos_core import ClusterNode, EngineError, run_program
+from kairos_core import EngineError
+from kairos_sdk.engine.drain import ClusterNode
+from kairos_sdk.service.supervisor import run_program
 
 CONTROL_NODE = "controlnode.autopilot.k0sproject.io"
 """The object that k0s' autopilot keeps for each controller; it waits for a lost controller until this is deleted."""

@@ -10,10 +10,12 @@ from __future__ import annotations
 from contextlib import suppress
 from urllib.parse import urlsplit
 
-from kairos_core import Disk, EngineError, NodePlan, argument_value
+from kairos_core import EngineError, NodePlan
 from kairos_engine_k0s.issuer import TOKENS, saved_tokens
 from kairos_engine_k0s.launch import KUBELET_CONFIG, TOKEN, Launch
 from kairos_engine_k0s.tokens import authority_in, authority_of, token_for, with_host
+from kairos_sdk.service.arguments import argument_value
+from kairos_sdk.service.installed_files import Disk
 
 _CA_KEY, _ETCD = "pki/ca.key", "etcd/member/snap/db"
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from kairos_core import Disk, EngineError, Finding, Inbound, Port, check_ports
+from kairos_core import EngineError, Finding, Inbound
 from kairos_engine_k0s.arguments import kubelet_value
 from kairos_engine_k0s.launch import Launch
 from kairos_engine_k0s.spec import port_of
+from kairos_sdk.host.listening_ports import Port, check_ports
+from kairos_sdk.service.installed_files import Disk
 
 _OURS = frozenset(("k0s",))
 """The process that may hold the ports; the API server, etcd and the kubelet are its child processes."""

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kairos_core import BinaryUpgrader, EngineError, ReleaseFile, release_name, version_numbers
+from kairos_core import EngineError, ReleaseFile
 from kairos_engine_k0s.binary import find_program, program_version
+from kairos_sdk.datastore.compatibility import version_numbers
+from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
+from kairos_sdk.engine.release_names import release_name
 
 BEFORE_ETCD_3_6 = "v1.33.8+k0s.1"
 """The first release of k0s 1.33 with etcd 3.5.26 or later. From an older etcd, removed members can come back in etcd

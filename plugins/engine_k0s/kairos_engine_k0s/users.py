@@ -9,8 +9,11 @@ import asyncio
 import logging
 from pathlib import Path
 
-from kairos_core import Disk, EngineError, Finding, Severity, locate_program, run_program
+from kairos_core import EngineError, Finding, Severity
 from kairos_engine_k0s.launch import Launch
+from kairos_sdk.host.commands import locate_program
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import run_program
 
 _log = logging.getLogger(__name__)
 

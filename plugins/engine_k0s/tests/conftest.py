@@ -16,7 +16,7 @@ from kairos_engine_k0s import ControllerSettings, K0sEngine, WorkerSettings
 from kairos_engine_k0s.launch import HOME
 
 from kairos_core import Attachment, Engine, EngineStatus, Join, NodePlan, Role, SecretStr
-from kairos_core.service.child_process import ChildProcess
+from kairos_sdk.service.child_process import ChildProcess
 from kairos_testing.k0s import install_fake_k0s
 from kairos_testing.machines import STATE_TIMEOUT, EngineMachine, in_directories, machines
 

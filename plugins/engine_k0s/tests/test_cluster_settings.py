@@ -11,7 +11,10 @@ from kairos_engine_k0s import ControllerSettings, K0sEngine
 from kairos_engine_k0s.launch import CONFIG, HOME
 from kairos_engine_k0s.tokens import sample_token
 
-from kairos_core import Attachment, Disk, EngineError, File, Join, NodePlan, Role, SettingScope
+from kairos_core import Attachment, EngineError, Join, NodePlan, Role
+from kairos_core.interfaces.cluster_settings import SettingScope
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
 from kairos_testing.supervisors import FakeSupervisor
 
 MASTER = NodePlan(Role.MASTER, "a", Attachment(node_ip="10.1.0.7"))

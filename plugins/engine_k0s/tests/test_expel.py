@@ -14,7 +14,9 @@ from kairos_engine_k0s import K0sEngine
 from kairos_engine_k0s.launch import DATA_DIRECTORY, HOME
 from kairos_engine_k0s.members import Member, member_of, members
 
-from kairos_core import ClusterNode, Disk, EngineError, EngineState, Kubectl, Role
+from kairos_core import EngineError, EngineState, Role
+from kairos_sdk.engine.drain import ClusterNode, Kubectl
+from kairos_sdk.service.installed_files import Disk
 from kairos_testing.expulsions import (
     check_budget,
     check_dead_node_removal,

@@ -7,7 +7,8 @@ import pytest
 from kairos_engine_k0s import certificates
 from kairos_engine_k0s.launch import HOME, TOKEN, Launch
 
-from kairos_core import Disk, File
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from kairos_core import EngineState, Join, Role, SnapshotFiles
+from kairos_core import EngineState, Join, Role
+from kairos_sdk.datastore.files import SnapshotFiles
 from kairos_testing.database_files import write_database
 from kairos_testing.machines import begun, joined, reached
 

@@ -7,7 +7,8 @@ import yaml
 from kairos_engine_k0s.launch import HOME, launch_of
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
 
-from kairos_core import Attachment, EngineError, File, Home, Join, Manifest, NodePlan, Role, SecretStr, Service
+from kairos_core import Attachment, EngineError, Join, Manifest, NodePlan, Role, SecretStr
+from kairos_sdk.service.definition import File, Home, Service
 
 Make = Callable[..., str]
 

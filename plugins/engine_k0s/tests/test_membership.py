@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 from kairos_engine_k0s.tokens import authority_of, id_of, token_for
 
-from kairos_core import Engine, EngineError, EngineState, EngineStatus, Role, run_program
+from kairos_core import Engine, EngineError, EngineState, EngineStatus, Role
+from kairos_sdk.service.supervisor import run_program
 from kairos_testing.k3s.agent import BEAT
 from kairos_testing.machines import begun, joined, knows, reached
 

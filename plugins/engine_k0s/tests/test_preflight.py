@@ -13,7 +13,8 @@ from kairos_engine_k0s.launch import HOME, launch_of
 from kairos_engine_k0s.preflight import ports_of
 from kairos_engine_k0s.preview import showable
 
-from kairos_core import Attachment, Disk, Inbound, Join, NodePlan, Role, SecretStr, Severity
+from kairos_core import Attachment, Inbound, Join, NodePlan, Role, SecretStr, Severity
+from kairos_sdk.service.installed_files import Disk
 
 JOIN = Join("https://<the address of a master>:6443", SecretStr("(not known yet)"))
 MASTER = NodePlan(Role.MASTER, "a", Attachment(), cluster_token=SecretStr("x"))

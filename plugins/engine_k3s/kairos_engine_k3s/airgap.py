@@ -11,10 +11,11 @@ import os
 import threading
 from pathlib import Path
 
-from kairos_core import Disk, EngineError
+from kairos_core import EngineError
 from kairos_engine_k3s.binary import InvalidReleaseError
 from kairos_engine_k3s.partial_download import check_disk_space
 from kairos_engine_k3s.release import Assets, parse_sums
+from kairos_sdk.service.installed_files import Disk
 
 
 def program_in(source: Path | None, assets: Assets) -> Path | None:

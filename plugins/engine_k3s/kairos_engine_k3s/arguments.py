@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from kairos_core import Argument, CommandLine
 from kairos_engine_k3s.flags import ADDING, SECRET, SHORT, SWITCHES
+from kairos_sdk.service.arguments import Argument, CommandLine
 
 
 def _split(word: str) -> tuple[str, str, str]:

@@ -6,13 +6,16 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
-from kairos_core import BackupTest, Disk, EngineError, NodePlan, Sandbox, SecretStr, Snapshot, SnapshotFiles
+from kairos_core import EngineError, NodePlan, SecretStr, Snapshot
+from kairos_core.interfaces.backup_test import BackupTest, Sandbox
 from kairos_engine_k3s.binary import MISSING, find_program
 from kairos_engine_k3s.cluster_settings import K3sClusterSettings
 from kairos_engine_k3s.launch import AGENT_TOKEN, DATA_DIRECTORY, HOME, KUBECONFIG
 from kairos_engine_k3s.server_directory import ETCD, SQLITE
 from kairos_engine_k3s.settings import ServerSettings
 from kairos_engine_k3s.snapshots import OPTIONAL, REQUIRED
+from kairos_sdk.datastore.files import SnapshotFiles
+from kairos_sdk.service.installed_files import Disk
 
 _SNAPSHOT = "/var/snapshot.db"
 _FLAGS = ("--disable-agent", "--node-name=kairos-backup-test", "--kube-apiserver-arg=watch-cache=false")

@@ -7,7 +7,10 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
-from kairos_core import Disk, EngineError, keep_old_names, locate_program, run_program
+from kairos_core import EngineError, keep_old_names
+from kairos_sdk.host.commands import locate_program
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import run_program
 
 keep_old_names(__name__)
 

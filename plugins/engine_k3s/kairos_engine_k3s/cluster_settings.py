@@ -13,22 +13,15 @@ import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
-from kairos_core import (
-    Argument,
-    ClusterSetting,
-    ClusterSettings,
-    Disk,
-    EngineError,
-    Role,
-    SecretStr,
-    SettingScope,
-    files_in_option,
-    shown_value,
-)
+from kairos_core import EngineError, Role, SecretStr
+from kairos_core.interfaces.cluster_settings import ClusterSetting, ClusterSettings, SettingScope, files_in_option
 from kairos_engine_k3s.arguments import parse_arguments
 from kairos_engine_k3s.configuration import read_configuration
 from kairos_engine_k3s.flags import CRITICAL, SECRET, SWITCHES
 from kairos_engine_k3s.settings import ServerSettings
+from kairos_sdk.service.arguments import Argument
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.nested_settings import shown_value
 
 _ITEMS = ("disable", "tls-san")
 _LISTS = ("cluster-cidr", "cluster-dns", "service-cidr", "node-label", "node-taint")

@@ -10,7 +10,9 @@ from pathlib import Path
 
 import click
 
-from kairos_core import EngineError, json_option, print_json, printable
+from kairos_app.cli.options import json_option
+from kairos_app.cli.output import print_json, printable
+from kairos_core import EngineError
 from kairos_engine_k3s import release
 from kairos_engine_k3s.binary import InvalidReleaseError
 from kairos_engine_k3s.download import Downloader, Timeouts

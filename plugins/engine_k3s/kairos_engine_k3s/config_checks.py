@@ -12,11 +12,12 @@ from ipaddress import ip_network
 from itertools import chain
 from pathlib import Path
 
-from kairos_core import Finding, Severity, argument_value
+from kairos_core import Finding, Severity
 from kairos_engine_k3s.arguments import component_value
 from kairos_engine_k3s.dual_stack import families_of
 from kairos_engine_k3s.flags import CRITICAL, REMOVED
 from kairos_engine_k3s.launch import AGENT_TOKEN, Launch
+from kairos_sdk.service.arguments import argument_value
 
 REGISTRIES = "/etc/rancher/k3s/registries.yaml"
 _OURS = ("token", "server", "cluster-init", "node-name", "node-ip", "flannel-iface")

@@ -12,23 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from kairos_core import (
-    Datastore,
-    Disk,
-    EngineError,
-    ExternalDatastoreError,
-    NodePlan,
-    SecretStr,
-    Snapshot,
-    SnapshotFiles,
-    Supervisor,
-    argument_value,
-    check_restorable,
-    check_restore_space,
-    datastore_errors,
-    finish_in_thread,
-    version_numbers,
-)
+from kairos_core import Datastore, EngineError, ExternalDatastoreError, NodePlan, SecretStr, Snapshot
 from kairos_engine_k3s.arguments import parse_arguments
 from kairos_engine_k3s.binary import MISSING, find_program, program_version
 from kairos_engine_k3s.cluster_settings import files_of
@@ -49,6 +33,12 @@ from kairos_engine_k3s.snapshots import (
     save_etcd,
 )
 from kairos_engine_k3s.tokens import TokenState, password, shared_token
+from kairos_sdk.datastore.compatibility import check_restorable, version_numbers
+from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
+from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
+from kairos_sdk.service.arguments import argument_value
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import Supervisor
 
 CONVERTS_SINCE = (1, 22, 2)
 """The first k3s that converts SQLite. Older ones start an empty cluster (docs.k3s.io, datastore/ha-embedded)."""

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from ipaddress import IPv6Address
 
-from kairos_core import Disk, EngineError
+from kairos_core import EngineError
+from kairos_sdk.service.installed_files import Disk
 
 _GLOBAL_SCOPE = "00"
 _UNSTABLE = 0x01 | 0x08 | 0x20  # linux/if_addr.h: IFA_F_TEMPORARY, IFA_F_DADFAILED, IFA_F_DEPRECATED

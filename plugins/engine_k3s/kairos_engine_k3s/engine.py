@@ -12,37 +12,23 @@ from dataclasses import replace
 from pathlib import Path
 
 from kairos_core import (
-    BackupTest,
     Certificates,
-    ClusterSettings,
     Datastore,
-    Disk,
-    DiskState,
     Engine,
     EngineError,
     EngineState,
     EngineStatus,
-    File,
     Finding,
-    Kubectl,
     NodePlan,
     Preview,
-    RenewedAtStart,
     Role,
     SecretStr,
-    SupervisedService,
-    Supervisor,
     Upgrader,
-    WantedService,
-    argument_value,
     ask_kubelet,
-    converge_service,
-    detect_supervisor,
-    encode_arguments,
-    node_networks,
-    with_arguments,
     with_server,
 )
+from kairos_core.interfaces.backup_test import BackupTest
+from kairos_core.interfaces.cluster_settings import ClusterSettings
 from kairos_engine_k3s.binary import (
     PROGRAM,
     find_program,
@@ -82,6 +68,17 @@ from kairos_engine_k3s.server_directory import ServerDirectory, recover
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 from kairos_engine_k3s.teardown import tear_down
 from kairos_engine_k3s.tokens import TokenState, authority, next_token, password, shared_token
+from kairos_sdk.engine.drain import Kubectl
+from kairos_sdk.service.apply import WantedService, converge_service
+from kairos_sdk.service.arguments import argument_value
+from kairos_sdk.service.certificates import RenewedAtStart
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.detection import detect_supervisor
+from kairos_sdk.service.engine_service import SupervisedService
+from kairos_sdk.service.installed_files import Disk, DiskState
+from kairos_sdk.service.proxy import node_networks
+from kairos_sdk.service.saved_arguments import encode_arguments, with_arguments
+from kairos_sdk.service.supervisor import Supervisor
 
 _log = logging.getLogger(__name__)
 

@@ -20,8 +20,10 @@ from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_interface, ip_network
 
-from kairos_core import Attachment, Disk, EngineError, PodNetworks, argument_value
+from kairos_core import Attachment, EngineError, PodNetworks
 from kairos_engine_k3s.launch import Launch
+from kairos_sdk.service.arguments import argument_value
+from kairos_sdk.service.installed_files import Disk
 
 SUBNETS = "/run/flannel/subnet.env"
 BACKEND = "agent/etc/flannel/net-conf.json"

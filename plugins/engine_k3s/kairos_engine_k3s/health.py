@@ -7,22 +7,16 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 
-from kairos_core import (
-    Disk,
-    ElasticIp,
-    EngineState,
-    EngineStatus,
-    OwnNode,
-    Supervisor,
-    ask_kubelet,
-    is_same_message,
-    keep_old_names,
-    server_health,
-)
+from kairos_core import EngineState, EngineStatus, ask_kubelet, keep_old_names, server_health
 from kairos_engine_k3s.crash_loop import CrashLoop
 from kairos_engine_k3s.launch import Launch
 from kairos_engine_k3s.log_patterns import JOURNAL
 from kairos_engine_k3s.membership import address_change_advice
+from kairos_sdk.engine.elastic_ip import ElasticIp
+from kairos_sdk.engine.node_status import OwnNode
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.log_parser import is_same_message
+from kairos_sdk.service.supervisor import Supervisor
 
 keep_old_names(__name__)
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from kairos_core import Disk, EngineError, version_numbers
+from kairos_core import EngineError
 from kairos_engine_k3s.airgap import copy_images, copy_verified, images_in, program_in
 from kairos_engine_k3s.binary import MISSING, PROGRAM, InvalidReleaseError, find_program, program_version, put_program
 from kairos_engine_k3s.blocking import in_thread
@@ -31,6 +31,8 @@ from kairos_engine_k3s.release import (
 )
 from kairos_engine_k3s.settings import Install
 from kairos_engine_k3s.upgrade import K3sUpgrader
+from kairos_sdk.datastore.compatibility import version_numbers
+from kairos_sdk.service.installed_files import Disk
 
 AGAIN = 600.0
 """Seconds until a rejected file is tried again. The engine is applied every 10 s, and each attempt would cost 70 MB."""

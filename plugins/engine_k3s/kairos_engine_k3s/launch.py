@@ -31,21 +31,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 
-from kairos_core import (
-    API_PORT,
-    CONTROLLER_LEASE,
-    Argument,
-    Disk,
-    EngineError,
-    File,
-    Home,
-    NodePlan,
-    Role,
-    SecretStr,
-    Service,
-    ServiceSettings,
-    argument_value,
-)
+from kairos_core import API_PORT, EngineError, NodePlan, Role, SecretStr, ServiceSettings
 from kairos_engine_k3s.arguments import (
     component_value,
     merge_arguments,
@@ -58,6 +44,10 @@ from kairos_engine_k3s.flags import SECRET
 from kairos_engine_k3s.manifests import manifest_files
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 from kairos_engine_k3s.tokens import password
+from kairos_sdk.engine.leader_election import CONTROLLER_LEASE
+from kairos_sdk.service.arguments import Argument, argument_value
+from kairos_sdk.service.definition import File, Home, Service
+from kairos_sdk.service.installed_files import Disk
 
 AGENT_TOKEN = "K3S_AGENT_TOKEN"  # noqa: S105 - the name of a variable
 DATA_DIRECTORY = "/var/lib/rancher/k3s"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from types import MappingProxyType
 
-from kairos_core import LogParser
+from kairos_sdk.service.log_parser import LogParser
 
 _FOREIGN = "the join token is wrong: it is outdated or belongs to another cluster"
 _MALFORMED = "the join token is damaged: it must be the whole text of server/token, or the password alone"

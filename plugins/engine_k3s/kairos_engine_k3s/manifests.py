@@ -12,7 +12,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from kairos_core import EngineError, File, Manifest, NodePlan
+from kairos_core import EngineError, Manifest, NodePlan
+from kairos_sdk.service.definition import File
 
 _DEPLOYED, _STATIC = "server/manifests", "agent/pod-manifests"
 

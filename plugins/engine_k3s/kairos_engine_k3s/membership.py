@@ -10,8 +10,9 @@ from __future__ import annotations
 import re
 from urllib.parse import urlsplit
 
-from kairos_core import argument_value, keep_old_names
+from kairos_core import keep_old_names
 from kairos_engine_k3s.launch import Launch
+from kairos_sdk.service.arguments import argument_value
 
 keep_old_names(__name__)
 

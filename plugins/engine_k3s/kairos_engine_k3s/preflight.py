@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from kairos_core import Finding, Inbound, Port, Severity, argument_value, check_kernel, check_ports
+from kairos_core import Finding, Inbound, Severity
 from kairos_engine_k3s.arguments import component_value
 from kairos_engine_k3s.config_checks import is_network
 from kairos_engine_k3s.host import examine_host
 from kairos_engine_k3s.launch import Launch
+from kairos_sdk.engine.kernel_checks import check_kernel
+from kairos_sdk.host.listening_ports import Port, check_ports
+from kairos_sdk.service.arguments import argument_value
 
 _MODULES = {"vxlan": "flannel"}
 _TUNNELS = {"vxlan": ["8472/udp"], "wireguard-native": ["51820-51821/udp"]}

@@ -10,7 +10,9 @@ import re
 from dataclasses import dataclass
 from urllib.parse import quote, unquote, urlsplit
 
-from kairos_core import keep_old_names, parse_checksums, release_name
+from kairos_core import keep_old_names
+from kairos_sdk.engine.release_names import release_name
+from kairos_sdk.host.checksums import parse_checksums
 
 keep_old_names(__name__)
 

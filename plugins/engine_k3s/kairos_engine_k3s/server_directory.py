@@ -11,7 +11,10 @@ import shutil
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
-from kairos_core import Disk, Supervisor, datastore_errors, finish_in_thread, sync_to_disk
+from kairos_core import sync_to_disk
+from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import Supervisor
 
 SQLITE, ETCD = "db/state.db", "db/etcd/member/snap/db"
 """The database files below the server's directory."""

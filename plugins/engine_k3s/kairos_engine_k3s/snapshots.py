@@ -14,9 +14,12 @@ from contextlib import closing
 from pathlib import Path
 from secrets import token_hex
 
-from kairos_core import API_PORT, EngineError, SnapshotFiles, finish_in_thread, run_program
+from kairos_core import API_PORT, EngineError
 from kairos_engine_k3s.isolated import IsolatedServer
 from kairos_engine_k3s.server_directory import ETCD, SQLITE
+from kairos_sdk.datastore.files import SnapshotFiles
+from kairos_sdk.datastore.operations import finish_in_thread
+from kairos_sdk.service.supervisor import run_program
 
 TIMEOUT = 900.0
 """Seconds for k3s to save, restore or convert a datastore. Gigabytes on a memory card take minutes."""

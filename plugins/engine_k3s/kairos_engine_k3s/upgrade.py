@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kairos_core import BinaryUpgrader, EngineError, ReleaseFile, release_name, version_numbers
+from kairos_core import EngineError, ReleaseFile
 from kairos_engine_k3s.binary import find_program, program_version
 from kairos_engine_k3s.release import RELEASES, assets_of, parse_version
+from kairos_sdk.datastore.compatibility import version_numbers
+from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
+from kairos_sdk.engine.release_names import release_name
 
 BEFORE_ETCD_3_6 = "v1.33.7+k3s3"
 """The first release of k3s 1.33 with etcd 3.5.26. From an older etcd, removed members can come back in etcd 3.6, which

@@ -1,5 +1,5 @@
 """Re-exports `ElasticIp`, which has moved to kairos_core, so that imports from earlier releases keep working."""
 
-from kairos_core import ElasticIp
+from kairos_sdk.engine.elastic_ip import ElasticIp
 
 __all__ = ["ElasticIp"]

@@ -11,7 +11,7 @@ from kairos_engine_k3s import AgentSettings, K3sEngine, ServerSettings
 from kairos_engine_k3s.launch import HOME
 
 from kairos_core import Attachment, Join, NodePlan, Role, SecretStr
-from kairos_core.service.child_process import ChildProcess
+from kairos_sdk.service.child_process import ChildProcess
 from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.machines import EngineMachine, in_directories, machines
 

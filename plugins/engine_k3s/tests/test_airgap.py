@@ -10,7 +10,8 @@ from kairos_engine_k3s.binary import InvalidReleaseError
 from kairos_engine_k3s.launch import HOME
 from kairos_engine_k3s.release import assets_of
 
-from kairos_core import Disk, EngineError
+from kairos_core import EngineError
+from kairos_sdk.service.installed_files import Disk
 
 ASSETS = assets_of("x86_64")
 DATA = "/var/lib/rancher/k3s"

@@ -12,7 +12,9 @@ from kairos_engine_k3s.binary import PROGRAM
 from kairos_engine_k3s.flannel import BACKEND, SUBNETS
 from kairos_engine_k3s.launch import DATA_DIRECTORY, HOME
 
-from kairos_core import Attachment, Disk, EngineError, File, Join, NodePlan, Role, SecretStr
+from kairos_core import Attachment, EngineError, Join, NodePlan, Role, SecretStr
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
 from kairos_testing.supervisors import FakeSupervisor
 
 OLD, NEW = "v1.30.8+k3s1", "v1.31.4+k3s1"

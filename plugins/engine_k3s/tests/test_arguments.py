@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from kairos_engine_k3s.arguments import merge_arguments, parse_arguments, take_secrets
 from kairos_engine_k3s.flags import ADDING, CRITICAL, REMOVED, SECRET, SHORT, SWITCHES
 
-from kairos_core import Argument
+from kairos_sdk.service.arguments import Argument
 from kairos_testing.k3s.critical import critical_settings
 from kairos_testing.k3s.flags import FLAGS, Options
 

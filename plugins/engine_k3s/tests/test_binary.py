@@ -7,7 +7,8 @@ import pytest
 from kairos_engine_k3s.binary import KUBECTL, PROGRAM, find_program, link_kubectl, put_program, unlink_kubectl
 from kairos_engine_k3s.launch import HOME
 
-from kairos_core import Disk, EngineError
+from kairos_core import EngineError
+from kairos_sdk.service.installed_files import Disk
 
 
 @pytest.fixture

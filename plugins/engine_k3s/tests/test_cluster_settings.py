@@ -11,19 +11,10 @@ from kairos_engine_k3s.binary import PROGRAM
 from kairos_engine_k3s.configuration import USUAL
 from kairos_engine_k3s.launch import DATA_DIRECTORY, HOME
 
-from kairos_core import (
-    Attachment,
-    Disk,
-    EngineError,
-    ExternalDatastoreError,
-    File,
-    Join,
-    NodePlan,
-    Role,
-    SecretStr,
-    SettingScope,
-    Snapshot,
-)
+from kairos_core import Attachment, EngineError, ExternalDatastoreError, Join, NodePlan, Role, SecretStr, Snapshot
+from kairos_core.interfaces.cluster_settings import SettingScope
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
 from kairos_testing.supervisors import FakeSupervisor
 
 PLAN = NodePlan(Role.MASTER, "a", Attachment(node_ip="127.0.0.1"), cluster_token=SecretStr("the-token"))

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from kairos_core.cli import kairos
+from kairos_app.cli import kairos
 from kairos_testing.releases import Releases, served
 
 VERSION, SUMS, IMAGES = "v1.99.1+k3s1", "sha256sum-arm64.txt", "k3s-airgap-images-arm64.tar.zst"

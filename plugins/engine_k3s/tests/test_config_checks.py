@@ -10,7 +10,8 @@ from kairos_engine_k3s.configuration import merged_flags
 from kairos_engine_k3s.launch import Launch, launch_of
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 
-from kairos_core import Attachment, Manifest, NodePlan, Role, Severity, format_manifest
+from kairos_core import Attachment, Manifest, NodePlan, Role, Severity
+from kairos_sdk.engine.manifests import format_manifest
 
 
 def launched(*arguments: str, role: Role = Role.CLUSTER_INIT, **configured: object) -> Launch:

@@ -9,7 +9,8 @@ from kairos_engine_k3s.configuration import merged_flags, read_configuration
 from kairos_engine_k3s.launch import HOME, Launch, launch_of
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 
-from kairos_core import Attachment, Disk, EngineError, Join, NodePlan, Role, SecretStr, ServiceSettings
+from kairos_core import Attachment, EngineError, Join, NodePlan, Role, SecretStr, ServiceSettings
+from kairos_sdk.service.installed_files import Disk
 
 PLACE = Attachment("kairos0", "10.1.0.2")
 

@@ -13,7 +13,8 @@ from typing import Any
 import pytest
 from kairos_engine_k3s.snapshots import delete_expiring_keys
 
-from kairos_core import EngineError, EngineState, ExternalDatastoreError, Role, SecretStr, run_program
+from kairos_core import EngineError, EngineState, ExternalDatastoreError, Role, SecretStr
+from kairos_sdk.service.supervisor import run_program
 from kairos_testing.database_files import read_leases, write_database
 from kairos_testing.datastores import check_datastore, check_move, datastore_of
 from kairos_testing.machines import begun, joined, knows, reached

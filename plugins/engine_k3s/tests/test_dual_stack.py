@@ -10,7 +10,9 @@ from kairos_engine_k3s import AgentSettings, K3sEngine, ServerSettings
 from kairos_engine_k3s.dual_stack import stable_ipv6
 from kairos_engine_k3s.launch import HOME, launch_of
 
-from kairos_core import Attachment, Disk, EngineError, Join, NodePlan, Role, SecretStr, argument_value
+from kairos_core import Attachment, EngineError, Join, NodePlan, Role, SecretStr
+from kairos_sdk.service.arguments import argument_value
+from kairos_sdk.service.installed_files import Disk
 
 DUAL = ("--cluster-cidr=10.42.0.0/16,fd42::/56", "--service-cidr=10.43.0.0/16,fd43::/112")
 VPN = Attachment("kairos0", "10.1.0.7")

@@ -15,7 +15,7 @@ import pytest
 from kairos_engine_k3s import K3sEngine, ServerSettings
 
 from kairos_core import Attachment, EngineError, EngineState, Join, NodePlan, Role, SecretStr
-from kairos_core.service.supervisor import run_program
+from kairos_sdk.service.supervisor import run_program
 from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.machines import (
     begun,

@@ -14,7 +14,9 @@ import pytest
 from kairos_engine_k3s import K3sEngine
 from kairos_engine_k3s.launch import HOME, KUBECONFIG
 
-from kairos_core import Disk, Engine, EngineError, EngineState, Kubectl, Role
+from kairos_core import Engine, EngineError, EngineState, Role
+from kairos_sdk.engine.drain import Kubectl
+from kairos_sdk.service.installed_files import Disk
 from kairos_testing.expulsions import (
     check_budget,
     check_dead_node_removal,

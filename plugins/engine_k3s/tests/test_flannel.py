@@ -10,7 +10,8 @@ import pytest
 from kairos_engine_k3s.flannel import BACKEND, SUBNETS, parse_subnets, pod_networks
 from kairos_engine_k3s.launch import DATA_DIRECTORY, HOME, Launch
 
-from kairos_core import Disk, PodNetworks
+from kairos_core import PodNetworks
+from kairos_sdk.service.installed_files import Disk
 
 SUBNET_ENV = "FLANNEL_NETWORK=10.42.0.0/16\nFLANNEL_SUBNET=10.42.1.1/24\nFLANNEL_MTU=1370\nFLANNEL_IPMASQ=true\n"
 FOUND = PodNetworks("kairos0", ("10.42.1.0/24",), ("10.42.0.0/16",))

@@ -17,8 +17,9 @@ from kairos_engine_k3s.installer import Installer
 from kairos_engine_k3s.launch import HOME
 from kairos_engine_k3s.settings import Install
 
-from kairos_core import Attachment, Disk, EngineError, EngineState, NodePlan, Role
-from kairos_core.service.child_process import ChildProcess
+from kairos_core import Attachment, EngineError, EngineState, NodePlan, Role
+from kairos_sdk.service.child_process import ChildProcess
+from kairos_sdk.service.installed_files import Disk
 from kairos_testing.releases import Releases, served
 
 OLD, NEW = "v1.30.8+k3s1", "v1.31.4+k3s1"

@@ -6,7 +6,9 @@ import pytest
 from kairos_engine_k3s.launch import HOME, launch_of
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 
-from kairos_core import Argument, Attachment, EngineError, Home, Join, Manifest, NodePlan, Role, SecretStr, Service
+from kairos_core import Attachment, EngineError, Join, Manifest, NodePlan, Role, SecretStr
+from kairos_sdk.service.arguments import Argument
+from kairos_sdk.service.definition import Home, Service
 
 
 @pytest.mark.parametrize(

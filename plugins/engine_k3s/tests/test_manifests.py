@@ -14,8 +14,9 @@ from kairos_engine_k3s import AgentSettings, ServerSettings
 from kairos_engine_k3s.launch import launch_of
 from kairos_engine_k3s.manifests import EMPTY, emptied_files
 
-from kairos_core import Attachment, File, Join, Manifest, NodePlan, Role
-from kairos_core.service.supervisor import run_program
+from kairos_core import Attachment, Join, Manifest, NodePlan, Role
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.supervisor import run_program
 from kairos_testing.machines import begun, joined
 
 Make = Callable[[str], Any]  # a Machine of conftest.py

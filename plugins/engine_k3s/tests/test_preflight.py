@@ -12,7 +12,8 @@ from kairos_engine_k3s import AgentSettings, K3sEngine, ServerSettings
 from kairos_engine_k3s.launch import HOME, launch_of
 from kairos_engine_k3s.preflight import examine, inbound_of, ports_of
 
-from kairos_core import Attachment, Disk, Join, NodePlan, Role, SecretStr, Severity
+from kairos_core import Attachment, Join, NodePlan, Role, SecretStr, Severity
+from kairos_sdk.service.installed_files import Disk
 from kairos_testing.ports import free_port
 
 JOIN = Join("https://<the address of a master>:6443", SecretStr("(not known yet)"))

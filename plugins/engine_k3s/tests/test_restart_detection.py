@@ -6,7 +6,8 @@ from unittest.mock import AsyncMock, Mock
 from kairos_engine_k3s import health
 from kairos_engine_k3s.launch import HOME
 
-from kairos_core import Disk, EngineState
+from kairos_core import EngineState
+from kairos_sdk.service.installed_files import Disk
 
 
 async def test_the_cached_node_status_is_cleared_while_the_k3s_api_server_is_still_starting(tmp_path, monkeypatch):

@@ -5,13 +5,16 @@ from __future__ import annotations
 import json
 import shutil
 
-from kairos_core import API_PORT, Disk, EngineError, File, NodePlan, run_program
+from kairos_core import API_PORT, EngineError, NodePlan
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.configuration import cluster_objects, token_secret_name
 from kairos_engine_kubeadm.kubelet import JOURNAL
 from kairos_engine_kubeadm.kubelet_config import KubeletConfig
 from kairos_engine_kubeadm.programs import kubectl_command
 from kairos_engine_kubeadm.tokens import JoinSecrets
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import run_program
 
 DIRECTORY = f"{paths.HOME.state}/manifests"
 """Copies of the applied manifests. When a network withdraws a manifest, the copy is used to delete its objects."""

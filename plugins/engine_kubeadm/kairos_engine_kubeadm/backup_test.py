@@ -10,18 +10,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from kairos_core import (
-    API_PORT,
-    BackupTest,
-    Disk,
-    NodePlan,
-    Sandbox,
-    SecretStr,
-    Snapshot,
-    SnapshotFiles,
-    finish_in_thread,
-    load_yaml,
-)
+from kairos_core import API_PORT, NodePlan, SecretStr, Snapshot, load_yaml
+from kairos_core.interfaces.backup_test import BackupTest, Sandbox
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.cluster_settings import KubeadmClusterSettings
 from kairos_engine_kubeadm.configuration import init_config
@@ -31,6 +21,9 @@ from kairos_engine_kubeadm.programs import require
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets
 from kairos_engine_kubeadm.upgrade import api_server_version
+from kairos_sdk.datastore.files import SnapshotFiles
+from kairos_sdk.datastore.operations import finish_in_thread
+from kairos_sdk.service.installed_files import Disk
 
 _CONFIG, _SNAPSHOT, _DATA = "/run/kubeadm.yaml", "/var/snapshot.db", "/var/etcd"
 _PHASES = (("certs", "all"), ("kubeconfig", "super-admin"), ("etcd", "local"), ("control-plane", "apiserver"))

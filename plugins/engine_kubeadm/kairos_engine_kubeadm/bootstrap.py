@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from kairos_core import ClusterObjects, Disk, EngineError, File, NodePlan, datastore_errors, run_program, sync_to_disk
+from kairos_core import ClusterObjects, EngineError, NodePlan, sync_to_disk
 from kairos_engine_kubeadm import etcd, paths
 from kairos_engine_kubeadm.cluster_settings import GENERATED
 from kairos_engine_kubeadm.configuration import init_config, join_config
@@ -17,6 +17,10 @@ from kairos_engine_kubeadm.membership import Action, FoundFiles, Membership, che
 from kairos_engine_kubeadm.programs import kubectl_command, require, run_kubeadm
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets, ca_hash_of
+from kairos_sdk.datastore.operations import datastore_errors
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import run_program
 
 _RECORD = f"{paths.HOME.state}/membership.json"
 _USERS_FILES = f"{paths.HOME.state}/kept-pki"

@@ -8,11 +8,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from kairos_core import Certificate, Certificates, Disk, EngineError, Supervisor, read_certificates
+from kairos_core import Certificate, Certificates, EngineError
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.control_plane import restart_control_plane
 from kairos_engine_kubeadm.kubelet import SERVICE
 from kairos_engine_kubeadm.programs import run_kubeadm
+from kairos_sdk.service.certificates import read_certificates
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import Supervisor
 
 _IN_PKI = (
     "ca front-proxy-ca etcd/ca apiserver apiserver-kubelet-client apiserver-etcd-client front-proxy-client "

@@ -12,8 +12,9 @@ from dataclasses import replace
 from pathlib import PurePosixPath
 from typing import Any
 
-from kairos_core import ClusterSetting, NestedSettings, SettingScope, files_in_option, leaves_of
+from kairos_core.interfaces.cluster_settings import ClusterSetting, SettingScope, files_in_option
 from kairos_engine_kubeadm.settings import KubeadmSettings
+from kairos_sdk.service.nested_settings import NestedSettings, leaves_of
 
 _DEFAULTS = {
     "kubeadm.cluster.clusterName": "kubernetes",

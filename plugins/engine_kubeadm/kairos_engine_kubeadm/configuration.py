@@ -8,9 +8,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from kairos_core import API_PORT, CONTROLLER_LEASE, Address, NodePlan, Role, format_manifest
+from kairos_core import API_PORT, Address, NodePlan, Role
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets
+from kairos_sdk.engine.leader_election import CONTROLLER_LEASE
+from kairos_sdk.engine.manifests import format_manifest
 
 API_ADDRESS = Address("169.254.64.43", API_PORT)
 """The control plane endpoint. kubeadm accepts only one, so it is a local address that each node maps to a master."""

@@ -10,8 +10,10 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
-from kairos_core import Disk, EngineError, Supervisor
+from kairos_core import EngineError
 from kairos_engine_kubeadm.kubelet import SERVICE
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import Supervisor
 
 COMMIT_DELAY = 0.3
 """Seconds until etcd has written an acknowledged change to its database file. It does that every 0.1 s."""

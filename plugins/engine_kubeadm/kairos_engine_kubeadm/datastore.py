@@ -7,20 +7,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
 
-from kairos_core import (
-    Datastore,
-    Disk,
-    EngineError,
-    ExternalDatastoreError,
-    NodePlan,
-    Snapshot,
-    SnapshotFiles,
-    Supervisor,
-    check_restorable,
-    check_restore_space,
-    datastore_errors,
-    load_yaml_documents,
-)
+from kairos_core import Datastore, EngineError, ExternalDatastoreError, NodePlan, Snapshot, load_yaml_documents
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.bootstrap import Bootstrap, kubeadm_version
 from kairos_engine_kubeadm.control_plane import stop_control_plane
@@ -31,6 +18,11 @@ from kairos_engine_kubeadm.reconciler import Reconciler
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets
 from kairos_engine_kubeadm.upgrade import api_server_version
+from kairos_sdk.datastore.compatibility import check_restorable
+from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
+from kairos_sdk.datastore.operations import datastore_errors
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import Supervisor
 
 KEYS = (
     "sa.key",

@@ -11,11 +11,17 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 
-from kairos_core import Address, DesiredState, Disk, EngineError, File, KernelReconciler, close_connections, run_program
+from kairos_core import Address, EngineError
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.configuration import API_ADDRESS
 from kairos_engine_kubeadm.https import TlsFiles, request
 from kairos_engine_kubeadm.programs import require
+from kairos_sdk.host.connections import close_connections
+from kairos_sdk.kernel.reconciler import KernelReconciler
+from kairos_sdk.kernel.state import DesiredState
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import run_program
 
 TABLE = "ip kairos_kubeadm_api"
 

@@ -11,29 +11,21 @@ from secrets import token_hex
 
 from kairos_core import (
     Address,
-    BackupTest,
     Certificates,
-    ClusterSettings,
     Datastore,
-    Disk,
     Engine,
     EngineError,
     EngineState,
     EngineStatus,
     Finding,
-    Kubectl,
     NodePlan,
     PodNetworks,
     Preview,
     Role,
     SecretStr,
-    SupervisedService,
-    Supervisor,
-    detect_supervisor,
-    encode_arguments,
-    run_program,
-    with_arguments,
 )
+from kairos_core.interfaces.backup_test import BackupTest
+from kairos_core.interfaces.cluster_settings import ClusterSettings
 from kairos_engine_kubeadm import etcd, preview
 from kairos_engine_kubeadm.addons import forget_addons
 from kairos_engine_kubeadm.bootstrap import Bootstrap, kubeadm_version
@@ -52,6 +44,12 @@ from kairos_engine_kubeadm.reconciler import Reconciler
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets
 from kairos_engine_kubeadm.upgrade import KubeadmUpgrader
+from kairos_sdk.engine.drain import Kubectl
+from kairos_sdk.service.detection import detect_supervisor
+from kairos_sdk.service.engine_service import SupervisedService
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.saved_arguments import encode_arguments, with_arguments
+from kairos_sdk.service.supervisor import Supervisor, run_program
 
 _DELETE_KUBE_PROXY = "; ".join(f"{verb} table {ip} kube-proxy" for ip in ("ip", "ip6") for verb in ("add", "delete"))
 

@@ -8,9 +8,10 @@ from collections.abc import Collection, Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
-from kairos_core import Address, Disk, EngineError
+from kairos_core import Address, EngineError
 from kairos_engine_kubeadm.https import TlsFiles, request
 from kairos_engine_kubeadm.paths import PKI
+from kairos_sdk.service.installed_files import Disk
 
 CLIENT_PORT = 2379
 

@@ -12,21 +12,16 @@ from pathlib import Path
 from secrets import token_hex
 from typing import Any
 
-from kairos_core import (
-    Disk,
-    EngineError,
-    File,
-    NodePlan,
-    SnapshotFiles,
-    finish_in_thread,
-    format_manifest,
-    load_yaml,
-    sync_to_disk,
-    version_numbers,
-)
+from kairos_core import EngineError, NodePlan, load_yaml, sync_to_disk
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.programs import run_kubeadm
 from kairos_engine_kubeadm.settings import KubeadmSettings
+from kairos_sdk.datastore.compatibility import version_numbers
+from kairos_sdk.datastore.files import SnapshotFiles
+from kairos_sdk.datastore.operations import finish_in_thread
+from kairos_sdk.engine.manifests import format_manifest
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
 
 TIMEOUT = 600.0
 """Seconds for the kubelet to start the pod, and for the pod to write the data."""

@@ -4,23 +4,17 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from kairos_core import (
-    Disk,
-    ElasticIp,
-    EngineState,
-    EngineStatus,
-    OwnNode,
-    SecretStr,
-    Supervisor,
-    is_same_message,
-    server_health,
-    with_server,
-)
+from kairos_core import EngineState, EngineStatus, SecretStr, server_health, with_server
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.kubelet import JOURNAL, SERVICE
 from kairos_engine_kubeadm.membership import Membership
 from kairos_engine_kubeadm.reconciler import Reconciler
 from kairos_engine_kubeadm.tokens import JoinSecrets
+from kairos_sdk.engine.elastic_ip import ElasticIp
+from kairos_sdk.engine.node_status import OwnNode
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.log_parser import is_same_message
+from kairos_sdk.service.supervisor import Supervisor
 
 
 class Health:

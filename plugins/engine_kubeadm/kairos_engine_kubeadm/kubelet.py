@@ -5,10 +5,14 @@ from __future__ import annotations
 import re
 import shlex
 
-from kairos_core import API_PORT, File, LogParser, NodePlan, Service, Supervisor, WantedService
+from kairos_core import API_PORT, NodePlan
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import SECRETS
+from kairos_sdk.service.apply import WantedService
+from kairos_sdk.service.definition import File, Service
+from kairos_sdk.service.log_parser import LogParser
+from kairos_sdk.service.supervisor import Supervisor
 
 SERVICE = "kubelet"
 

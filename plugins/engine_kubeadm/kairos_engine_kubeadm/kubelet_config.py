@@ -15,10 +15,15 @@ from typing import Any
 
 import yaml
 
-from kairos_core import Disk, EngineError, File, argument_value, format_manifest, leaves_of, load_yaml
+from kairos_core import EngineError, load_yaml
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.configuration import kubelet_config
 from kairos_engine_kubeadm.settings import KubeadmSettings
+from kairos_sdk.engine.manifests import format_manifest
+from kairos_sdk.service.arguments import argument_value
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.nested_settings import leaves_of
 
 _RESOLVED = "/run/systemd/resolve/resolv.conf"
 _HEADER = (("apiVersion",), ("kind",))

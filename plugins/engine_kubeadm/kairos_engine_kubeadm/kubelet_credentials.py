@@ -11,9 +11,14 @@ import time
 
 import yaml
 
-from kairos_core import Disk, EngineError, File, Supervisor, format_manifest, load_yaml, read_certificates
+from kairos_core import EngineError, load_yaml
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.kubelet import SERVICE
+from kairos_sdk.engine.manifests import format_manifest
+from kairos_sdk.service.certificates import read_certificates
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import Supervisor
 
 _log = logging.getLogger(__name__)
 

@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
-from kairos_core import Disk
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.configuration import API_ADDRESS
 from kairos_engine_kubeadm.https import TlsFiles, request
+from kairos_sdk.service.installed_files import Disk
 
 WATCH_SECONDS = 300
 """Seconds after which the API server ends a watch. A connection that died silently is noticed 30 s after that."""

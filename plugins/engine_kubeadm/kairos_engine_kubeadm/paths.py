@@ -1,6 +1,6 @@
 """The files that kubeadm, the kubelet and this engine share."""
 
-from kairos_core import Home
+from kairos_sdk.service.definition import Home
 
 HOME = Home(state="/var/lib/kairos/engine_kubeadm", settings="/etc/kairos-kubeadm")
 

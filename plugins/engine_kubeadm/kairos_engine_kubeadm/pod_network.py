@@ -12,19 +12,14 @@ import shutil
 from collections.abc import Mapping
 from ipaddress import IPv4Network
 
-from kairos_core import (
-    DesiredState,
-    Disk,
-    EngineError,
-    File,
-    KernelReconciler,
-    NodePlan,
-    PodNetworks,
-    netlink,
-    run_program,
-)
+from kairos_core import EngineError, NodePlan, PodNetworks, netlink
 from kairos_engine_kubeadm.nodes import PodSubnet
 from kairos_engine_kubeadm.programs import require
+from kairos_sdk.kernel.reconciler import KernelReconciler
+from kairos_sdk.kernel.state import DesiredState
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import run_program
 
 CNI_CONFIG = "/etc/cni/net.d/10-kairos.conflist"
 CNI_PLUGINS = ("bridge", "host-local", "loopback", "portmap")

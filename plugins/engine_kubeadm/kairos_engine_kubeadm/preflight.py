@@ -7,11 +7,13 @@ import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from kairos_core import API_PORT, Finding, Inbound, NodePlan, Port, Severity, check_kernel, check_ports
+from kairos_core import API_PORT, Finding, Inbound, NodePlan, Severity
 from kairos_engine_kubeadm.containerd import examine_config, read_config
 from kairos_engine_kubeadm.pod_network import CNI_PLUGINS
 from kairos_engine_kubeadm.programs import PROGRAMS, find
 from kairos_engine_kubeadm.settings import KubeadmSettings
+from kairos_sdk.engine.kernel_checks import check_kernel
+from kairos_sdk.host.listening_ports import Port, check_ports
 
 _RUNTIME_SOCKETS = ("run/containerd/containerd.sock", "run/crio/crio.sock", "run/cri-dockerd.sock")
 _CNI_DIRECTORIES = ("opt/cni/bin", "usr/lib/cni", "usr/libexec/cni")

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from kairos_core import File, NodePlan, Step, StepKind, WantedService
+from kairos_core import NodePlan, Step, StepKind
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.addons import network_manifests
 from kairos_engine_kubeadm.configuration import API_ADDRESS, certificate_names
 from kairos_engine_kubeadm.kubelet import arguments
 from kairos_engine_kubeadm.pod_network import CNI_CONFIG
 from kairos_engine_kubeadm.settings import KubeadmSettings
+from kairos_sdk.service.apply import WantedService
+from kairos_sdk.service.definition import File
 
 _REASONS = {
     "--config": "kubeadm writes it, from the first master's kubeadm.kubelet",

@@ -10,9 +10,12 @@ import subprocess
 from pathlib import Path
 from typing import IO
 
-from kairos_core import Disk, EngineError, File, locate_program
+from kairos_core import EngineError
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.kubelet import JOURNAL
+from kairos_sdk.host.commands import locate_program
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
 
 PROGRAMS = {
     "kubeadm": "the package kubeadm",

@@ -11,20 +11,7 @@ from dataclasses import replace
 from ipaddress import IPv4Address
 from urllib.parse import urlsplit
 
-from kairos_core import (
-    API_PORT,
-    Address,
-    DesiredState,
-    Disk,
-    EngineError,
-    File,
-    KernelReconciler,
-    NodePlan,
-    Role,
-    Supervisor,
-    converge_service,
-    run_program,
-)
+from kairos_core import API_PORT, Address, EngineError, NodePlan, Role
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.addons import apply_addons, forget_addons, reset_kubelet_keys
 from kairos_engine_kubeadm.bootstrap import Bootstrap
@@ -38,6 +25,12 @@ from kairos_engine_kubeadm.pod_network import PodNetwork
 from kairos_engine_kubeadm.programs import require
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets
+from kairos_sdk.kernel.reconciler import KernelReconciler
+from kairos_sdk.kernel.state import DesiredState
+from kairos_sdk.service.apply import converge_service
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import Supervisor, run_program
 
 INTERVAL = 10.0
 """Seconds between reconciliations while nothing changes."""

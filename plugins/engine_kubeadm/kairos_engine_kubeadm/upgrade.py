@@ -14,21 +14,18 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from kairos_core import (
-    BinaryUpgrader,
-    Disk,
-    EngineError,
-    File,
-    ReleaseFile,
-    format_manifest,
-    release_name,
-    run_program,
-    version_numbers,
-)
+from kairos_core import EngineError, ReleaseFile
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.bootstrap import Bootstrap
 from kairos_engine_kubeadm.programs import find, kubectl_command, require, run_kubeadm
 from kairos_engine_kubeadm.settings import KubeadmSettings
+from kairos_sdk.datastore.compatibility import version_numbers
+from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
+from kairos_sdk.engine.manifests import format_manifest
+from kairos_sdk.engine.release_names import release_name
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import run_program
 
 API_TIMEOUT, POLL = 120.0, 1.0
 """Seconds to wait for an expected answer of the API server, and between two requests."""

@@ -3,7 +3,8 @@
 from kairos_engine_kubeadm import KubeadmSettings
 from kairos_engine_kubeadm.engine import KubeadmEngine
 
-from kairos_core import Join, Role, SecretStr, SettingScope
+from kairos_core import Join, Role, SecretStr
+from kairos_core.interfaces.cluster_settings import SettingScope
 from kairos_testing.plans import NETWORKS, plan_of
 
 API_SERVER = {

@@ -13,8 +13,9 @@ from kairos_engine_kubeadm.control_plane import stop_control_plane
 from kairos_engine_kubeadm.engine import KubeadmEngine
 from kairos_engine_kubeadm.settings import KubeadmSettings
 
-from kairos_core import Disk, EngineError, Role, Snapshot
-from kairos_core.service.child_process import ChildProcess
+from kairos_core import EngineError, Role, Snapshot
+from kairos_sdk.service.child_process import ChildProcess
+from kairos_sdk.service.installed_files import Disk
 from kairos_testing.plans import NETWORKS, plan_of
 
 SNAPSHOT = Snapshot(engine="kubeadm", version="v1.34.3", kind="etcd", cluster_uid="uid-1", node_name="edge-1")

@@ -11,8 +11,10 @@ from kairos_engine_kubeadm.nodes import PodSubnet, parse_node
 from kairos_engine_kubeadm.programs import failure_reason
 from kairos_engine_kubeadm.tokens import JoinSecrets
 
-from kairos_core import Attachment, Disk, EngineError, Join, Manifest, Role, SecretStr, Service, Severity
-from kairos_core.service.systemd import Systemd
+from kairos_core import Attachment, EngineError, Join, Manifest, Role, SecretStr, Severity
+from kairos_sdk.service.definition import Service
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.systemd import Systemd
 from kairos_testing.plans import CLUSTER_TOKEN, NETWORKS, plan_of
 from kairos_testing.records import LeftoverMachine, check_damaged_record, check_log, check_no_service
 from kairos_testing.supervisors import FakeSupervisor

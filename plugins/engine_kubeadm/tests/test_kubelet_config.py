@@ -6,7 +6,9 @@ from kairos_engine_kubeadm import KubeadmSettings, paths, reconciler
 from kairos_engine_kubeadm.engine import KubeadmEngine
 from kairos_engine_kubeadm.tokens import JoinSecrets
 
-from kairos_core import Disk, File, Role
+from kairos_core import Role
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
 from kairos_testing.plans import NETWORKS, plan_of
 from kairos_testing.supervisors import FakeSupervisor
 

@@ -7,7 +7,9 @@ from unittest.mock import AsyncMock
 from kairos_engine_kubeadm import kubelet_credentials, paths
 from kairos_engine_kubeadm.kubelet_credentials import KubeletCredentials
 
-from kairos_core import Disk, File, load_yaml
+from kairos_core import load_yaml
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
 
 
 async def test_the_kubelet_is_restarted_once_for_each_token_and_the_token_is_removed_afterwards(tmp_path, monkeypatch):

@@ -8,7 +8,9 @@ from kairos_engine_kubeadm.bootstrap import Bootstrap
 from kairos_engine_kubeadm.membership import Action, Membership
 from kairos_engine_kubeadm.tokens import JoinSecrets
 
-from kairos_core import Disk, EngineError, File, Role
+from kairos_core import EngineError, Role
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
 from kairos_testing.plans import NETWORKS, plan_of
 from kairos_testing.supervisors import FakeSupervisor
 

@@ -7,7 +7,8 @@ from kairos_engine_kubeadm.membership import Membership
 from kairos_engine_kubeadm.paths import HOME, KUBELET_FLAGS, KUBELET_INSTANCE_CONFIG
 from kairos_engine_kubeadm.settings import KubeadmSettings
 
-from kairos_core import Disk, File
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
 
 KUBECTL = """#!/bin/sh
 case "$*" in

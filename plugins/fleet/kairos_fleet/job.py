@@ -12,7 +12,8 @@ from kairos_fleet.errors import FleetError
 from kairos_fleet.settings import NAME, BackupSettings, FleetSettings
 
 if TYPE_CHECKING:
-    from kairos_core import Control, PeerId
+    from kairos_app.control.interface import Control
+    from kairos_core import PeerId
     from kairos_fleet.fleet import Fleet
 
 LONGEST_WAIT = 10

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 from starlette.responses import FileResponse, Response
 
-from kairos_core import Call, PeerId, ProtocolError, Refusal, Route, json_response, read_body
+from kairos_app.api.route import Call, Refusal, Route, json_response, read_body
+from kairos_core import PeerId, ProtocolError
 from kairos_fleet.errors import FleetError
 from kairos_fleet.job import fleet_of
 

@@ -18,7 +18,8 @@ from kairos_fleet.messages import ask
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.planning import Machine
 
-from kairos_core import ConfigError, Identity, PeerId, SettingText, load_yaml, read_partial_config
+from kairos_app.doctor.partial_config import SettingText, read_partial_config
+from kairos_core import ConfigError, Identity, PeerId, load_yaml
 
 ALL, WORKERS, SHOP = Selector(), Selector(role="worker"), Selector(sites=("shop",))
 

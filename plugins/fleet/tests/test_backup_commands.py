@@ -22,13 +22,14 @@ from kairos_fleet.blobs.store import Blob
 from kairos_fleet.files import file_digest
 from kairos_fleet.job import fleet_of
 
-from kairos_core import ApiClient, KairosError, __version__
+from kairos_app.api.client import ApiClient
+from kairos_app.api.metrics import scrape
+from kairos_app.api.server import Listen, serving
+from kairos_app.control.agent_control import AgentControl
+from kairos_core import KairosError, __version__
 from kairos_core.agent import assembly
 from kairos_core.agent.agent import Node
-from kairos_core.api.metrics import scrape
-from kairos_core.api.server import Listen, serving
 from kairos_core.config import parse_config
-from kairos_core.control.agent_control import AgentControl
 from kairos_core.registry.registry import load_plugins
 from kairos_testing.agents import Network
 from kairos_testing.database_files import read_database

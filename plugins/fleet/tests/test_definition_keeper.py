@@ -8,7 +8,8 @@ from kairos_fleet.definition.keeper import TOPIC
 from kairos_fleet.definition.master_settings import Kept
 from kairos_fleet.messages import ask
 
-from kairos_core import SecretStr, SettingScope
+from kairos_core import SecretStr
+from kairos_core.interfaces.cluster_settings import SettingScope
 
 DATABASE = {"database": Kept(scope=SettingScope.CREATION, shown="db", value=SecretStr("correct-horse"))}
 

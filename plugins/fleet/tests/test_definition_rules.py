@@ -15,7 +15,8 @@ from kairos_fleet.rollout.order import Mode, Order, key_of
 from kairos_fleet.rollout.state import Progress, State, Step
 from kairos_fleet.rollout.view import View, halt_reason
 
-from kairos_core import Identity, SettingScope, Severity
+from kairos_core import Identity, Severity
+from kairos_core.interfaces.cluster_settings import SettingScope
 
 MASTER, WORKER, OTHER = (Identity(bytes([each]) * 32).peer_id for each in range(3))
 NAMES = {MASTER: "master", WORKER: "worker", OTHER: "other"}

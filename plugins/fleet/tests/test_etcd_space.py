@@ -19,7 +19,7 @@ def space(percent, *, has_alarm=False):
 
 
 def test_the_alert_rules_use_the_metrics_that_a_master_exports():
-    rules = files("kairos_core.builtin.monitoring").joinpath("alerts.yml").read_text()
+    rules = files("kairos_app.builtin.monitoring").joinpath("alerts.yml").read_text()
     assert set(re.findall(r"kairos_(etcd_\w+)", rules)) == {each.name for each in space(50).metrics()}
 
 

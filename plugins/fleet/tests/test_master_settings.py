@@ -10,7 +10,8 @@ from kairos_fleet.definition.record import MAX_NAME, MAX_SHARED, Definition
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
 
-from kairos_core import Identity, SettingText
+from kairos_app.doctor.partial_config import SettingText
+from kairos_core import Identity
 
 CIDR, ENCRYPTION, DISABLE = "--service-cidr=10.99.0.0/16", "--secrets-encryption", "--disable=traefik"
 PASSWORD = "correct-horse"

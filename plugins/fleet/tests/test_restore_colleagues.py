@@ -14,8 +14,9 @@ from kairos_fleet.restore.accounts import PREFIX, list_accounts, read_records, r
 from kairos_fleet.restore.choices import Machine
 from kairos_fleet.restore.colleagues import Colleagues
 
-from kairos_core import ApiClient, ClusterObjects, SecretStr, with_server
-from kairos_core.cli import kairos
+from kairos_app.api.client import ApiClient
+from kairos_app.cli import kairos
+from kairos_core import ClusterObjects, SecretStr, with_server
 from kairos_testing.control import fake_machine
 from kairos_testing.k3s.in_process import api_server
 from kairos_testing.served import ServedNode, served_node

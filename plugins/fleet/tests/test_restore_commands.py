@@ -11,7 +11,8 @@ from kairos_fleet.blobs.store import Blob
 from kairos_fleet.restore import commands, reminders
 from kairos_fleet.restore.requests import Progress
 
-from kairos_core import ControlError, Identity, Signer, Snapshot
+from kairos_app.cli.signing import Signer
+from kairos_core import ControlError, Identity, Snapshot
 
 MASTER, WORKER = (Identity(bytes([number]) * 32).peer_id for number in (1, 2))
 SNAPSHOT = Snapshot(engine="k3s", version="v1.33.0", kind="sqlite", cluster_uid="uid", node_name="boss")

@@ -18,7 +18,7 @@ from kairos_fleet.restore.staging import Staging
 from kairos_fleet.restore.tasks import carry_out
 
 from kairos_core import ClusterInfo, ControlError, EngineError, EngineState, PeerId, Role, SecretStr, Snapshot, seal_for
-from kairos_core.datastore.files import SPARE_SPACE
+from kairos_sdk.datastore.files import SPARE_SPACE
 from kairos_testing.jobs import FakeJobHost, check_job, running
 
 SNAPSHOT = Snapshot(engine="k3s", version="v1.33.0", kind="sqlite", cluster_uid="uid", node_name="a")

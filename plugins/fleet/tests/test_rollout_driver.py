@@ -23,18 +23,10 @@ from kairos_fleet.rollout.kinds import Actions
 from kairos_fleet.rollout.rules import Need, Work
 from kairos_fleet.rollout.state import TOPIC, decode
 
-from kairos_core import (
-    EngineError,
-    EngineState,
-    Identity,
-    KairosError,
-    Kubectl,
-    PeerId,
-    ProtocolError,
-    Role,
-    finish_in_thread,
-)
+from kairos_core import EngineError, EngineState, Identity, KairosError, PeerId, ProtocolError, Role
 from kairos_core.trust.signed_orders import OrderBook, sign_order
+from kairos_sdk.datastore.operations import finish_in_thread
+from kairos_sdk.engine.drain import Kubectl
 
 
 def target_of(version):
@@ -160,7 +152,7 @@ async def cluster(network, monkeypatch):
     monkeypatch.setattr(Actions, "of", lambda self, kind: self._fleet.host.action)
     monkeypatch.setattr(commands, "ApiClient", lambda _: made)
     monkeypatch.setattr("kairos_fleet.rollout.client.POLL", 0.01)
-    monkeypatch.setattr("kairos_core.cli.signing.read_keys", lambda: {"file": network.operator})
+    monkeypatch.setattr("kairos_app.cli.signing.read_keys", lambda: {"file": network.operator})
     monkeypatch.setattr(driver, "CORDON_CHECK_DELAY", 0.05)
     monkeypatch.setattr(driver, "SAVE_RETRY", 0.05)
     monkeypatch.setattr(driver.cordons, "PAUSE", 0)
@@ -275,7 +267,7 @@ async def signed_by_an_isolated_bridge(cluster, book, *arguments):
 async def test_a_bridge_with_an_outdated_ledger_cannot_overwrite_a_newer_rollout(cluster, monkeypatch, command):
     await cluster.start()
     outdated = deepcopy(cluster.book)
-    monkeypatch.setattr("kairos_core.cli.signing.time", SimpleNamespace(time=lambda: time.time() + 60))
+    monkeypatch.setattr("kairos_app.cli.signing.time", SimpleNamespace(time=lambda: time.time() + 60))
     await cluster.start(3)
     late = await signed_by_an_isolated_bridge(cluster, outdated, *command.split(), "settings")
     assert cluster.book.take(late.raw) is None

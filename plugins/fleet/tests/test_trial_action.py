@@ -10,7 +10,8 @@ from kairos_fleet.apply.first_start import FirstSettings
 from kairos_fleet.definition.record import Definition
 from kairos_fleet.errors import FleetError
 
-from kairos_core import EngineState, EngineStatus, Member, Trial
+from kairos_app.install.trial import Trial
+from kairos_core import EngineState, EngineStatus, Member
 
 
 def settings_action(host, kind=ApplySettings):

@@ -6,17 +6,11 @@ from typing import Any
 
 import click
 
-from kairos_core import (
-    ApiClient,
-    ControlError,
-    Member,
-    PeerId,
-    Signer,
-    api_option,
-    format_columns,
-    json_option,
-    print_json,
-)
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.options import api_option, json_option
+from kairos_app.cli.output import format_columns, print_json
+from kairos_app.cli.signing import Signer
+from kairos_core import ControlError, Member, PeerId
 from kairos_names.listing import describe_names
 from kairos_names.patterns import PATTERNS
 from kairos_names.zone import DOMAIN, MAX_RECORDS, RECORDS, parse_record

@@ -13,7 +13,10 @@ from contextlib import asynccontextmanager, suppress
 from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 
-from kairos_core import Address, DesiredState, KairosError, KernelReconciler, NetworkError, delete_table, run_nft
+from kairos_core import Address, KairosError, NetworkError
+from kairos_sdk.kernel.nft import delete_table, run_nft
+from kairos_sdk.kernel.reconciler import KernelReconciler
+from kairos_sdk.kernel.state import DesiredState
 
 DNS_PORT = 53
 

@@ -7,8 +7,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
-from kairos_core import Address, KairosError, run_program
+from kairos_core import Address, KairosError
 from kairos_names.zone import DOMAIN
+from kairos_sdk.service.supervisor import run_program
 
 logger = logging.getLogger(__name__)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from kairos_core import Call, Route, json_response
+from kairos_app.api.route import Call, Route, json_response
 
 
 async def _names(call: Call) -> Any:

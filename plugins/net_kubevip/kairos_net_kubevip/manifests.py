@@ -9,9 +9,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from kairos_core import API_PORT, Manifest, format_manifest, load_yaml_documents
+from kairos_core import API_PORT, Manifest, load_yaml_documents
 from kairos_net_kubevip.fields import FLAGS, environment_of, kubeconfig_of, lease_of
 from kairos_net_kubevip.settings import KubeVipSettings
+from kairos_sdk.engine.manifests import format_manifest
 
 RBAC_FILE, WORKLOAD_FILE = "kubevipmanifest.yaml", "kubevip.yaml"
 """The same file names as upstream Kairos, so that an upgrade replaces its manifests."""

@@ -9,7 +9,10 @@ from typing import Any
 
 import click
 
-from kairos_core import ApiClient, ConfigError, ControlError, GuestAccess, Signer, api_option, complete_nodes
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.options import api_option, complete_nodes
+from kairos_app.cli.signing import Signer
+from kairos_core import ConfigError, ControlError, GuestAccess
 
 GUEST, ROUTES = "guest", "routes"
 

@@ -9,18 +9,12 @@ from typing import Any
 
 import click
 
-from kairos_core import (
-    ApiClient,
-    ControlError,
-    GuestAccess,
-    WholeSeconds,
-    api_option,
-    complete_nodes,
-    format_columns,
-    json_option,
-    print_json,
-    sudo_or_own_uid,
-)
+from kairos_app.api.client import ApiClient
+from kairos_app.api.sessions import sudo_or_own_uid
+from kairos_app.cli.options import api_option, complete_nodes, json_option
+from kairos_app.cli.output import format_columns, print_json
+from kairos_app.cli.progress import WholeSeconds
+from kairos_core import ControlError, GuestAccess
 from kairos_net_vpn.approval import approve_routes, approving
 from kairos_net_vpn.members import wgquick
 

@@ -11,24 +11,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv6Interface
 from pathlib import Path
 from typing import Any
 
-from kairos_core import (
-    Attachment,
-    Finding,
-    GuestFilter,
-    Network,
-    NetworkError,
-    NetworkHost,
-    PeerId,
-    VpnSettings,
-    netlink,
-)
-from kairos_core.overlay.attachment import PSK_PURPOSE, lease_address, preview_attachment, require_free_pool
-from kairos_core.overlay.entries import RECORD_VERSION, VPN_TOPIC
-from kairos_core.overlay.forwarding import RP_FILTER, want_forwarding
-from kairos_core.overlay.guests import GUESTS_TOPIC, AdmittedGuest, add_to_view, admitted_guests
-from kairos_core.overlay.lan import Lan, read_lan
-from kairos_core.overlay.topology import RosterView, RoutePolicy
-from kairos_core.overlay.ula import ULA_PURPOSE, ula_address, ula_subnet
+from kairos_core import Attachment, Finding, Network, NetworkError, NetworkHost, PeerId, VpnSettings, netlink
 from kairos_net_vpn import preflight
 from kairos_net_vpn.dataplane.messages import Configure
 from kairos_net_vpn.host import masquerade
@@ -50,6 +33,14 @@ from kairos_net_vpn.routing.routes import Routes
 from kairos_net_vpn.supervision import handover
 from kairos_net_vpn.supervision.supervisor import DataPlaneSupervisor
 from kairos_net_vpn.wireguard.spec import Timing
+from kairos_sdk.firewall.guest_filter import GuestFilter
+from kairos_sdk.overlay.attachment import PSK_PURPOSE, lease_address, preview_attachment, require_free_pool
+from kairos_sdk.overlay.entries import RECORD_VERSION, VPN_TOPIC
+from kairos_sdk.overlay.forwarding import RP_FILTER, want_forwarding
+from kairos_sdk.overlay.guests import GUESTS_TOPIC, AdmittedGuest, add_to_view, admitted_guests
+from kairos_sdk.overlay.lan import Lan, read_lan
+from kairos_sdk.overlay.topology import RosterView, RoutePolicy
+from kairos_sdk.overlay.ula import ULA_PURPOSE, ula_address, ula_subnet
 
 KUBERNETES_LINGER = 3600.0
 """Seconds that the data plane keeps running without an agent while Kubernetes uses the VPN, so that pods stay connected

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from kairos_core import Finding, Severity, VpnSettings, is_lan_interface, netlink
-from kairos_core.overlay.attachment import check_net_admin, check_pool, check_vpn_port
-from kairos_core.overlay.lan import Lan
 from kairos_net_vpn.wireguard.spec import OVERHEAD
+from kairos_sdk.overlay.attachment import check_net_admin, check_pool, check_vpn_port
+from kairos_sdk.overlay.lan import Lan
 
 _MIN_MTU = 1280  # the IPv6 minimum (RFC 8200, section 5)
 _OWN_PROCESSES = frozenset(("kairos", "kairos_core.cli", "kairos_net_vpn.dataplane"))

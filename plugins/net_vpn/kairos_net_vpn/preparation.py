@@ -8,11 +8,11 @@ from contextlib import contextmanager, nullcontext
 from ipaddress import IPv4Address
 
 from kairos_core import NetworkError, NetworkHost, VpnSettings
-from kairos_core.overlay.attachment import last_port
 from kairos_net_vpn.host.device import open_udp
 from kairos_net_vpn.host.lan import interface_of
 from kairos_net_vpn.supervision import handover
 from kairos_net_vpn.supervision.handover import RunningDataPlane
+from kairos_sdk.overlay.attachment import last_port
 
 
 def require_free_address(settings: VpnSettings, address: IPv4Address) -> None:

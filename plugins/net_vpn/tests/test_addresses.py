@@ -12,9 +12,9 @@ from kairos_net_vpn import network
 from kairos_net_vpn.network import VpnNetwork
 
 from kairos_core import ConnectedNetwork, NetworkError, VpnSettings
-from kairos_core.overlay.attachment import lease_address
-from kairos_core.overlay.lan import Lan
-from kairos_core.overlay.ula import ula_address, ula_subnet
+from kairos_sdk.overlay.attachment import lease_address
+from kairos_sdk.overlay.lan import Lan
+from kairos_sdk.overlay.ula import ula_address, ula_subnet
 from kairos_testing.networks import FakeNetworkHost, SharedLedger
 
 POOL = IPv4Network("10.1.0.0/24")

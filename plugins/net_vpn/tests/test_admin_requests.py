@@ -20,8 +20,8 @@ from kairos_net_vpn.network import VpnNetwork
 from kairos_net_vpn.wireguard.spec import Timing
 
 from kairos_core import NetworkError, PeerId, PeerLink, VpnSettings
-from kairos_core.overlay import guests
-from kairos_core.overlay.ula import ula_address
+from kairos_sdk.overlay import guests
+from kairos_sdk.overlay.ula import ula_address
 from kairos_testing.networks import FakeNetworkHost, SharedLedger
 
 POOL = IPv4Network("10.1.0.0/29")

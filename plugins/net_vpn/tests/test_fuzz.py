@@ -13,7 +13,7 @@ from kairos_net_vpn.dataplane.messages import Ask, Configure, DataPlaneReady, Fo
 from kairos_net_vpn.records.drops import VpnDrop
 from kairos_net_vpn.wireguard import spec
 
-from kairos_core.rate_limit import MAX_BUCKETS
+from kairos_core.net.rate_limit import MAX_BUCKETS
 
 ONE_OF_EACH = [
     Configure(bytes(32), bytes(32), "10.1.0.7", "10.1.0.0/24", 1420),

@@ -12,9 +12,9 @@ from kairos_net_vpn.members.guest_rules import configure_guests
 from kairos_net_vpn.members.roster import make_roster
 
 from kairos_core import PeerId
-from kairos_core.overlay import guests
-from kairos_core.overlay.guests import Guest, add_to_view, admitted_guests, guest_psk, parse_guest, parse_guests
-from kairos_core.overlay.topology import RosterView
+from kairos_sdk.overlay import guests
+from kairos_sdk.overlay.guests import Guest, add_to_view, admitted_guests, guest_psk, parse_guest, parse_guests
+from kairos_sdk.overlay.topology import RosterView
 
 MEMBER, OTHER = PeerId(bytes([1]) * 32), PeerId(bytes([2]) * 32)
 KEY, NODE_KEY = bytes([9]) * 32, bytes([8]) * 32

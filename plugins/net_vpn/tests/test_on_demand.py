@@ -5,7 +5,7 @@ from ipaddress import ip_network
 from kairos_net_vpn.members.roster import make_roster
 
 from kairos_core import Address, ConnectedNetwork, PeerId, PeerLink
-from kairos_core.overlay.topology import RosterView
+from kairos_sdk.overlay.topology import RosterView
 
 
 def eager_peers(me, count, remote=()):

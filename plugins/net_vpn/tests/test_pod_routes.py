@@ -8,7 +8,7 @@ import pytest
 from kairos_net_vpn.routing.pod_routes import PodRoutes
 
 from kairos_core import PeerId, PodNetworks
-from kairos_core.overlay.pods import PodClaim, assign_pods
+from kairos_sdk.overlay.pods import PodClaim, assign_pods
 from kairos_testing.networks import FakeNetworkHost, SharedLedger
 
 THEIRS = ip_network("10.42.1.0/24")

@@ -9,7 +9,7 @@ import pytest
 from kairos_net_vpn.preflight import examine
 
 from kairos_core import Severity, VpnSettings
-from kairos_core.overlay.lan import Lan
+from kairos_sdk.overlay.lan import Lan
 
 LAN = Lan(("192.168.1.7",), 1500)
 

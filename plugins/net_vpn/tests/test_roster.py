@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 from kairos_net_vpn.members.roster import make_roster
 
 from kairos_core import MAX_ROUTES, Address, ConnectedNetwork, PeerId, PeerLink
-from kairos_core.overlay.entries import parse_entry
-from kairos_core.overlay.pods import PodPrefixes
-from kairos_core.overlay.subnets import MAX_OFFERED
-from kairos_core.overlay.topology import RosterView, RoutePolicy
+from kairos_sdk.overlay.entries import parse_entry
+from kairos_sdk.overlay.pods import PodPrefixes
+from kairos_sdk.overlay.subnets import MAX_OFFERED
+from kairos_sdk.overlay.topology import RosterView, RoutePolicy
 
 ME, BOB, EVE = (PeerId(bytes([number]) * 32) for number in (1, 2, 3))
 MY_KEY, BOBS_KEY, EVES_KEY = (bytes([number]) * 32 for number in (11, 12, 13))

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from kairos_core import FilteredGuest, keep_old_names
-from kairos_core.overlay.guests import AdmittedGuest, guest_psk
+from kairos_core import keep_old_names
 from kairos_net_wireguard.roster import WantedPeer
+from kairos_sdk.firewall.guest_filter import FilteredGuest
+from kairos_sdk.overlay.guests import AdmittedGuest, guest_psk
 
 keep_old_names(__name__)
 

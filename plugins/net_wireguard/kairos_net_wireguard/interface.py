@@ -17,10 +17,12 @@ from pathlib import Path
 from pyroute2 import WireGuard
 from pyroute2.netlink.exceptions import NetlinkError
 
-from kairos_core import DesiredLink, DesiredState, KernelReconciler, NetworkError, Prefix, netlink
-from kairos_core.overlay.topology import Ip
+from kairos_core import NetworkError, Prefix, netlink
 from kairos_net_wireguard.kernel_state import KernelState, PeerChange
 from kairos_net_wireguard.messages import peer_attributes, read_state
+from kairos_sdk.kernel.reconciler import KernelReconciler
+from kairos_sdk.kernel.state import DesiredLink, DesiredState
+from kairos_sdk.overlay.topology import Ip
 
 KIND = "wireguard"
 _MAX_ALIAS = 255  # IFALIASZ - 1, linux/if.h

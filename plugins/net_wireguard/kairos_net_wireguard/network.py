@@ -12,8 +12,12 @@ from ipaddress import IPv4Address, IPv4Interface, IPv6Interface
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import Attachment, Finding, GuestFilter, Network, NetworkHost, VpnSettings, has_ipv6
-from kairos_core.overlay.attachment import (
+from kairos_core import Attachment, Finding, Network, NetworkHost, VpnSettings
+from kairos_net_wireguard.node import AttachedNode, Place
+from kairos_net_wireguard.preflight import examine
+from kairos_sdk.firewall.guest_filter import GuestFilter
+from kairos_sdk.kernel.sysctls import has_ipv6
+from kairos_sdk.overlay.attachment import (
     PSK_PURPOSE,
     check_pool,
     last_port,
@@ -21,11 +25,9 @@ from kairos_core.overlay.attachment import (
     preview_attachment,
     require_free_pool,
 )
-from kairos_core.overlay.forwarding import want_forwarding
-from kairos_core.overlay.lan import Lan, read_lan
-from kairos_core.overlay.ula import ULA_PURPOSE, ula_address, ula_subnet
-from kairos_net_wireguard.node import AttachedNode, Place
-from kairos_net_wireguard.preflight import examine
+from kairos_sdk.overlay.forwarding import want_forwarding
+from kairos_sdk.overlay.lan import Lan, read_lan
+from kairos_sdk.overlay.ula import ULA_PURPOSE, ula_address, ula_subnet
 
 if TYPE_CHECKING:
     from kairos_net_wireguard.interface import Interface

@@ -13,19 +13,20 @@ from functools import partial
 from ipaddress import IPv4Address, IPv6Network
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from kairos_core import Finding, GuestFilter, KairosError, NetworkHost, Prefix, VpnSettings, boot_id
-from kairos_core.overlay.attachment import PSK_PURPOSE
-from kairos_core.overlay.entries import VPN_TOPIC
-from kairos_core.overlay.forwarding import RP_FILTER, read_sources, want_loose_reverse_path
-from kairos_core.overlay.guests import GUESTS_TOPIC, AdmittedGuest, add_to_view, admitted_guests
-from kairos_core.overlay.lan import read_lan
-from kairos_core.overlay.local_pods import LocalPods
-from kairos_core.overlay.subnets import MAX_OFFERED
-from kairos_core.overlay.topology import Ip, RosterView, RoutePolicy
+from kairos_core import Finding, KairosError, NetworkHost, Prefix, VpnSettings, boot_id
 from kairos_net_wireguard.guests import configure, restricted
 from kairos_net_wireguard.kernel_state import EndpointSelection, KernelState, changes
 from kairos_net_wireguard.report import Condition, diagnose, report
 from kairos_net_wireguard.roster import Roster, WantedPeer, make_roster
+from kairos_sdk.firewall.guest_filter import GuestFilter
+from kairos_sdk.overlay.attachment import PSK_PURPOSE
+from kairos_sdk.overlay.entries import VPN_TOPIC
+from kairos_sdk.overlay.forwarding import RP_FILTER, read_sources, want_loose_reverse_path
+from kairos_sdk.overlay.guests import GUESTS_TOPIC, AdmittedGuest, add_to_view, admitted_guests
+from kairos_sdk.overlay.lan import read_lan
+from kairos_sdk.overlay.local_pods import LocalPods
+from kairos_sdk.overlay.subnets import MAX_OFFERED
+from kairos_sdk.overlay.topology import Ip, RosterView, RoutePolicy
 
 if TYPE_CHECKING:
     from kairos_net_wireguard.interface import Interface

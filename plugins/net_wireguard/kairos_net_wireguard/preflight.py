@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from kairos_core import Finding, Severity, VpnSettings
-from kairos_core.overlay.attachment import check_net_admin, check_vpn_port
+from kairos_sdk.overlay.attachment import check_net_admin, check_vpn_port
 
 _MODULE = "wireguard"
 

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from ipaddress import ip_network
 
 from kairos_core import Address, PeerId, Prefix
-from kairos_core.overlay.pods import halves
-from kairos_core.overlay.topology import ROUTED_KEEPALIVE, RosterView, Topology, VpnPeer, parse_address, read_topology
+from kairos_sdk.overlay.pods import halves
+from kairos_sdk.overlay.topology import ROUTED_KEEPALIVE, RosterView, Topology, VpnPeer, parse_address, read_topology
 
 LAN_KEEPALIVE = 25
 """Seconds between keepalives to a live peer in the LAN. They make the kernel renew an idle session, which shows that

@@ -13,8 +13,9 @@ from kairos_net_wireguard import network
 from kairos_net_wireguard.interface import InterfaceSettings, owner_of
 from kairos_net_wireguard.kernel_state import KernelPeer, KernelState, PeerChange
 
-from kairos_core import KernelReconciler, Prefix
-from kairos_core.overlay.topology import Ip
+from kairos_core import Prefix
+from kairos_sdk.kernel.reconciler import KernelReconciler
+from kairos_sdk.overlay.topology import Ip
 
 
 class FakeInterface:

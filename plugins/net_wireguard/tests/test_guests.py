@@ -12,8 +12,8 @@ from kairos_net_wireguard.guests import configure
 from kairos_net_wireguard.roster import WantedPeer, make_roster
 
 from kairos_core import Address, PeerId, VpnSettings
-from kairos_core.overlay.guests import AdmittedGuest, add_to_view, admitted_guests, guest_psk
-from kairos_core.overlay.topology import RosterView
+from kairos_sdk.overlay.guests import AdmittedGuest, add_to_view, admitted_guests, guest_psk
+from kairos_sdk.overlay.topology import RosterView
 
 ONE, TWO = (PeerId(bytes([number]) * 32) for number in (1, 2))
 KEY, PSK = b"p" * 32, b"s" * 32

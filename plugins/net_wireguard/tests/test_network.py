@@ -14,9 +14,9 @@ from kairos_net_wireguard import network, node
 from kairos_net_wireguard.network import WireGuardNetwork
 
 from kairos_core import MAX_ROUTES, Address, ConnectedNetwork, NetworkError, PodNetworks, Severity, VpnSettings
-from kairos_core.overlay import local_pods
-from kairos_core.overlay.lan import Lan
-from kairos_core.overlay.subnets import MAX_ACCEPTED
+from kairos_sdk.overlay import local_pods
+from kairos_sdk.overlay.lan import Lan
+from kairos_sdk.overlay.subnets import MAX_ACCEPTED
 from kairos_testing.networks import FakeNetworkHost, SharedLedger
 
 POOL = IPv4Network("10.1.0.0/24")

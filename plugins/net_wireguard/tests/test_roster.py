@@ -10,8 +10,8 @@ import pytest
 from kairos_net_wireguard.roster import LAN_KEEPALIVE, ROUTED_KEEPALIVE, Roster, WantedPeer, make_roster
 
 from kairos_core import DEFAULT_ROUTES, Address, ConnectedNetwork, PeerId, PeerLink, VpnSettings
-from kairos_core.overlay.pods import PodPrefixes
-from kairos_core.overlay.topology import RosterView, RoutePolicy
+from kairos_sdk.overlay.pods import PodPrefixes
+from kairos_sdk.overlay.topology import RosterView, RoutePolicy
 
 ME, ONE, TWO = (PeerId(bytes([number]) * 32) for number in range(3))
 ULA = IPv6Network("fd00:1:2::/64")

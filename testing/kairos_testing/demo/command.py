@@ -13,9 +13,9 @@ from typing import Any
 
 import click
 
-from kairos_core.cli.output import print_table
-from kairos_core.cli.progress import duration_option
-from kairos_core.cli.sudo import runnable
+from kairos_app.cli.output import print_table
+from kairos_app.cli.progress import duration_option
+from kairos_app.cli.sudo import runnable
 from kairos_core.errors import ConfigError
 from kairos_testing.agents import Network
 from kairos_testing.demo import DemoEngine, DemoOptions, DemoResult, Progress, choose_engine, run_demo

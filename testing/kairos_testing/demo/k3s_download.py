@@ -10,7 +10,8 @@ from kairos_engine_k3s.binary import PROGRAM
 from kairos_engine_k3s.installer import Installer
 from kairos_engine_k3s.settings import Install
 
-from kairos_core import Disk, Home
+from kairos_sdk.service.definition import Home
+from kairos_sdk.service.installed_files import Disk
 from kairos_testing.kubernetes.cache import Progress, cached
 from kairos_testing.lab import LabError
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from kairos_core.api.client import ApiClient
+from kairos_app.api.client import ApiClient
 from kairos_core.errors import ControlError
 from kairos_testing.agents import CONFIG, SOCKET, Agent
 from kairos_testing.fleets import KEY_FILE

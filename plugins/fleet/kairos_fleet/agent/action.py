@@ -11,7 +11,7 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kairos_core import AgentVersions, describe_installation
+from kairos_app.install.upgrades import AgentVersions, describe_installation
 from kairos_fleet.agent.archive import Archive, archive_for, release_of
 from kairos_fleet.agent.unpacking import unpack
 from kairos_fleet.blobs.store import spare_space

@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from kairos_core import parse_checksums
 from kairos_fleet.blobs.store import Blob
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest
+from kairos_sdk.host.checksums import parse_checksums
 
 KIND = "agent"
 

@@ -8,7 +8,9 @@ from typing import Any
 
 import click
 
-from kairos_core import ApiClient, PeerId, api_option
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.options import api_option
+from kairos_core import PeerId
 from kairos_fleet.agent.action import ADVICE
 from kairos_fleet.agent.archive import KIND, Archive, read_archive, release_of
 from kairos_fleet.backup.client import BackupClient

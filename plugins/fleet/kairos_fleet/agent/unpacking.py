@@ -9,7 +9,8 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from kairos_core import AgentVersions, KairosError
+from kairos_app.install.upgrades import AgentVersions
+from kairos_core import KairosError
 from kairos_fleet.errors import FleetError, disk_errors
 
 CLEAN_UP = 3.0

@@ -11,18 +11,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import (
-    APPLIED_SETTINGS,
-    EngineError,
-    KairosError,
-    Member,
-    PeerId,
-    Role,
-    Stream,
-    TrialStep,
-    complete_program,
-    sync_to_disk,
-)
+from kairos_app.install.trial import TrialStep
+from kairos_core import APPLIED_SETTINGS, EngineError, KairosError, Member, PeerId, Role, Stream, sync_to_disk
 from kairos_fleet.apply.layers import Layer, Selector, format_file, is_protected, merge
 from kairos_fleet.apply.sealing import KIND, SealedLayer, blob_of, read_layers
 from kairos_fleet.blobs.store import Blob
@@ -35,6 +25,7 @@ from kairos_fleet.messages import Message, ask, number
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.rules import Need
 from kairos_fleet.trial_action import TrialAction, on_disk
+from kairos_sdk.service.supervisor import complete_program
 
 if TYPE_CHECKING:
     from kairos_fleet.fleet import Fleet

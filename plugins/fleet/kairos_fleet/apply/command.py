@@ -8,7 +8,11 @@ from typing import Any
 
 import click
 
-from kairos_core import ApiClient, Signer, api_option, printable, read_partial_config
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.options import api_option
+from kairos_app.cli.output import printable
+from kairos_app.cli.signing import Signer
+from kairos_app.doctor.partial_config import read_partial_config
 from kairos_fleet.apply.effect import check_effect
 from kairos_fleet.apply.files import SettingsFile, open_layers, selects
 from kairos_fleet.apply.layers import (

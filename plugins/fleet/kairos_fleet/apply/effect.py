@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
-from kairos_core import ClusterSetting, PluginError, SecretStr, SettingScope, load_engine, load_yaml
+from kairos_core import PluginError, SecretStr, load_engine, load_yaml
+from kairos_core.interfaces.cluster_settings import ClusterSetting, SettingScope
 from kairos_fleet.apply.layers import Layer, Values
 from kairos_fleet.definition.master_settings import shown_text
 from kairos_fleet.definition.record import Definition

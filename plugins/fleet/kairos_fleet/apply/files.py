@@ -8,7 +8,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from kairos_core import PeerId, Signer
+from kairos_app.cli.signing import Signer
+from kairos_core import PeerId
 from kairos_fleet.apply.layers import Layer, Selector
 from kairos_fleet.apply.sealing import blob_of, read_layers, seal_layers
 from kairos_fleet.backup.client import BackupClient

@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import TrialStep
+from kairos_app.install.trial import TrialStep
 from kairos_fleet.apply.action import ApplySettings
 from kairos_fleet.apply.sealing import KIND
 from kairos_fleet.files import write_file

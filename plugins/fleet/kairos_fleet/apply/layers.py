@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeAlias
 
-from kairos_core import SettingText
+from kairos_app.doctor.partial_config import SettingText
 
 Key: TypeAlias = tuple[str, ...]
 Values: TypeAlias = Mapping[Key, SettingText]

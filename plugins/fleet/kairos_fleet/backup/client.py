@@ -14,17 +14,10 @@ from typing import Any
 
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from kairos_core import (
-    ApiClient,
-    ControlError,
-    Identity,
-    PeerId,
-    Progress,
-    ProtocolError,
-    Snapshot,
-    read_operator_keys,
-    unseal,
-)
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.operator_key import read_operator_keys
+from kairos_app.cli.progress import Progress
+from kairos_core import ControlError, Identity, PeerId, ProtocolError, Snapshot, unseal
 from kairos_fleet.backup import archive
 from kairos_fleet.backup.record import KEY_CONTEXT, Listed, Record, request_to_sign
 from kairos_fleet.blobs.store import Blob

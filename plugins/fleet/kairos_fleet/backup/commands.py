@@ -9,7 +9,9 @@ from pathlib import Path
 
 import click
 
-from kairos_core import ApiClient, api_option, format_columns, json_option, print_json
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.options import api_option, json_option
+from kairos_app.cli.output import format_columns, print_json
 from kairos_fleet.backup.client import BackupClient, BackupFile, MissingKeyError
 from kairos_fleet.backup.record import Record
 from kairos_fleet.backup_test.command import backup_test

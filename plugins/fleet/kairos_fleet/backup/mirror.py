@@ -9,9 +9,10 @@ import sys
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from kairos_core import Finding, JobHost, KairosError, Severity, complete_program
+from kairos_core import Finding, JobHost, KairosError, Severity
 from kairos_fleet.errors import FleetError
 from kairos_fleet.text import clean, safe_name
+from kairos_sdk.service.supervisor import complete_program
 
 if TYPE_CHECKING:
     from kairos_fleet.backup.backups import Backups

@@ -9,7 +9,9 @@ from typing import Any
 
 import click
 
-from kairos_core import ApiClient, api_option, complete_nodes, format_columns, json_option, print_json
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.options import api_option, complete_nodes, json_option
+from kairos_app.cli.output import format_columns, print_json
 from kairos_fleet.errors import FleetError
 from kairos_fleet.messages import number
 from kairos_fleet.restore.choices import Cluster, Machine

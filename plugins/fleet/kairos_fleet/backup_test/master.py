@@ -9,7 +9,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import BackupTest, Engine, EngineError, EngineState, Snapshot, check_restorable, finish_in_thread
+from kairos_core import Engine, EngineError, EngineState, Snapshot
+from kairos_core.interfaces.backup_test import BackupTest
 from kairos_fleet.backup.packing import unpack
 from kairos_fleet.backup_test.sandbox import NamespaceSandbox
 from kairos_fleet.blobs.store import spare_space
@@ -18,6 +19,8 @@ from kairos_fleet.definition.named_files import SOCKET, NamedFile, is_of_the_sys
 from kairos_fleet.errors import FleetError
 from kairos_fleet.restore.preparation import read_backup
 from kairos_fleet.text import clean, format_size
+from kairos_sdk.datastore.compatibility import check_restorable
+from kairos_sdk.datastore.operations import finish_in_thread
 
 if TYPE_CHECKING:
     from kairos_fleet.fleet import Fleet

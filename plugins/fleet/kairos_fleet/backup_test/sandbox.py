@@ -11,7 +11,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from kairos_core import EngineError, Sandbox, finish_in_thread
+from kairos_core import EngineError
+from kairos_core.interfaces.backup_test import Sandbox
+from kairos_sdk.datastore.operations import finish_in_thread
 
 _PRIVATE, _TEMPORARY = ("/etc", "/run", "/var"), "/tmp"  # noqa: S108 - the sandbox's own
 _PROGRAMS = "/run/programs"

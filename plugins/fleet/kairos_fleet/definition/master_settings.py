@@ -11,7 +11,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from kairos_core import Engine, SecretStr, SettingScope
+from kairos_core import Engine, SecretStr
+from kairos_core.interfaces.cluster_settings import SettingScope
 from kairos_fleet.definition.named_files import Found, find, is_of_the_system
 from kairos_fleet.definition.record import INVALID, MAX_NAME, MAX_SHARED, MAX_SHOWN, Shared
 from kairos_fleet.errors import FleetError, disk_errors

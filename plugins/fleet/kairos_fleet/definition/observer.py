@@ -8,7 +8,8 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
-from kairos_core import APPLIED_SETTINGS, ClusterObjects, EngineError, EngineState, JobHost, KairosError, Trial
+from kairos_app.install.trial import Trial
+from kairos_core import APPLIED_SETTINGS, ClusterObjects, EngineError, EngineState, JobHost, KairosError
 from kairos_fleet.definition.master_settings import MasterSettings, public
 from kairos_fleet.definition.record import SETTINGS, Definition
 from kairos_fleet.rollout.state import MAX_REASON

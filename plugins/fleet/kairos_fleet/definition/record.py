@@ -8,7 +8,8 @@ from dataclasses import asdict, dataclass, field
 from itertools import islice
 from typing import Any
 
-from kairos_core import ProtocolError, SettingScope
+from kairos_core import ProtocolError
+from kairos_core.interfaces.cluster_settings import SettingScope
 from kairos_fleet.blobs.store import Blob
 from kairos_fleet.kubernetes.target import Target
 from kairos_fleet.messages import number

@@ -7,7 +7,8 @@ import logging
 from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
-from kairos_core import APPLIED_SETTINGS, ClusterInfo, EngineError, KairosError, NodePlan, Trial
+from kairos_app.install.trial import Trial
+from kairos_core import APPLIED_SETTINGS, ClusterInfo, EngineError, KairosError, NodePlan
 from kairos_fleet.definition.inheritance import ask_masters
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.errors import FleetError, disk_errors

@@ -6,7 +6,10 @@ from collections.abc import Callable, Sequence
 
 import click
 
-from kairos_core import ApiClient, ControlError, Signer, api_option
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.options import api_option
+from kairos_app.cli.signing import Signer
+from kairos_core import ControlError
 from kairos_fleet.errors import FleetError
 from kairos_fleet.etcd.space import COMMAND, FULL, LOW, MANUAL, Space, read_space
 from kairos_fleet.remote.client import RemoteClient

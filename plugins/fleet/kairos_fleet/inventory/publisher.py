@@ -15,19 +15,12 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from kairos_core import (
-    EngineState,
-    Finding,
-    JobHost,
-    KairosError,
-    PeerId,
-    __version__,
-    describe_installation,
-    version_numbers,
-)
+from kairos_app.install.upgrades import describe_installation
+from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, __version__
 from kairos_fleet.certificates.expiry import read_expiry
 from kairos_fleet.inventory.versions import Machine, examine_skew, summarize
 from kairos_fleet.text import clean, safe_name
+from kairos_sdk.datastore.compatibility import version_numbers
 
 TOPIC = "fleet-inventory"
 

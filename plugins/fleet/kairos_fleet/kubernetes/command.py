@@ -10,7 +10,9 @@ from typing import Any
 
 import click
 
-from kairos_core import ApiClient, PeerId, Upgrader, api_option, load_engine
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.options import api_option
+from kairos_core import PeerId, Upgrader, load_engine
 from kairos_fleet.backup.client import BackupClient
 from kairos_fleet.errors import FleetError
 from kairos_fleet.kubernetes.release import LocalFile, ReleaseSource

@@ -11,11 +11,12 @@ from urllib.request import HTTPRedirectHandler, Request, build_opener
 
 import click
 
-from kairos_core import ReleaseFile, parse_checksums
+from kairos_core import ReleaseFile
 from kairos_fleet.blobs.store import Blob
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest
 from kairos_fleet.text import clean
+from kairos_sdk.host.checksums import parse_checksums
 
 SILENCE = 30.0
 """Seconds that a server may send nothing."""

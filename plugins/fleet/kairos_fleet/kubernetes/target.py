@@ -10,10 +10,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from kairos_core import version_numbers
 from kairos_fleet.blobs.store import Blob
 from kairos_fleet.inventory.versions import MAX_KUBELET_LAG
 from kairos_fleet.rollout.planning import Machine
+from kairos_sdk.datastore.compatibility import version_numbers
 
 KIND = "kubernetes"
 

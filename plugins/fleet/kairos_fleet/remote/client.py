@@ -10,7 +10,8 @@ from contextlib import closing, suppress
 from itertools import islice
 from typing import Any
 
-from kairos_core import ApiClient, ControlError, Identity, PeerId
+from kairos_app.api.client import ApiClient
+from kairos_core import ControlError, Identity, PeerId
 from kairos_fleet.errors import FleetError
 from kairos_fleet.remote.request import MAX_BUNDLE, MAX_FINDINGS, MAX_LINE, Query, to_sign
 from kairos_fleet.rollout.planning import Machine

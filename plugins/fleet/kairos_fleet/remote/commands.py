@@ -14,7 +14,11 @@ from typing import BinaryIO
 
 import click
 
-from kairos_core import ApiClient, ControlError, Signer, api_option, complete_nodes, printable
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.options import api_option, complete_nodes
+from kairos_app.cli.output import printable
+from kairos_app.cli.signing import Signer
+from kairos_core import ControlError
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import private
 from kairos_fleet.remote.client import RemoteClient

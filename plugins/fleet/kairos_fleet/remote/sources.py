@@ -13,9 +13,11 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from pathlib import Path
 from typing import Any
 
-from kairos_core import JobHost, agent_log, complete_program
+from kairos_app.doctor.agent_log import agent_log
+from kairos_core import JobHost
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.remote.request import MAX_BUNDLE, MAX_FINDINGS, MAX_LINE, Query
+from kairos_sdk.service.supervisor import complete_program
 
 DOCTOR_TIMEOUT = 240.0
 """Seconds that `kairos doctor` may take. With a bundle, it runs a dozen other programs."""

@@ -10,7 +10,8 @@ import asyncio
 import json
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import KairosError, restart_agent, run_program
+from kairos_app.install.this_agent import restart_agent
+from kairos_core import KairosError
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.restart import machine
@@ -18,6 +19,7 @@ from kairos_fleet.rollout.action import Action
 from kairos_fleet.rollout.health import READY_TIMEOUT, require_accepted_arguments, wait_until_ready
 from kairos_fleet.rollout.order import Order, key_of
 from kairos_fleet.rollout.rules import Need
+from kairos_sdk.service.supervisor import run_program
 
 if TYPE_CHECKING:
     from kairos_core import EngineService

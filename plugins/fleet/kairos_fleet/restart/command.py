@@ -6,7 +6,8 @@ from typing import Any
 
 import click
 
-from kairos_core import ApiClient, api_option, complete_nodes
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.options import api_option, complete_nodes
 from kairos_fleet.rollout.client import Options, Proposal, RolloutClient, rollout_options
 from kairos_fleet.rollout.order import key_of
 

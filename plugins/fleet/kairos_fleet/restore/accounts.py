@@ -1,6 +1,6 @@
 """The accounts of colleagues (`kairos access`) in a restored cluster, and the ledger's records of them.
 
-The ledger knows what was issued and revoked after the backup. `kairos_core.builtin.access.records` has the format.
+The ledger knows what was issued and revoked after the backup. `kairos_app.builtin.access.records` has the format.
 """
 
 from __future__ import annotations

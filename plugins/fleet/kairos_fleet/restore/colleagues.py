@@ -10,7 +10,10 @@ from functools import cached_property
 from typing import Any
 from urllib.parse import urlsplit
 
-from kairos_core import ControlError, KairosError, Progress, Signer, fetch_kubeconfig, load_yaml
+from kairos_app.cli.kubeconfig import fetch_kubeconfig
+from kairos_app.cli.progress import Progress
+from kairos_app.cli.signing import Signer
+from kairos_core import ControlError, KairosError, load_yaml
 from kairos_fleet.restore.accounts import (
     PREFIX,
     Account,

@@ -10,7 +10,9 @@ from pathlib import Path
 
 import click
 
-from kairos_core import ApiClient, ControlError, PeerId, api_option, complete_nodes
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.options import api_option, complete_nodes
+from kairos_core import ControlError, PeerId
 from kairos_fleet.restore.choices import Machine, choose_additional, choose_target, restarted_pods
 from kairos_fleet.restore.colleagues import Colleagues
 from kairos_fleet.restore.definition import Rollback

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import EngineError, KairosError, Snapshot, check_restorable
+from kairos_core import EngineError, KairosError, Snapshot
 from kairos_fleet.blobs.store import Blob
 from kairos_fleet.definition.backups import DEFINITION, SETTINGS_FILE
 from kairos_fleet.definition.master_settings import MasterSettings, Table, decode
@@ -24,6 +24,7 @@ from kairos_fleet.files import file_digest, write_file
 from kairos_fleet.kubernetes.target import Target, architecture_of
 from kairos_fleet.restore.requests import NEEDS_RELEASE
 from kairos_fleet.restore.staging import data_directory
+from kairos_sdk.datastore.compatibility import check_restorable
 
 if TYPE_CHECKING:
     from kairos_fleet.fleet import Fleet

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import Any
 
-from kairos_core import Call, Refusal, Route, json_response
+from kairos_app.api.route import Call, Refusal, Route, json_response
 from kairos_fleet.job import fleet_of
 from kairos_fleet.restore.job import RestoreJob
 from kairos_fleet.restore.requests import TOPIC, Progress

@@ -10,7 +10,9 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from kairos_core import ApiClient, ControlError, KairosError, PeerId, Signer, Snapshot, seal_for
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.signing import Signer
+from kairos_core import ControlError, KairosError, PeerId, Snapshot, seal_for
 from kairos_fleet.backup.client import BackupClient
 from kairos_fleet.backup.record import Listed
 from kairos_fleet.blobs.store import Blob

@@ -12,7 +12,10 @@ from typing import Any, TypeVar
 
 import click
 
-from kairos_core import ApiClient, ControlError, KairosError, PeerId, Signer, print_json, unknown_name_message
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.output import print_json
+from kairos_app.cli.signing import Signer
+from kairos_core import ControlError, KairosError, PeerId, unknown_name_message
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.drain_losses import MAX_MACHINES, general_warning
 from kairos_fleet.rollout.order import Mode, Order, key_of, prefix, read_orders

@@ -8,7 +8,9 @@ from typing import Any
 
 import click
 
-from kairos_core import ApiClient, api_option, format_columns, json_option, print_json
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.options import api_option, json_option
+from kairos_app.cli.output import format_columns, print_json
 from kairos_fleet.errors import FleetError
 from kairos_fleet.kubernetes.undo import undo_by_restore
 from kairos_fleet.rollout.client import PRIORITY, Options, RolloutClient, rollout_options

@@ -11,11 +11,13 @@ import json
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 
-from kairos_core import Drainer, JobHost, KairosError, Kubectl, PeerId, run_program
+from kairos_core import Drainer, JobHost, KairosError, PeerId
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.order import Mode
 from kairos_fleet.rollout.view import View, changing
 from kairos_fleet.text import safe_name
+from kairos_sdk.engine.drain import Kubectl
+from kairos_sdk.service.supervisor import run_program
 
 LABEL = "kairos.io/cordoned-by-rollout"
 

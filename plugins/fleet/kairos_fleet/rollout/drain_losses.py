@@ -11,11 +11,13 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import Drop, JobHost, KairosError, Kubectl, PeerId, ProtocolError, run_program
+from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError
 from kairos_fleet.errors import FleetError
 from kairos_fleet.messages import Message, ask
 from kairos_fleet.rollout import cordons
 from kairos_fleet.text import clean
+from kairos_sdk.engine.drain import Kubectl
+from kairos_sdk.service.supervisor import run_program
 
 if TYPE_CHECKING:
     from kairos_fleet.rollout.driver import Rollouts

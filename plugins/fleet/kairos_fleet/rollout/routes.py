@@ -7,7 +7,8 @@ from typing import Any
 
 from starlette.responses import Response
 
-from kairos_core import Call, PeerId, Refusal, Route, json_response, read_body
+from kairos_app.api.route import Call, Refusal, Route, json_response, read_body
+from kairos_core import PeerId
 from kairos_fleet.job import fleet_of
 
 _VERSIONS = ("arch", "engine", "kubernetes", "minor_upgrade_problem")

@@ -14,7 +14,9 @@ import struct
 from contextlib import suppress
 from ipaddress import IPv4Interface, IPv6Interface
 
-from kairos_core import DesiredLink, DesiredState, KernelReconciler, NetworkError, boot_id, netlink
+from kairos_core import NetworkError, boot_id, netlink
+from kairos_sdk.kernel.reconciler import KernelReconciler
+from kairos_sdk.kernel.state import DesiredLink, DesiredState
 
 _CLONE = "/dev/net/tun"
 _TUNSETIFF, _TUNSETPERSIST = 0x400454CA, 0x400454CB

@@ -18,8 +18,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import IPv4Address, ip_network
 
-from kairos_core import DesiredState, netlink
+from kairos_core import netlink
 from kairos_net_vpn.host.socket_marks import MARK
+from kairos_sdk.kernel.state import DesiredState
 
 TABLE = 7373
 _PRIORITIES = range(32750, 32755)  # just before the main table, after the administrator's own rules

@@ -7,7 +7,9 @@ from collections.abc import Collection, Mapping
 from ipaddress import IPv4Address, IPv6Address
 from typing import TypeAlias
 
-from kairos_core import DesiredState, KernelReconciler, Prefix, is_within, netlink
+from kairos_core import Prefix, is_within, netlink
+from kairos_sdk.kernel.reconciler import KernelReconciler
+from kairos_sdk.kernel.state import DesiredState
 
 Source: TypeAlias = IPv4Address | IPv6Address | None
 """The preferred source address of a route; None lets the kernel choose."""

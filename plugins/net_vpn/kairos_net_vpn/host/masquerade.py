@@ -6,7 +6,8 @@ import re
 import socket
 from contextlib import suppress
 
-from kairos_core import KairosError, VpnSettings, delete_table, run_nft
+from kairos_core import KairosError, VpnSettings
+from kairos_sdk.kernel.nft import delete_table, run_nft
 
 _PREFIX = "ip kairos_exit_"
 

@@ -14,13 +14,22 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address
 from typing import Any, NoReturn
 
 from kairos_core import GuestAccess, NetworkError, NetworkHost, PeerId, VpnSettings, write_guests
-from kairos_core.overlay import guests
-from kairos_core.overlay.attachment import PSK_PURPOSE
-from kairos_core.overlay.entries import VPN_TOPIC, VpnEntry, parse_entry
-from kairos_core.overlay.guests import GUESTS_TOPIC, MAX_GUESTS, NAME, Guest
-from kairos_core.overlay.lan import read_lan
-from kairos_core.overlay.ula import ULA_PURPOSE, ula_address, ula_subnet
 from kairos_net_vpn.members.delegation import Delegation
+from kairos_sdk.overlay.attachment import PSK_PURPOSE
+from kairos_sdk.overlay.entries import VPN_TOPIC, VpnEntry, parse_entry
+from kairos_sdk.overlay.guests import (
+    GUESTS_TOPIC,
+    MAX_DISMISSED,
+    MAX_GUESTS,
+    NAME,
+    Guest,
+    dismissed,
+    guest_psk,
+    parse_guest,
+    parse_guests,
+)
+from kairos_sdk.overlay.lan import read_lan
+from kairos_sdk.overlay.ula import ULA_PURPOSE, ula_address, ula_subnet
 
 _FIELDS = frozenset({"name", "key", "address", "endpoint", "routes", "keepalive", "allow"})
 
@@ -138,7 +147,7 @@ class AdminRequests:
     def _admitted(self) -> dict[PeerId, dict[str, Guest]]:
         """Return each node's WireGuard guest devices by name, except those that another node has removed."""
         entries = self._host.published(GUESTS_TOPIC)
-        gone = guests.dismissed(entries)
+        gone = dismissed(entries)
         return {
             node: {name: peer for name, peer in _valid_guests(entry).items() if node.public_key + peer.key not in gone}
             for node, entry in entries.items()
@@ -201,7 +210,7 @@ class AdminRequests:
         try:
             rest = {**fields, "key": key, "address": str(address)}
             access = GuestAccess.parse(rest.pop("allow", before.access.texts if before else ["default"]))
-            return guests.parse_guest(rest | access.document)
+            return parse_guest(rest | access.document)
         except ValueError as error:
             raise NetworkError(str(error)) from None
 
@@ -217,7 +226,7 @@ class AdminRequests:
                     raise NetworkError(
                         f"the public key is already used by the WireGuard guest {other!r}, on node {name_of(node)}"
                     )
-        if me.public_key + key in guests.dismissed(self._host.published(GUESTS_TOPIC)):
+        if me.public_key + key in dismissed(self._host.published(GUESTS_TOPIC)):
             raise NetworkError(
                 "a WireGuard guest with this public key was removed on another node while this node was offline. "
                 "Generate a new key"
@@ -248,7 +257,7 @@ class AdminRequests:
         The entry also lists the guests of other nodes that this node has removed.
         """
         before = self._host.published(GUESTS_TOPIC).get(self._host.identity.peer_id, {})
-        gone = [*([removed] if removed else []), *before.get("dismissed", ())][: guests.MAX_DISMISSED]
+        gone = [*([removed] if removed else []), *before.get("dismissed", ())][:MAX_DISMISSED]
         value = {
             **write_guests({name: peer.document for name, peer in own.items()}),
             **({"dismissed": gone} if gone else {}),
@@ -282,7 +291,7 @@ class AdminRequests:
             "mtu": self._node.mtu,
             "keepalive": peer.keepalive,
             "allow": peer.access.texts,
-            "psk": base64.b64encode(guests.guest_psk(self._node.secret, peer.key)).decode(),
+            "psk": base64.b64encode(guest_psk(self._node.secret, peer.key)).decode(),
             "nodes": self._nodes(peer),
         }
 
@@ -327,6 +336,6 @@ def names_of(host: NetworkHost) -> dict[PeerId, str]:
 def _valid_guests(entry: Mapping[str, Any]) -> dict[str, Guest]:
     """Return the WireGuard guest devices listed in a node's ledger entry. A malformed entry has none."""
     try:
-        return guests.parse_guests(entry)
+        return parse_guests(entry)
     except ValueError:
         return {}

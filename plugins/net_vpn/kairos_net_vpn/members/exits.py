@@ -14,9 +14,7 @@ from typing import Any
 
 from kairos_core import (
     DEFAULT_ROUTES,
-    DesiredState,
     Finding,
-    KernelReconciler,
     NetworkError,
     NetworkHost,
     PeerId,
@@ -25,11 +23,13 @@ from kairos_core import (
     netlink,
     unknown_name_message,
 )
-from kairos_core.overlay.entries import VPN_TOPIC, parse_entry
-from kairos_core.overlay.topology import RoutePolicy
 from kairos_net_vpn.host import exit_rules, masquerade
 from kairos_net_vpn.host.socket_marks import mark_sockets
 from kairos_net_vpn.members.admin_requests import ThisNode, names_of
+from kairos_sdk.kernel.reconciler import KernelReconciler
+from kairos_sdk.kernel.state import DesiredState
+from kairos_sdk.overlay.entries import VPN_TOPIC, parse_entry
+from kairos_sdk.overlay.topology import RoutePolicy
 
 CHOICE_FILE = "vpn-exit"
 """A symlink in the state directory whose target is the exit node's peer id. A symlink is written atomically."""

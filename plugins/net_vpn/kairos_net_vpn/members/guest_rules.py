@@ -8,9 +8,9 @@ from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_network
 
-from kairos_core import FilteredGuest, GuestFilter
-from kairos_core.overlay.guests import AdmittedGuest, guest_psk
 from kairos_net_vpn.dataplane.messages import SetPeer
+from kairos_sdk.firewall.guest_filter import FilteredGuest, GuestFilter
+from kairos_sdk.overlay.guests import AdmittedGuest, guest_psk
 
 CHECK_INTERVAL = 5.0
 """Seconds between two updates of the rules, which name the networks of this machine."""

@@ -7,12 +7,13 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from kairos_core import GuestFilter, NetworkHost
-from kairos_core.overlay.entries import VPN_TOPIC
-from kairos_core.overlay.guests import AdmittedGuest
+from kairos_core import NetworkHost
 from kairos_net_vpn.dataplane.messages import PeerStats, SetPeer, Stats
 from kairos_net_vpn.members.admin_requests import ThisNode, names_of
 from kairos_net_vpn.wireguard.spec import Timing
+from kairos_sdk.firewall.guest_filter import GuestFilter
+from kairos_sdk.overlay.entries import VPN_TOPIC
+from kairos_sdk.overlay.guests import AdmittedGuest
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,8 +12,8 @@ import socket
 from collections.abc import Mapping
 
 from kairos_core import keep_old_names, netlink
-from kairos_core.overlay.forwarding import FLANNEL
-from kairos_core.overlay.topology import Ip
+from kairos_sdk.overlay.forwarding import FLANNEL
+from kairos_sdk.overlay.topology import Ip
 
 keep_old_names(__name__)
 

@@ -6,12 +6,13 @@ import time
 from collections.abc import Iterable, Mapping
 from functools import partial
 
-from kairos_core import ConnectedNetwork, KernelReconciler, NetworkHost, Prefix
-from kairos_core.overlay.forwarding import read_sources, want_loose_reverse_path
-from kairos_core.overlay.local_pods import LocalPods
-from kairos_core.overlay.pods import PodAssignment, halves
-from kairos_core.overlay.topology import Ip
+from kairos_core import ConnectedNetwork, NetworkHost, Prefix
 from kairos_net_vpn.routing.flannel import read_pod_nodes
+from kairos_sdk.kernel.reconciler import KernelReconciler
+from kairos_sdk.overlay.forwarding import read_sources, want_loose_reverse_path
+from kairos_sdk.overlay.local_pods import LocalPods
+from kairos_sdk.overlay.pods import PodAssignment, halves
+from kairos_sdk.overlay.topology import Ip
 
 FLANNEL_INTERVAL = 1.0
 """Seconds between reads of flannel's tables, which cost 5 us per node. For up to this long, a node can falsely claim

@@ -5,10 +5,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 
-from kairos_core import KernelReconciler, PeerId, Prefix
-from kairos_core.overlay.subnets import SubnetAssignment
-from kairos_core.overlay.topology import Ip
+from kairos_core import PeerId, Prefix
 from kairos_net_vpn.host.kernel_routes import KernelRoutes
+from kairos_sdk.kernel.reconciler import KernelReconciler
+from kairos_sdk.overlay.subnets import SubnetAssignment
+from kairos_sdk.overlay.topology import Ip
 
 _log = logging.getLogger(__name__)
 

@@ -18,7 +18,7 @@ from kairos_net_vpn.wireguard import spec
 from kairos_net_vpn.wireguard.noise import RemoteKeys
 
 from conftest import Wire
-from kairos_core.rate_limit import MAX_BUCKETS
+from kairos_core.net.rate_limit import MAX_BUCKETS
 
 
 class World:

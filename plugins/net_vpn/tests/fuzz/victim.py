@@ -39,7 +39,7 @@ from kairos_net_vpn.wireguard.spec import Timing
 from kernel import Device, Port
 from member import BEHIND, SESSIONS, Head, Member
 
-from kairos_core.rate_limit import MAX_BUCKETS
+from kairos_core.net.rate_limit import MAX_BUCKETS
 
 OFFERED = ip_network("172.16.0.0/12")
 """The subnet behind the victim, if it has one."""

@@ -1,0 +1,1 @@
+"""The application: the command line, the HTTP API, the installer and the built-in plugins."""

@@ -1,0 +1,267 @@
+"""The HTTP client with which commands call a running agent. Standard library only, so that commands start fast."""
+
+from __future__ import annotations
+
+import json
+import os
+import select
+import socket
+import sys
+from collections.abc import Generator, Mapping
+from contextlib import closing, suppress
+from http.client import HTTPConnection, HTTPException, HTTPResponse
+from pathlib import Path
+from typing import Any, NoReturn
+from urllib.parse import quote, urlencode
+
+from kairos_app.api.agent_address import Endpoint, find_endpoints, is_laptop
+from kairos_core.errors import ConfigError, ControlError
+
+__all__ = ["ApiClient"]
+
+TOKEN_FILE = "/run/kairos/api.token"  # noqa: S105 - a path
+
+LEFT_MARK = "/var/lib/kairos/left"
+"""The marker file of a machine that has permanently left its network; see `agent.state_directory`."""
+
+ANSWER_TIMEOUT = 10.0
+"""Seconds to wait for the response to a read, which normally takes milliseconds."""
+
+SAVE_TIMEOUT = 30.0
+"""Seconds to wait for the response to a write: the agent responds when the entry is saved."""
+
+SLOW_ANSWER = 3.0
+"""Seconds without a response after which a command on a terminal says that it is waiting."""
+
+CONNECT_TIMEOUT = 3.0
+"""Seconds to connect. A higher value waits longer if a firewall drops the packets; a lower one fails on slow links."""
+
+EVENTS_TIMEOUT = 60.0
+"""Seconds without data after which an event stream counts as broken; the agent sends a keepalive every 15 s."""
+
+
+class AgentError(ControlError):
+    """The agent is not available. `remedy` is the command that fixes this."""
+
+    def __init__(self, message: str, remedy: str) -> None:
+        super().__init__(message)
+        self.remedy = remedy
+
+
+class HungAgentError(AgentError):
+    """The agent accepted a request but did not respond."""
+
+
+class LeftError(AgentError):
+    """No agent is running, because this machine has left its network."""
+
+
+class NotFoundError(ControlError):
+    """The agent responded with 404."""
+
+
+def left_error(mark: Path) -> LeftError:
+    """Return the error for a machine that has left the network. It gives the reason, and explains how to rejoin."""
+    with suppress(OSError):
+        if b"revoked" in mark.read_bytes():
+            return LeftError(
+                "this machine was revoked, and has left its network. To use it again, stop the agent, remove Kairos "
+                "(kairos uninstall --purge), install it again, and have the administrator approve it (kairos admit).",
+                "kairos uninstall --purge",
+            )
+    return LeftError("this machine has left its network. To rejoin, run: kairos join.", "kairos join")
+
+
+class ApiClient:
+    """Calls the HTTP API of a running agent or bridge. Methods take the segments of a path under /api/v1.
+
+        @click.command()
+        @api_option
+        def names(api: str | None) -> None:
+            for machine in ApiClient(api).get("machines"):
+                click.echo(printable(machine["name"]))
+
+    The client connects to `api`, else to $KAIROS_API, else to the first local socket or port that answers. Over TCP it
+    sends $KAIROS_API_TOKEN, or the local agent's token. A failed request raises ControlError, which `kairos` prints.
+    """
+
+    def __init__(self, api: str | None = None, environment: Mapping[str, str] | None = None) -> None:
+        """`api` is the value of --api, if given; `environment` replaces os.environ. Raises ConfigError."""
+        self._environment = os.environ if environment is None else environment
+        self._endpoints = find_endpoints(api, self._environment)
+        self._denied: PermissionError | None = None
+
+    def get(self, *segments: str) -> Any:
+        """Send a GET request to the given path segments under /api/v1, and return the JSON. Raises ControlError."""
+        return _json(*self._request("GET", segments))
+
+    def text(self, *segments: str, query: Mapping[str, str] | None = None) -> str:
+        """Send a GET request with optional query parameters, and return the response text. Raises ControlError."""
+        return self._request("GET", segments, query=f"?{urlencode(query)}" if query else "")[0].decode()
+
+    def put(self, value: Any, *segments: str) -> Any:
+        """Send a JSON value in a PUT request, and return the response. Raises ControlError if the agent refuses."""
+        return _json(*self._request("PUT", segments, json.dumps(value).encode()))
+
+    def post(self, value: Any, *segments: str) -> Any:
+        """Send a JSON value in a POST request, and return the response. Raises ControlError if the agent refuses."""
+        return _json(*self._request("POST", segments, json.dumps(value).encode()))
+
+    def delete(self, *segments: str) -> None:
+        """Delete the resource at a path. Raises ControlError."""
+        self._request("DELETE", segments)
+
+    def download(self, *segments: str) -> Generator[bytes, None, None]:
+        """Send a GET request, and yield the response in pieces; the caller checks its length. Raises ControlError."""
+        connection, endpoint = self._open(ANSWER_TIMEOUT)
+        with closing(connection):
+            try:
+                response = self._send(connection, endpoint, "GET", _path(segments))
+                self._expect_success(response, endpoint)
+                while piece := response.read(1 << 18):
+                    yield piece
+            except (OSError, HTTPException) as error:
+                raise ControlError(f"the agent at {endpoint} stopped sending: {_reason(error)}. Try again.") from None
+
+    def changes(self, bucket: str | None = None) -> Generator[dict[str, Any], None, None]:
+        """Yield each change of the ledger, `{"bucket", "key", "value"}`, until closed. Raises ControlError."""
+        path = _path(("events",)) + (f"?bucket={quote(bucket, safe='')}" if bucket else "")
+        return self._events("GET", path)
+
+    def events(self, value: Any, *segments: str) -> Generator[dict[str, Any], None, None]:
+        """Send a JSON value in a POST request, and yield the server-sent events until closed. Raises ControlError."""
+        return self._events("POST", _path(segments), json.dumps(value).encode())
+
+    def _events(self, method: str, path: str, body: bytes | None = None) -> Generator[dict[str, Any], None, None]:
+        connection, endpoint = self._open(EVENTS_TIMEOUT)
+        with closing(connection):
+            try:
+                response = self._send(connection, endpoint, method, path, body)
+                self._expect_success(response, endpoint)
+                for line in response:
+                    if line.startswith(b"data: "):
+                        yield json.loads(line.removeprefix(b"data: "))
+            except (OSError, HTTPException, ValueError) as error:
+                raise ControlError(
+                    f"the agent at {endpoint} stopped sending events: {_reason(error)}. Try again."
+                ) from None
+        raise ControlError(
+            f"the agent at {endpoint} ended the event stream: it is stopping, or this client was too slow."
+        )
+
+    def _request(
+        self, method: str, segments: tuple[str, ...], body: bytes | None = None, query: str = ""
+    ) -> tuple[bytes, Endpoint]:
+        path, timeout = _path(segments) + query, ANSWER_TIMEOUT if method == "GET" else SAVE_TIMEOUT
+        connection, endpoint = self._open(timeout)
+        with closing(connection):
+            try:
+                response = self._send(connection, endpoint, method, path, body)
+                self._expect_success(response, endpoint)
+                return response.read(), endpoint
+            except TimeoutError:
+                raise HungAgentError(
+                    f"the agent at {endpoint} has not answered for {timeout:.0f} s: it is hung or busy. "
+                    "Restart it, for example with: systemctl restart kairos. Kubernetes and the VPN keep running.",
+                    "systemctl restart kairos",
+                ) from None
+            except (OSError, HTTPException) as error:
+                advice = "Check that it is a Kairos agent, and still running."
+                raise ControlError(f"the agent at {endpoint} did not answer: {_reason(error)}. {advice}") from None
+
+    def _open(self, timeout: float) -> tuple[HTTPConnection, Endpoint]:
+        failures, denied = [], None
+        for endpoint in self._endpoints:
+            connection = endpoint.connection(CONNECT_TIMEOUT)
+            try:
+                connection.connect()
+                connection.sock.settimeout(timeout)
+            except OSError as error:
+                failures.append(f"{endpoint} ({_reason(error)})")
+                if isinstance(error, PermissionError) and endpoint.socket:
+                    denied = PermissionError(error.errno, error.strerror, endpoint.socket)
+            else:
+                self._denied = denied
+                return connection, endpoint
+        if denied:
+            message = f"this user has no permission to open the agent's socket {denied.filename}."
+            raise AgentError(message, "sudo kairos status") from denied
+        if len(self._endpoints) > 1 and os.path.exists(
+            LEFT_MARK
+        ):  # the default endpoints are in use, so the agent would be on this machine
+            raise left_error(Path(LEFT_MARK))
+        if len(self._endpoints) > 1 and is_laptop():
+            message = "no agent answers: this machine reaches the cluster through a bridge, and none is running."
+            raise AgentError(f"{message} Start it, and leave it running: kairos bridge", "kairos bridge")
+        advice = "Is `kairos start` or `kairos bridge` running here? Set its endpoint with --api or $KAIROS_API."
+        raise AgentError(f"no agent answers at {' or '.join(failures)}. {advice}", "kairos start")
+
+    def _send(
+        self, connection: HTTPConnection, endpoint: Endpoint, method: str, path: str, body: bytes | None = None
+    ) -> HTTPResponse:
+        token = self._token(endpoint)
+        headers = {"Authorization": f"Bearer {token}"} if token else {}
+        connection.request(method, path, body, headers)
+        if sys.stderr.isatty():
+            _report_slow_answer(connection.sock, endpoint)
+        return connection.getresponse()
+
+    def _token(self, endpoint: Endpoint) -> str | None:
+        """Return the bearer token for TCP requests. The token file is used only if the agent is on this machine."""
+        if endpoint.socket:
+            return None
+        given = self._environment.get("KAIROS_API_TOKEN")
+        if given or not endpoint.is_loopback:
+            return given
+        try:
+            return Path(TOKEN_FILE).read_text().strip()
+        except OSError:
+            return None  # reads need no token; for a write, the agent reports that it is missing
+
+    def _expect_success(self, response: HTTPResponse, endpoint: Endpoint) -> None:
+        if response.status < 300:
+            return
+        try:
+            error = json.loads(response.read(1 << 20))["error"]
+            parts = [part.rstrip(".") for part in (error["message"], error.get("advice")) if part]
+        except (ValueError, LookupError, TypeError, AttributeError):
+            _raise_not_an_agent(endpoint, f"status {response.status}")
+        if response.status == 401 and self._denied:  # the client used TCP only because the socket is root's
+            message = f"this command needs the socket {self._denied.filename}, which this user may not open."
+            raise ControlError(message) from self._denied
+        raise (NotFoundError if response.status == 404 else ControlError)(
+            " ".join(part if part.endswith("?") else f"{part}." for part in parts)
+        )
+
+
+def _report_slow_answer(sock: socket.socket, endpoint: Endpoint) -> None:
+    """Print a message if the agent has not begun to answer within SLOW_ANSWER seconds. The timeout stays the same."""
+    remaining = (sock.gettimeout() or 0.0) - SLOW_ANSWER
+    if remaining > 0 and not select.select([sock], [], [], SLOW_ANSWER)[0]:
+        sys.stderr.write(f"Waiting for the agent at {endpoint} to answer\n")
+        if not select.select([sock], [], [], remaining)[0]:
+            raise TimeoutError("timed out")
+
+
+def _json(body: bytes, endpoint: Endpoint) -> Any:
+    try:
+        return json.loads(body)
+    except ValueError:
+        _raise_not_an_agent(endpoint, "invalid JSON")
+
+
+def _path(segments: tuple[str, ...]) -> str:
+    try:
+        if all(segments):
+            return "/".join(["/api/v1", *(quote(segment, safe="") for segment in segments)])
+    except UnicodeEncodeError:
+        raise ConfigError("a name on the command line is not UTF-8; write it in UTF-8.") from None
+    raise ConfigError("a bucket, key or node on the command line is empty; give its name.")
+
+
+def _raise_not_an_agent(endpoint: Endpoint, what: str) -> NoReturn:
+    raise ControlError(f"the server at {endpoint} is not a Kairos agent ({what}). Set the endpoint with --api.")
+
+
+def _reason(error: Exception) -> str:
+    return getattr(error, "strerror", None) or str(error) or type(error).__name__

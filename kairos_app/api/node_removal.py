@@ -1,0 +1,110 @@
+"""The API routes that plan, request and report the removal or the replacement of a machine."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from starlette.responses import Response
+
+from kairos_app.api.route import Call, Refusal, Route, json_response, read_body
+from kairos_app.api.schema import shape
+from kairos_app.api.v1 import find_named
+from kairos_core.model import PeerId
+
+
+@shape(title="Removal")
+class RemovalShape:
+    """The plan and the progress of a machine's removal. `state` is `present`, `removing` or `removed`.
+
+    `node` is the Kubernetes Node to delete, if any. `refusal` is why the removal cannot start, and `message` is the
+    step in progress. `stays_in_network` is true for a machine whose older Kairos leaves only Kubernetes. `guests` lose
+    their access, and `set_aside` are the paths of old control plane data that is erased.
+    """
+
+    peer: str
+    name: str
+    node: str
+    is_me: bool
+    alive: bool
+    is_master: bool
+    is_etcd_member: bool
+    stays_in_network: bool
+    refusal: str
+    state: str
+    message: str
+    guests: list[str]
+    set_aside: list[str]
+
+
+@shape(title="Replacement")
+class ReplacementShape:
+    """The plan and the progress of a dead machine's replacement. `state` is `present`, `replacing` or `replaced`.
+
+    `request` is the body of the `role` order to sign. `is_in_place`: the successor is the only master, and keeps its
+    Node and its address. `message` is the step in progress.
+    """
+
+    peer: str
+    name: str
+    successor: str
+    successor_name: str
+    successor_node: str
+    is_in_place: bool
+    takes_master_role: bool
+    guests: list[str]
+    request: dict[str, Any]
+    state: str
+    message: str
+
+
+def _find(call: Call) -> PeerId:
+    """Return the peer id of the machine that a request names.
+
+    If a removed or long-offline machine has the same name, the machine that the status lists is chosen. Among
+    the others, one whose removal is finished comes last.
+    """
+    listed = {machine.peer: machine.name for machine in call.control.status().machines}
+    text, absent = call.parameters["node"], call.control.absent_machines()
+    is_listed = any(text in (name, peer.short) for peer, name in listed.items())
+    if len(namesakes := [peer for peer, name in absent.items() if name == text]) > 1:
+        unfinished = [peer for peer in namesakes if call.control.removal(peer)["state"] != "removed"]
+        absent = dict.fromkeys(unfinished or namesakes[-1:], text)
+    try:
+        return find_named(listed if is_listed else {**absent, **listed}, text)
+    except Refusal as refusal:
+        if refusal.status == 404 and call.control.order_book() is None:
+            refusal.advice = "A machine that has been offline for a day is no longer listed: kubectl delete node NAME"
+        raise
+
+
+async def _removal(call: Call) -> Response:
+    return json_response(dict(call.control.removal(_find(call))))
+
+
+async def _ask_to_leave(call: Call) -> Response:
+    peer = _find(call)
+    await call.control.ask_to_leave(peer)
+    return json_response({"peer": str(peer)})
+
+
+async def _replacement(call: Call) -> Response:
+    return json_response(dict(call.control.replacement(call.parameters["node"], call.query.get("with", ""))))
+
+
+async def _replace(call: Call) -> Response:
+    match read_body(call):
+        case {"with": str(successor), **others} if not others:
+            await call.control.replace_machine(call.parameters["node"], successor)
+            return await _replacement(replace(call, query={"with": successor}))
+    raise Refusal(400, "bad_body", 'the body must be {"with": MACHINE}')
+
+
+_REPLACEMENT = "/api/v1/machines/{node}/replacement"
+
+OPERATIONS = (
+    Route("GET", _REPLACEMENT, _replacement, "The plan and progress of a replacement", ReplacementShape),
+    Route("POST", _REPLACEMENT, _replace, "Replace a dead machine", ReplacementShape, dict[str, str]),
+    Route("GET", "/api/v1/machines/{node}/removal", _removal, "The plan and progress of a removal", RemovalShape),
+    Route("POST", "/api/v1/machines/{node}/leave", _ask_to_leave, "Remove a machine", dict[str, str]),
+)

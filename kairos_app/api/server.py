@@ -1,0 +1,191 @@
+"""Serves the API inside the agent's event loop: one uvicorn server on a unix socket, TCP, or both.
+
+Signal handlers, logging and the order of the shutdown stay with the agent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import ExitStack, asynccontextmanager, contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import uvicorn
+from starlette.types import ASGIApp
+
+from kairos_app.api.app import build_app
+from kairos_app.api.auth import MAX_HEAD, make_guard
+from kairos_app.api.connection import Connection
+from kairos_app.api.listener import inherited_listener, remove_socket, tcp_listener, unix_listener
+from kairos_app.api.route import Route
+from kairos_app.api.sessions import Sessions
+from kairos_app.control.interface import Control
+from kairos_core.errors import ControlError
+
+__all__ = ["serve_http"]
+
+GOODBYE = 2
+"""Seconds that running requests may take to finish when the server stops."""
+
+
+@dataclass(frozen=True, slots=True)
+class Listen:
+    """The addresses to serve: a unix socket, a TCP address (port 0: any), or both.
+
+    The bearer token for TCP is written to `token_file`, with mode 0600. `names` are further host names that TCP clients
+    use. With `activation`, a socket passed by systemd replaces the unix socket.
+    """
+
+    socket: Path | None = Path("/run/kairos/api.sock")
+    tcp: tuple[str, int] | None = None
+    token_file: Path = Path("/run/kairos/api.token")
+    names: tuple[str, ...] = ()
+    activation: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Served:
+    """The addresses at which the running API listens (in the format of `--api`), and its TCP port."""
+
+    endpoints: tuple[str, ...]
+    port: int | None
+    sessions: Sessions = field(default_factory=Sessions, kw_only=True, repr=False, compare=False)
+
+
+@asynccontextmanager
+async def serving(control: Control, listen: Listen, table: Sequence[Route] | None = None) -> AsyncIterator[Served]:
+    """Serve the API until the context exits. `table` comes from `route_table`. Raises ControlError if listening fails.
+
+    On exit, event streams end, running requests get `GOODBYE` seconds, and the socket and token file are removed.
+    """
+    with ExitStack() as stack:
+        sockets = _open(listen, stack)
+        tcp = next((sock for sock in sockets if sock.family != socket.AF_UNIX), None)
+        guard = make_guard(listen.token_file, tcp.getsockname()[0] if tcp else None, listen.names)
+        if tcp:
+            guard.sessions.listener = tcp.getsockname()[:2]
+            _write_token(listen.token_file, guard.token)
+            stack.callback(listen.token_file.unlink, missing_ok=True)
+        stopping = asyncio.Event()
+        async with _running(build_app(control, guard, stopping, table), sockets, stopping):
+            yield Served(tuple(map(_endpoint, sockets)), tcp.getsockname()[1] if tcp else None, sessions=guard.sessions)
+
+
+@asynccontextmanager
+async def serve_http(app: ASGIApp, host: str, port: int, *, advice: str) -> AsyncIterator[None]:
+    """Serve a plugin's ASGI app on its own TCP port until the context exits. The app must authenticate its clients.
+
+    The API's limits on connections and slow clients apply. Raises ControlError with `advice` if listening fails.
+    """
+    with tcp_listener(host, port, advice=advice) as listener:
+        async with _running(app, [listener], asyncio.Event()):
+            yield
+
+
+@asynccontextmanager
+async def _running(app: ASGIApp, sockets: list[socket.socket], stopping: asyncio.Event) -> AsyncIterator[None]:
+    server = _Server(app, stopping)
+    # A separate task, so that cancelling the body of the context does not cancel the server.
+    running = asyncio.create_task(server.serve(sockets=sockets), name="api")
+    try:
+        await server.wait_started(running)
+        yield
+    finally:
+        stopping.set()
+        await running
+        await server.finish()
+
+
+class _Server(uvicorn.Server):
+    """Uvicorn's server without its signal handlers, and without its ten wake-ups a second."""
+
+    def __init__(self, app: ASGIApp, stopping: asyncio.Event) -> None:
+        config = uvicorn.Config(
+            app,
+            http=Connection,
+            ws="none",
+            lifespan="off",
+            log_config=None,
+            access_log=False,
+            proxy_headers=False,  # never trust a header for the client's address
+            server_header=False,
+            date_header=False,  # set by AuthMiddleware: uvicorn's version needs a wake-up each second
+            workers=1,
+            h11_max_incomplete_event_size=MAX_HEAD,
+            timeout_graceful_shutdown=GOODBYE,
+        )
+        super().__init__(config)
+        self._stopping = stopping
+        self._ready = asyncio.Event()
+
+    @contextmanager
+    def capture_signals(self) -> Iterator[None]:
+        """Install no signal handlers, because the agent handles signals itself."""
+        yield
+
+    async def startup(self, sockets: list[socket.socket] | None = None) -> None:
+        """Start listening, and signal readiness."""
+        await super().startup(sockets=sockets)
+        self._ready.set()
+
+    async def main_loop(self) -> None:
+        """Wait until the server is asked to stop."""
+        await self._stopping.wait()
+
+    async def wait_started(self, running: asyncio.Task[None]) -> None:
+        """Wait until the server accepts requests. Raises the server's error if it failed to start."""
+        ready = asyncio.create_task(self._ready.wait())
+        try:
+            await asyncio.wait({ready, running}, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            ready.cancel()
+        if running.done():
+            running.result()
+
+    async def finish(self) -> None:
+        """Cancel requests that still run after the shutdown grace period, so that the event loop can close cleanly."""
+        for connection in list(self.server_state.connections):
+            connection.transport.abort()
+        tasks = list(self.server_state.tasks)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def _open(listen: Listen, stack: ExitStack) -> list[socket.socket]:
+    sockets: list[socket.socket] = []
+    passed = inherited_listener(os.environ) if listen.activation else None
+    if passed:
+        sockets.append(stack.enter_context(passed))
+    elif listen.socket:
+        sockets.append(stack.enter_context(unix_listener(listen.socket)))
+        stack.callback(remove_socket, listen.socket, listen.socket.lstat())
+    if listen.tcp:
+        sockets.append(stack.enter_context(tcp_listener(*listen.tcp)))
+    if not sockets:
+        raise ControlError("the API has no address to listen on. Configure a Unix socket or a TCP address.")
+    return sockets
+
+
+def _write_token(path: Path, token: str) -> None:
+    """Write the API token atomically to a file that only the current user can read."""
+    fresh = path.with_name(f".{path.name}.{os.getpid()}")
+    try:
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        fresh.unlink(missing_ok=True)
+        descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW, 0o600)
+        with open(descriptor, "w") as file:
+            file.write(token + "\n")
+        fresh.rename(path)
+    except OSError as error:
+        raise ControlError(f"cannot write the API token to {path}: {error.strerror}. Give another path.") from None
+
+
+def _endpoint(sock: socket.socket) -> str:
+    if sock.family == socket.AF_UNIX:
+        return f"unix://{sock.getsockname()}"
+    host, port = sock.getsockname()[:2]
+    return f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"

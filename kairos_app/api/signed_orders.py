@@ -1,0 +1,169 @@
+"""The API routes that list, prepare and submit signed orders (commands signed with the operator key)."""
+
+from __future__ import annotations
+
+import re
+from base64 import b64decode, b64encode
+from typing import Any
+
+from starlette.responses import Response
+
+from kairos_app.api.route import Call, Refusal, Route, json_response, read_body
+from kairos_app.api.schema import GenerationWish, shape
+from kairos_app.api.v1 import find_peer
+from kairos_core.cluster.continuation import Change
+
+
+@shape(title="Order")
+class OrderShape:
+    """A signed order; `signed` is its bytes in base64."""
+
+    kind: str
+    subject: str
+    serial: int
+    signed: str
+
+
+@shape(title="Orders")
+class OrdersShape:
+    """The API response with the network id (hex), operator key and signed orders; null or empty if there is no key.
+
+    `inherited` are the orders signed by the keys in `former` that still apply on this node.
+    """
+
+    network: str | None
+    operator: str | None
+    orders: list[OrderShape]
+    former: list[str]
+    inherited: list[OrderShape]
+
+
+@shape(title="SignedOrders", extra="forbid")
+class SignedOrders:
+    """Signed orders to submit, each in base64."""
+
+    orders: list[str]
+
+
+@shape(title="ClusterDraft")
+class ClusterDraft:
+    """The data that a command needs to sign an order that confirms a cluster as the valid one.
+
+    `subject` and `body` (msgpack in base64) are the parts of that order. The other fields describe the cluster.
+    """
+
+    cluster_id: str
+    generation: int
+    masters: list[str]
+    subject: str
+    body: str
+
+
+@shape(title="Subject")
+class SubjectShape:
+    """The node that a signed order is about. `node` is its Kubernetes name; `values` are the entry keys it wrote last.
+
+    `time` is the agent's network time in Unix seconds.
+    """
+
+    peer: str
+    name: str
+    node: str
+    is_me: bool
+    is_master: bool
+    alive: bool
+    cluster: ClusterDraft | None
+    expulsion: dict[str, Any] | None
+    values: list[str]
+    time: int
+
+
+@shape(title="ClusterChange", extra="forbid")
+class ClusterChange:
+    """A request to restore a cluster, pause its API servers, or add masters.
+
+    `after` is the current cluster generation. Nodes are given as names or peer IDs.
+
+    `restore` becomes the only master, with the snapshot that a job offers as `origin`. The nodes in `add` become
+    additional masters. `pause` stops all API servers until the next generation.
+    """
+
+    after: int
+    restore: str = ""
+    origin: str = ""
+    add: tuple[str, ...] = ()
+    pause: bool = False
+    dry_run: bool = False
+
+
+async def _continue(call: Call) -> Response:
+    body, machines = read_body(call), call.control.status().machines
+    defaults = {"restore": "", "origin": "", "add": [], "pause": False, "dry_run": False}
+    match defaults | body if isinstance(body, dict) else None:
+        case {
+            "after": int(after),
+            "restore": str(node),
+            "origin": str(origin),
+            "add": list(add),
+            "pause": bool(pause),
+            "dry_run": bool(dry_run),
+            **others,
+        } if not others and (not node or re.fullmatch("[0-9A-Za-z]{1,64}", origin)):
+            restore = (find_peer(machines, node), origin) if node else None
+            change = Change(restore=restore, add=tuple(find_peer(machines, str(each)) for each in add), pause=pause)
+            return json_response(dict(await call.control.continue_cluster(change, after=after, dry_run=dry_run)))
+    raise Refusal(400, "bad_body", 'the body must be like {"after": 1, "restore": NODE, "origin": LETTERS AND DIGITS}')
+
+
+async def _subject(call: Call) -> Response:
+    drafts = call.control.drafts()
+    return json_response(drafts.subject(find_peer(call.control.status().machines, call.parameters["node"])))
+
+
+async def _undisputed(call: Call) -> Response:
+    return json_response(call.control.drafts().undisputed())
+
+
+async def _next_generation(call: Call) -> Response:
+    match read_body(call):
+        case {"force": bool(force), **others} if not others:
+            return json_response(call.control.drafts().next_generation(force=force))
+    raise Refusal(400, "bad_body", 'the body must be {"force": true} or {"force": false}')
+
+
+async def _orders(call: Call) -> Response:
+    book = call.control.order_book()
+    if book is None:
+        return json_response({"network": None, "operator": None, "orders": [], "former": [], "inherited": []})
+    lists: dict[str, list[Any]] = {"orders": [], "former": list(map(str, book.former)), "inherited": []}
+    for each in book:
+        row = {"kind": each.kind, "subject": each.subject, "serial": each.serial}
+        lists["inherited" if book.is_inherited(each) else "orders"].append(
+            row | {"signed": b64encode(each.raw).decode()}
+        )
+    return json_response({"network": book.network.hex(), "operator": str(book.operator), **lists})
+
+
+async def _give(call: Call) -> Response:
+    refusal = Refusal(400, "bad_body", 'the body must be {"orders": [BASE64, …]}')
+    match read_body(call):
+        case {"orders": list(texts), **others} if not others:
+            try:
+                raws = [b64decode(text, validate=True) for text in texts]
+            except (ValueError, TypeError):
+                raise refusal from None
+            call.control.give_orders(raws)
+            return json_response({"taken": len(raws)})
+    raise refusal
+
+
+OPERATIONS = (
+    Route("GET", "/api/v1/orders", _orders, "The operator key and the signed orders", OrdersShape),
+    Route("PUT", "/api/v1/orders", _give, "Submit signed orders", dict[str, int], SignedOrders),
+    Route(
+        "GET", "/api/v1/drafts/nodes/{node}", _subject, "The facts needed to sign an order about a node", SubjectShape
+    ),
+    Route("GET", "/api/v1/drafts/cluster", _undisputed, "The cluster to confirm", ClusterDraft | None),
+    Route("POST", "/api/v1/drafts/cluster", _next_generation, "Draft a new cluster", ClusterDraft, GenerationWish),
+    Route("POST", "/api/v1/cluster/continue", _continue, "Change the cluster's masters", ClusterDraft, ClusterChange),
+)

@@ -1,0 +1,229 @@
+"""The routes of /api/v1, the native API of Kairos."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from itertools import chain
+from typing import Any
+
+from starlette.responses import Response
+from starlette.types import ASGIApp
+
+from kairos_app.api.json_stream import JsonStream, json_table, json_tables
+from kairos_app.api.route import Call, Refusal, Route, json_response, read_body
+from kairos_app.api.schema import (
+    ClusterWish,
+    EntryShape,
+    EventShape,
+    FindingShape,
+    GenerationWish,
+    LeaveWish,
+    MachineShape,
+    RoleWish,
+    StatusShape,
+    finding_document,
+    machine_document,
+    status_document,
+)
+from kairos_app.api.sse import EventStream, ledger_events
+from kairos_app.control.interface import MachineStatus
+from kairos_core.cluster.machine_names import unknown_name_message
+from kairos_core.errors import ControlError
+from kairos_core.model import PeerId, Role
+
+
+async def _status(call: Call) -> Response:
+    return json_response(status_document(call.control.status()))
+
+
+async def _machines(call: Call) -> Response:
+    return json_response([machine_document(machine) for machine in call.control.status().machines])
+
+
+async def _plugins(call: Call) -> Response:
+    return json_response([dict(plugin) for plugin in call.control.status().plugins])
+
+
+async def _ledger(call: Call) -> ASGIApp:
+    return JsonStream(json_tables(call.control.entries()))
+
+
+async def _bucket(call: Call) -> ASGIApp:
+    name = call.parameters["bucket"]
+    rows = call.control.entries(name)
+    first = next(rows, None)
+    if first is None:
+        raise Refusal(404, "no_bucket", f"the ledger has no bucket {name!r}", "kairos ledger get lists them")
+    return JsonStream(json_table(chain([first], rows)))
+
+
+async def _entry(call: Call) -> Response:
+    bucket, key = call.parameters["bucket"], call.parameters["key"]
+    value = call.control.value(bucket, key)
+    if value is None:
+        advice = f"kairos ledger get {bucket} lists its keys"
+        raise Refusal(404, "no_entry", f"the ledger has no entry {key!r} in bucket {bucket!r}", advice)
+    return json_response({"bucket": bucket, "key": key, "value": value})
+
+
+async def _put(call: Call) -> Response:
+    bucket, key, value = call.parameters["bucket"], call.parameters["key"], read_body(call)
+    if value is None:
+        raise Refusal(
+            400, "bad_body", "null cannot be stored: the ledger uses it to mark deleted entries", "use DELETE"
+        )
+    await call.control.put(bucket, key, value)
+    return json_response({"bucket": bucket, "key": key, "value": value})
+
+
+async def _delete(call: Call) -> Response:
+    await call.control.delete(call.parameters["bucket"], call.parameters["key"])
+    return Response(status_code=204)
+
+
+async def _events(call: Call) -> ASGIApp:
+    return EventStream(ledger_events(call.control.watch(), call.query.get("bucket")), call.stopping)
+
+
+async def _history(call: Call) -> Response:
+    return json_response([asdict(event) for event in call.control.history()])
+
+
+async def _kubeconfig(call: Call) -> Response:
+    if call.control.order_book() is not None and call.caller and not (call.caller.is_local or call.is_signed_in):
+        message = "this network has an operator key, so the API token is not enough for the kubeconfig"
+        advice = "As the user of a bridge or as root on a master, run: kairos get-kubeconfig"
+        raise Refusal(403, "sign_in", message, advice, command="kairos dashboard")
+    direct = call.query.get("direct", "true" if call.is_remote else "false")
+    if direct not in ("true", "false"):
+        raise Refusal(400, "bad_query", f"direct must be true or false, not {direct[:32]!r}")
+    try:
+        text = call.control.direct_kubeconfig() if direct == "true" else call.control.kubeconfig()
+    except ControlError as error:
+        raise Refusal(404, "no_kubeconfig", str(error)) from None
+    return Response(text, media_type="application/yaml")
+
+
+async def _set_role(call: Call) -> Response:
+    roles = [*Role, "auto"]
+    match read_body(call):
+        case {"role": str(role), **others} if role in roles and not others:
+            pass
+        case _:
+            raise Refusal(400, "bad_body", f'the body must be {{"role": ROLE}} with one of {", ".join(roles)}')
+    peer = find_peer(call.control.status().machines, call.parameters["node"])
+    await call.control.set_role(peer, None if role == "auto" else Role(role))
+    return json_response({"peer": str(peer), "role": str(role)})
+
+
+async def _network(call: Call) -> Response:
+    try:
+        return json_response(dict(call.control.network(call.parameters["network"])))
+    except ControlError as error:
+        raise Refusal(404, "no_network", str(error)) from None
+
+
+async def _order(call: Call) -> Response:
+    order = read_body(call)
+    if isinstance(order, dict):
+        return json_response(dict(await call.control.order(call.parameters["network"], order)))
+    raise Refusal(400, "bad_body", "the body must be a JSON object with the request for the network plugin")
+
+
+async def _doctor(call: Call) -> Response:
+    return json_response([finding_document(finding) for finding in call.control.doctor()])
+
+
+async def _new_generation(call: Call) -> Response:
+    match read_body(call):
+        case {"force": bool(force), **others} if not others:
+            return json_response({"generation": await call.control.new_generation(force=force)})
+        case {**others} if not others:
+            return json_response({"generation": await call.control.new_generation(force=False)})
+    raise Refusal(400, "bad_body", 'the body must be {"force": true} or {"force": false}')
+
+
+async def _adopt(call: Call) -> Response:
+    match read_body(call):
+        case {"cluster_id": str(cluster_id), **others} if not others:
+            await call.control.adopt(cluster_id)
+            return json_response({"cluster_id": cluster_id})
+    raise Refusal(400, "bad_body", 'the body must be {"cluster_id": NAME}')
+
+
+async def _leave(call: Call) -> Response:
+    match read_body(call):
+        case {"force": bool(force), **others} if not others:
+            pass
+        case {**others} if not others:
+            force = False
+        case _:
+            raise Refusal(400, "bad_body", 'the body must be {"force": true} or {"force": false}')
+    await call.control.leave(at_once=force)
+    return json_response({"peer": str(call.control.status().me.peer)})
+
+
+def find_peer(machines: Sequence[MachineStatus], text: str) -> PeerId:
+    """Find a node by its name, its peer id, or the last eight characters of its peer id.
+
+    A peer id is accepted also for a node that was never seen, so that its role can be set before it joins.
+    Of several machines with one name, the online one is meant. Raises Refusal when no node, or more than one, matches.
+    """
+    online = {machine.name for machine in machines if machine.alive}
+    machines = [each for each in machines if each.alive or each.name != text or text not in online]
+    return find_named({machine.peer: machine.name for machine in machines}, text)
+
+
+def find_named(names: Mapping[PeerId, str], text: str) -> PeerId:
+    """Find a node like `find_peer`, given the name of each peer. Raises Refusal."""
+    try:
+        return PeerId.parse(text)
+    except ValueError:
+        pass
+    found = sorted(peer for peer, name in names.items() if text in (name, peer.short))
+    if not found:
+        raise Refusal(404, "no_node", unknown_name_message(text, names.values()))
+    if len(found) > 1:
+        which = ", ".join(map(str, found))
+        raise Refusal(409, "ambiguous", f"{text!r} names {len(found)} nodes: {which}", "give the peer id of one")
+    return found[0]
+
+
+_NETWORK = "/api/v1/networks/{network}"
+_ENTRY = "/api/v1/ledger/{bucket}/{key}"
+
+OPERATIONS = (
+    Route("GET", "/api/v1/status", _status, "The state of this node and its network", StatusShape),
+    Route("GET", "/api/v1/machines", _machines, "The nodes of the network", list[MachineShape]),
+    Route("GET", "/api/v1/history", _history, "Recent events of the cluster", list[EventShape]),
+    Route("GET", "/api/v1/plugins", _plugins, "The plugins of this node", list[dict[str, str]]),
+    Route("GET", "/api/v1/ledger", _ledger, "All buckets", dict[str, dict[str, Any]]),
+    Route("GET", "/api/v1/ledger/{bucket}", _bucket, "The entries of a bucket", dict[str, Any]),
+    Route("GET", _ENTRY, _entry, "One entry", EntryShape),
+    Route("PUT", _ENTRY, _put, "Write an entry; responds when it is saved", EntryShape, Any),
+    Route("DELETE", _ENTRY, _delete, "Delete an entry"),
+    Route("GET", "/api/v1/events", _events, "Changes of the ledger", EntryShape, media="text/event-stream"),
+    Route(
+        "GET",
+        "/api/v1/kubeconfig",
+        _kubeconfig,
+        "The cluster's kubeconfig",
+        is_secret=True,
+        media="application/yaml",
+    ),
+    Route("PUT", "/api/v1/roles/{node}", _set_role, "Set a node's role", dict[str, str], RoleWish),
+    Route("GET", _NETWORK, _network, "The state of a network plugin", dict[str, Any]),
+    Route("POST", _NETWORK, _order, "Send a request to a network plugin", dict[str, Any], dict[str, Any]),
+    Route("GET", "/api/v1/doctor", _doctor, "Health checks, with suggested fixes", list[FindingShape]),
+    Route(
+        "POST",
+        "/api/v1/cluster/new-generation",
+        _new_generation,
+        "Abandon the cluster and elect a new one",
+        dict[str, int],
+        GenerationWish,
+    ),
+    Route("POST", "/api/v1/leave", _leave, "Remove this machine permanently", dict[str, str], LeaveWish),
+    Route("POST", "/api/v1/cluster/adopt", _adopt, "Move this node to another cluster", dict[str, str], ClusterWish),
+)

@@ -1,0 +1,17 @@
+"""The built-in plugin `access`: revocable kubeconfigs for colleagues (`get-kubeconfig --user` and `kairos access`)."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from kairos_core import Register, hookimpl
+
+if TYPE_CHECKING:
+    import click
+
+
+@hookimpl
+def register_commands(register: Register[click.Command]) -> None:
+    register("access", lambda: import_module("kairos_app.builtin.access.commands").access)
+    register("get-kubeconfig.user", lambda: import_module("kairos_app.builtin.access.commands").issue_kubeconfig)

@@ -1,0 +1,156 @@
+"""The commands `kairos access list` and `kairos access revoke`, and the option `--user` of `kairos get-kubeconfig`."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import stat
+import sys
+from contextlib import suppress
+from dataclasses import asdict
+from datetime import UTC, datetime, timedelta
+
+import click
+
+from kairos_app.api.client import ApiClient
+from kairos_app.builtin.access import connection
+from kairos_app.builtin.access.accounts import Access, AccessRequest, Accounts
+from kairos_app.builtin.access.records import record_issue, record_revocation
+from kairos_app.builtin.access.retries import DEFAULT_WAIT, RetryingAccounts
+from kairos_app.cli.kubeconfig import fetch_kubeconfig
+from kairos_app.cli.options import api_option, json_option
+from kairos_app.cli.output import format_columns, print_json, printable
+from kairos_app.cli.progress import wait_option
+from kairos_core import ControlError, load_yaml
+
+DEFAULT_ROLE, DEFAULT_TTL = "view", 30 * 86400
+
+CLOCK_TOLERANCE = 300
+"""Seconds by which a token may expire earlier than requested without a warning, because clocks differ."""
+
+_wait_option = wait_option(DEFAULT_WAIT, "How long to retry while the API server is unavailable.")
+
+
+@click.group()
+def access() -> None:
+    """List and revoke the kubeconfigs of colleagues.
+
+    To create such a kubeconfig, run: kairos get-kubeconfig --user NAME
+    """
+
+
+@access.command("list")
+@_wait_option
+@api_option
+@json_option
+def list_access(api: str | None, as_json: bool, wait: float = DEFAULT_WAIT) -> None:
+    """List the users who were given a kubeconfig."""
+    client = ApiClient(api)
+    found = RetryingAccounts(client, fetch_kubeconfig(client), wait).run(Accounts.list, "See: kairos status")
+    if as_json:
+        print_json([{**asdict(each), "expired": _is_expired(each)} for each in found])
+    elif found:
+        click.echo(format_columns(("USER", "ROLE", "NAMESPACES", "EXPIRES"), [_row(each) for each in found]))
+    else:
+        click.echo("No user has a kubeconfig. To create one, run: kairos get-kubeconfig --user NAME")
+
+
+@access.command("revoke")
+@click.argument("name")
+@_wait_option
+@api_option
+@json_option
+def revoke_access(name: str, api: str | None, as_json: bool, wait: float = DEFAULT_WAIT) -> None:
+    """Revoke the kubeconfig of the user NAME."""
+    client = ApiClient(api)
+    accounts = RetryingAccounts(client, fetch_kubeconfig(client), wait)
+    advice, again = connection.removal_advice(client, name), f"Run again: kairos access revoke {shlex.quote(name)}"
+    # Checked first, because the API server may delete the user's last object and then fail to answer.
+    found = accounts.run(Accounts.list, f"Nothing was revoked. {again}")
+    existed = any(each.user == name for each in found)
+    record_revocation(client, name, found)
+    deleted = accounts.run(lambda each: each.revoke(name), f"The kubeconfig may still be valid. {again}")
+    if not (existed or deleted):
+        message = f"no user is named {name!a}: the kubeconfig is already revoked, or never existed."
+        raise ControlError(f"{message} {advice or 'See: kairos access list'}")
+    if as_json:
+        print_json({"user": name, "revoked": True, "wireguard_guest": advice is not None})
+        return
+    click.echo(f"The kubeconfig of {name} is revoked.")
+    if advice:
+        click.echo(advice)
+
+
+@click.command()
+def issue_kubeconfig(  # noqa: PLR0913 - one parameter for each option of `kairos get-kubeconfig`
+    *,
+    api: str | None,
+    network_id: str | None,
+    wait: float | None,
+    user: str,
+    role: str | None,
+    ttl: float | None,
+    namespaces: tuple[str, ...],
+    server: str | None,
+    as_json: bool = False,
+) -> None:
+    """Print a new kubeconfig for a user. The user's previous kubeconfig is revoked."""
+    ttl = DEFAULT_TTL if ttl is None else ttl
+    request = AccessRequest(user=user, role=role or DEFAULT_ROLE, ttl=ttl, namespaces=tuple(dict.fromkeys(namespaces)))
+    if server is not None:
+        connection.check_server(server)
+    client = ApiClient(api)
+    admin_kubeconfig = fetch_kubeconfig(client, network_id=network_id, wait=wait)
+    accounts = RetryingAccounts(client, admin_kubeconfig, DEFAULT_WAIT if wait is None else wait)
+    cluster = connection.cluster_entry(fetch_kubeconfig(client, direct=True), server)
+    cluster_name = client.get("status")["network_id"]
+    advice = connection.connection_advice(client, user, cluster["server"])
+    failure = "No kubeconfig was created. Run the command again."
+    found = accounts.run(Accounts.list, failure)
+    had_access = any(each.user == user for each in found)
+    granted, token = accounts.run(lambda each: each.create(request), failure)
+    _make_stdout_private()
+    kubeconfig = connection.format_kubeconfig(cluster_name, cluster, granted, token)
+    if as_json:
+        print_json(load_yaml(kubeconfig))
+    else:
+        click.echo(kubeconfig, nl=False)
+    click.echo(_summary(request, granted), err=True)
+    record_issue(client, granted, cluster["server"])
+    record_revocation(client, user, found, keep=granted.service_account)
+    # This also deletes the ServiceAccounts of failed attempts.
+    failure = f"The new kubeconfig works, but a previous one of {user} may still be valid. Run the command again."
+    accounts.run(lambda each: each.revoke(user, keep=granted.service_account), failure)
+    if had_access:
+        click.echo(f"The previous kubeconfig of {user} is revoked.", err=True)
+    click.echo(advice, err=True)
+
+
+def _make_stdout_private() -> None:
+    """Set the mode 0600 on standard output if it is a file. A shell creates files that other users can read."""
+    with suppress(OSError):
+        if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
+            os.fchmod(sys.stdout.fileno(), 0o600)
+
+
+def _summary(request: AccessRequest, granted: Access) -> str:
+    scope = f"in {', '.join(granted.namespaces)}" if granted.namespaces else "in all namespaces"
+    lines = [f"{granted.user} has the role {granted.role} {scope} until {printable(granted.expires)}."]
+    if _is_expired(granted, after=request.ttl - CLOCK_TOLERANCE):
+        lines.append("Warning: this is earlier than --ttl. The API server has --service-account-max-token-expiration.")
+    if granted.role == "edit" and not granted.namespaces:
+        lines.append(
+            f"Warning: with edit in all namespaces, {granted.user} can read every Secret and become an administrator. "
+            "To limit the role, add --namespace NAME."
+        )
+    return "\n".join(lines)
+
+
+def _is_expired(granted: Access, after: float = 0) -> bool:
+    """Return True if a user's access has expired now, or will have expired `after` seconds from now."""
+    return "" < granted.expires <= f"{datetime.now(UTC) + timedelta(seconds=after):%Y-%m-%dT%H:%M:%SZ}"
+
+
+def _row(granted: Access) -> tuple[str, ...]:
+    namespaces = ",".join(granted.namespaces) or ("all" if granted.role else "")
+    return granted.user, granted.role, namespaces, granted.expires + (" (expired)" if _is_expired(granted) else "")

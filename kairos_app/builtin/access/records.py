@@ -1,0 +1,92 @@
+"""Records in the ledger which kubeconfigs were issued and revoked, because a restore takes the datastore back in time.
+
+    access/SERVICE_ACCOUNT = {"user", "expires", "host", "revoked"}
+
+The fleet plugin reads these values. `host` is the master's address in the kubeconfig, or "" for another kind of
+address, such as an elastic IP. A value is signed if the operator key is on this machine. It never contains the token.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
+from typing import Any
+from urllib.parse import urlsplit
+
+import click
+
+from kairos_app.api.client import ApiClient
+from kairos_app.builtin.access.accounts import Access
+from kairos_app.builtin.access.connection import ledger_bucket
+from kairos_app.cli.output import printable
+from kairos_app.cli.signing import Signer
+from kairos_core import ControlError, KairosError
+
+PREFIX = "access/"
+
+
+def record_issue(client: ApiClient, granted: Access, server: str) -> None:
+    """Record a new kubeconfig, whose API server has the URL `server`. A failure only prints a warning."""
+    with _warning_that("`kairos restore` cannot tell whether this kubeconfig still works"):
+        host, machines = urlsplit(server).hostname or "", client.get("status")["machines"]
+        is_machine = any(_is_named(each, host) for each in machines if each["kind"] == "node")
+        value = {"user": granted.user, "expires": granted.expires, "host": host if is_machine else "", "revoked": False}
+        _Records(client).set(granted.service_account, value)
+
+
+def record_revocation(client: ApiClient, user: str, accounts: Iterable[Access], *, keep: str = "") -> None:
+    """Record that all kubeconfigs of a user are revoked, except that of the ServiceAccount `keep`.
+
+    `accounts` are those that the cluster has now. A failure only prints a warning.
+    """
+    with _warning_that(f"restoring an older backup would give {user} access again"):
+        records = _Records(client)
+        known = {name: value.get("expires") for name, value in records.items() if value.get("user") == user}
+        known |= {each.service_account: each.expires for each in accounts if each.user == user}
+        for name in known.keys() - {keep}:
+            records.set(name, {"user": user, "expires": known[name], "host": "", "revoked": True})
+        records.delete_expired()
+
+
+class _Records:
+    """The records that this machine can change: all of them with the operator key, and otherwise the unsigned ones."""
+
+    def __init__(self, client: ApiClient) -> None:
+        self._client, self._signer = client, None
+        with suppress(ControlError):  # root on a master manages access without the key
+            self._signer = Signer.find(client, "record a colleague's access")
+        values = ledger_bucket(client, "values").items()
+        self._plain = {key.removeprefix(PREFIX): value for key, value in values if key.startswith(PREFIX)}
+        self._signed = Signer.signed_values(client, PREFIX)
+
+    def items(self) -> Iterable[tuple[str, Mapping[str, Any]]]:
+        return {**self._plain, **self._signed}.items()
+
+    def set(self, name: str, value: Mapping[str, Any]) -> None:
+        if self._signer is None:
+            self._client.put(value, "ledger", "values", PREFIX + name)
+        elif self._signed.get(name) != value:
+            self._signer.set_value(PREFIX + name, value)
+
+    def delete_expired(self) -> None:
+        now = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"
+        for name, value in self.items():
+            if "" < str(value.get("expires") or "") < now:
+                if name in self._plain:
+                    self._client.delete("ledger", "values", PREFIX + name)
+                if name in self._signed and self._signer:
+                    self._signer.set_value(PREFIX + name, None)
+
+
+@contextmanager
+def _warning_that(consequence: str) -> Iterator[None]:
+    try:
+        yield
+    except KairosError as error:
+        click.echo(printable(f"Warning: {consequence}, because the agent did not record it: {error}"), err=True)
+
+
+def _is_named(machine: Mapping[str, Any], host: str) -> bool:
+    lan = (machine["underlay"] or "").rpartition(":")[0].strip("[]")
+    return host in (machine["address"], lan) or host.partition(".")[0] == machine["name"].lower()

@@ -1,0 +1,149 @@
+"""Arranges the agent's status, findings and history for the dashboard, whose scripts only display the result."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import asdict
+from typing import Any
+
+from kairos_app.api.schema import machine_document
+from kairos_app.control.interface import Control, MachineStatus, NodeStatus
+from kairos_app.health.words import machine_words
+from kairos_core import Finding, Severity
+
+Document = dict[str, Any]
+
+CABLE = "cable"  # the check that fails when this machine reaches no other
+WATCH, RESTORE = "kairos status --watch", "kairos restore"
+
+_MOODS = {Severity.OK: "well", Severity.NOTE: "forming", Severity.WRONG: "wrong"}
+
+_COMMAND = re.compile(r"(?:^|(?<=: ))(?:kairos|kubectl|timedatectl|journalctl|systemctl|ip) [\w ./=-]+\Z", re.ASCII)
+"""Matches a command at the end of a remedy. Shell metacharacters are excluded, because users paste it as root."""
+
+
+def overview(control: Control) -> Document:
+    """Return everything that the dashboard shows, as JSON types."""
+    status, findings = control.status(), control.doctor()
+    lists = (control.network(name).get("members") for name in status.networks)
+    members = [member for each in lists if isinstance(each, list) for member in each if isinstance(member, Mapping)]
+    tunnels = {str(member.get("peer")): member for member in members}
+    nodes = [machine for machine in status.machines if machine.kind == "node"]
+    names = Counter(node.name for node in nodes)
+    machines = {str(node.peer): _machine(node, names, tunnels.get(str(node.peer))) for node in nodes}
+    for dead, successor in _successors(nodes):
+        machines[str(dead.peer)]["successor"] = str(successor.peer)
+    return {
+        "me": {"peer": str(status.me.peer), "name": status.me.name, "kind": status.me.kind},
+        "verdict": _verdict(status.verdict),
+        "todo": _todo(status.verdict, findings),
+        "offers": _offers(status, nodes, findings),
+        "counts": _counts(status, nodes, [each["tunnel"] for each in machines.values() if each["tunnel"]]),
+        "machines": machines,
+        "guests": list(_guests(members)),
+        "history": [asdict(event) for event in control.history()],
+        "facts": {name: getattr(status, name) for name in ("network_id", "cluster_id", "guarantee", "nat")},
+        "job_facts": [[label.capitalize(), text] for label, text in status.facts.items()],
+        "figures": {
+            "entries": status.entries,
+            "drops": dict(status.drops),
+            "networks": {name: dict(figures) for name, figures in status.networks.items()},
+        },
+    }
+
+
+def difference(before: Document, now: Document) -> Document:
+    """Return the parts of the dashboard's data that changed. `machines` lists only changed machines (None: removed)."""
+    changed = {name: part for name, part in now.items() if part != before.get(name)}
+    if "machines" in changed:
+        old, new = before.get("machines", {}), now["machines"]
+        changed["machines"] = {peer: new.get(peer) for peer in {**old, **new} if old.get(peer) != new.get(peer)}
+    return changed
+
+
+def _verdict(verdict: Finding) -> Document:
+    """Split the health summary into headline and detail: "node-3 does not answer; the other 4 are ready"."""
+    headline, *rest = re.split(r"; |: |, (?=so )| (?=\(and )", verdict.message, maxsplit=1)
+    if " " not in headline:  # in "node-2: k3s has ended", the name alone is not a useful headline
+        headline, rest = verdict.message, []
+    mood = "lost" if verdict.check == CABLE else _MOODS[verdict.verdict]
+    return {"mood": mood, "headline": headline, "detail": "".join(rest)}
+
+
+def _todo(verdict: Finding, findings: Sequence[Finding]) -> list[Document]:
+    """Return the dashboard's to-do list: first the fix for the main problem, then other errors, then other notes."""
+    others = [
+        each
+        for each in findings
+        if each.verdict is not Severity.OK
+        and each.check != verdict.check
+        and not verdict.message.startswith(each.message)
+    ]
+    others.sort(key=lambda each: each.verdict is not Severity.WRONG)
+    # A note's remedy is generic, so prefer a finding that suggests the same command.
+    gist = verdict.remedy.rpartition(": ")[2] if verdict.verdict is Severity.NOTE else verdict.remedy
+    is_covered = gist in ("", WATCH) or any(each.remedy.endswith(gist) for each in others)
+    return [*([] if is_covered else [_step(verdict, "")]), *(_step(each, each.message) for each in others)]
+
+
+def _offers(status: NodeStatus, nodes: Sequence[MachineStatus], findings: Sequence[Finding]) -> Document:
+    """Return which actions on the whole cluster make sense now. A restore does if `kairos doctor` advises it."""
+    has_master = any(node.role and node.role.is_master and node.state == "ready" for node in nodes)
+    is_advised = any(each.remedy.endswith(RESTORE) for each in findings) and status.verdict.check != CABLE
+    return {"backup": has_master, "upgrade": has_master, "restore": is_advised and not has_master}
+
+
+def _step(finding: Finding, message: str) -> Document:
+    remedy = "" if finding.remedy == WATCH else finding.remedy  # the dashboard already updates live
+    command = found[0] if (found := _COMMAND.search(remedy)) else ""
+    return {"verdict": finding.verdict, "message": message, "advice": remedy.removesuffix(command), "command": command}
+
+
+def _machine(node: MachineStatus, names: Mapping[str, int], member: Mapping[str, Any] | None) -> Document:
+    is_clear = node.name.strip() and names[node.name] == 1
+    tunnel = None
+    if member is not None and node.alive:
+        way = "relayed" if str(member.get("path")).startswith("relay") else "direct"
+        way = "waiting" if member.get("state") == "waiting" else way
+        relay = str(member["path"]).removeprefix("relay ") if way == "relayed" else None
+        tunnel = {"way": way, "relay": relay, "mtu": member.get("path_mtu")}
+    label = node.name if is_clear else f"{node.name} ({node.peer.short})".strip()
+    document = machine_document(node)
+    return {**document, "label": label, "tunnel": tunnel, "words": machine_words(document)._asdict()}
+
+
+def _successors(nodes: Sequence[MachineStatus]) -> Iterator[tuple[MachineStatus, MachineStatus]]:
+    """Yield each offline machine with the online machine that has its name, if there is exactly one."""
+    online = [node for node in nodes if node.alive]
+    counts, named = Counter(node.name for node in online), {node.name: node for node in online}
+    return ((node, named[node.name]) for node in nodes if node.state == "silent" and counts[node.name] == 1)
+
+
+def _counts(status: NodeStatus, nodes: Sequence[MachineStatus], tunnels: Sequence[Document]) -> Document:
+    nodes = [node for node in nodes if node.state != "removed"]
+    states, ways = Counter(str(node.state) for node in nodes), Counter(tunnel["way"] for tunnel in tunnels)
+    needed = max(status.needed, status.quorum)
+    machines = len(nodes) if status.cluster_id else max(len(nodes), needed)
+    return {
+        "machines": machines,
+        "here": sum(node.alive for node in nodes),
+        "silent": states["silent"],
+        "votes": sum(node.has_voted for node in nodes),
+        "quorum": status.quorum,
+        "needed": needed,
+        "tunnels": len(tunnels),
+        "tunnels_up": len(tunnels) - ways["waiting"],
+        "relayed": ways["relayed"],
+        "engines": machines - states["idle"],
+        "ready": states["ready"],
+        "failed": states["failed"],
+        "no_master": states["no-master"],
+    }
+
+
+def _guests(members: Sequence[Mapping[str, Any]]) -> Iterator[Document]:
+    for member in members:
+        if member.get("kind") == "guest":
+            yield {name: member.get(name) for name in ("name", "addresses", "admitted_by", "allow")}

@@ -1,0 +1,75 @@
+"""The dashboard's HTTP routes: its event stream, its actions, and its static files.
+
+The files contain no data and no secret, so they need no token. The data comes from untrusted machines: the scripts
+treat all of it as text, and the content security policy blocks any other script or resource.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from starlette.responses import Response
+
+from kairos_app.api.route import Call, Route, json_response
+from kairos_app.api.sse import EventStream
+
+_FILES = Path(__file__).with_name("web")
+_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
+_RENAMED = {"/sky.js": "diagram.js", "/words.js": "format.js", "/hero.js": "summary.js", "/sheet.js": "dialog.js"}
+_EVENTS = "text/event-stream"
+_Document = dict[str, Any]
+
+POLICY = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src data:; connect-src 'self'; base-uri 'none'; "
+    "form-action 'none'; frame-ancestors 'none'"
+)
+
+
+def page_routes() -> list[Route]:
+    """Return the routes of the event stream and the actions, and a route for each file."""
+    files = {"/" if file.name == "index.html" else f"/{file.name}": file for file in sorted(_FILES.iterdir())}
+    files |= {released_path: _FILES / name for released_path, name in _RENAMED.items()}
+    return [
+        Route("GET", "/api/v1/overview", _overview, "The dashboard's data", _Document, media=_EVENTS),
+        Route("GET", "/api/v1/routes", _subnet_routes, "The subnet routes and exit nodes", list[_Document]),
+        Route("GET", "/api/v1/actions", _list_actions, "The commands that the dashboard can run", _Document),
+        Route("POST", "/api/v1/actions/{name}", _run_action, "Run a command", _Document, _Document, media=_EVENTS),
+        *(
+            Route("GET", path, partial(_send_file, file), file.name, is_static=True)
+            for path, file in files.items()
+            if file.suffix in _TYPES
+        ),
+    ]
+
+
+async def _overview(call: Call) -> EventStream:
+    from kairos_app.builtin.dashboard.overview_feed import overview_events  # noqa: PLC0415 - unused on most agents
+
+    return EventStream(overview_events(call.control), call.stopping)
+
+
+async def _subnet_routes(call: Call) -> Response:
+    from kairos_app.builtin.dashboard.subnet_routes import advertised_routes  # noqa: PLC0415 - unused on most agents
+
+    host = call.control.job_host()
+    return json_response(list(advertised_routes(host)) if host else [])
+
+
+async def _list_actions(call: Call) -> Response:
+    from kairos_app.builtin.dashboard.actions import list_actions  # noqa: PLC0415 - unused on most agents
+
+    return await list_actions(call)
+
+
+async def _run_action(call: Call) -> EventStream:
+    from kairos_app.builtin.dashboard.actions import run_action  # noqa: PLC0415 - unused on most agents
+
+    return await run_action(call)
+
+
+async def _send_file(file: Path, _call: Call) -> Response:
+    content = file.read_bytes()  # noqa: ASYNC240 - about 13 kB at most: faster than using a thread
+    headers = {"Content-Security-Policy": POLICY, "Referrer-Policy": "no-referrer"}
+    return Response(content, media_type=_TYPES[file.suffix], headers=headers)

@@ -1,0 +1,60 @@
+"""The built-in plugin `forward`: the command `kairos forward`, and the peer service that it connects to."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+from kairos_core import Address, JobHost, PeerService, PortRanges, Register, Settings, Stream, hookimpl
+
+if TYPE_CHECKING:
+    import socket
+    from collections.abc import Sequence
+
+    import click
+
+    from kairos_app.api.route import Route
+    from kairos_app.builtin.forward.server import ForwardServer
+
+
+class ForwardSettings(Settings):
+    """The `p2p` setting that limits which ports peers may forward to. The core validates and documents this setting."""
+
+    incoming_forwards: Any = "all"
+
+
+class ForwardService(PeerService):
+    """The peer service for port forwarding. Its code is imported on first use, because most nodes never need it."""
+
+    def __init__(self, settings: ForwardSettings) -> None:
+        ports = settings.incoming_forwards
+        self._ports = PortRanges.parse(("1-65535",) if ports == "all" else () if ports == "none" else ports)
+        self._server: ForwardServer | None = None
+
+    async def serve(self, stream: Stream, host: JobHost) -> None:
+        from kairos_app.builtin.forward.server import ForwardServer  # noqa: PLC0415
+
+        self._server = self._server or ForwardServer(host, self._ports)
+        await self._server.serve(stream)
+
+    async def run_client(self, host: JobHost, remote: Address, listener: socket.socket) -> None:
+        """Forward a listener's connections until cancelled. Rootless `kairos bridge` uses this to reach Kubernetes."""
+        from kairos_app.builtin.forward.client import ForwardClient  # noqa: PLC0415
+
+        client = ForwardClient(remote, host)
+        await client.run(await client.reach(None), listener)
+
+
+@hookimpl
+def register_peer_service(register: Register[PeerService]) -> None:
+    register("forward", ForwardService, settings=ForwardSettings, section="p2p")
+
+
+@hookimpl
+def register_routes(register: Register[Sequence[Route]]) -> None:
+    register("forward", lambda: import_module("kairos_app.builtin.forward.routes").ROUTES)
+
+
+@hookimpl
+def register_commands(register: Register[click.Command]) -> None:
+    register("forward", lambda: import_module("kairos_app.builtin.forward.command").forward)

@@ -1,0 +1,197 @@
+"""Accepts local TCP connections and forwards each to one port of a peer. Reconnects when the stream ends."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import time
+from collections.abc import Callable, Sequence
+from itertools import count
+
+from kairos_app.builtin.forward.channel import refuse
+from kairos_app.builtin.forward.multiplexer import MAX_CHANNELS, Multiplexer
+from kairos_app.builtin.forward.wire import DIAL, Frame, FrameKind, Reason, decode_frame, encode_control
+from kairos_core import (
+    Address,
+    Drop,
+    JobHost,
+    Member,
+    PeerId,
+    ProtocolError,
+    Stream,
+    TransportError,
+    unknown_name_message,
+)
+
+logger = logging.getLogger(__name__)
+
+FIRST_PAUSE, LONGEST_PAUSE = 0.05, 2.0
+"""The bounds, in seconds, of the growing pause between attempts to reach the peer."""
+
+DIAL_TIMEOUT = 30.0
+"""Seconds that one attempt to reach the peer may take."""
+
+WARN_AGAIN = 10.0
+"""Seconds before a warning is repeated. Keeps an application that retries in a loop from filling the log."""
+
+MAX_LISTED = 8
+"""Maximum number of machines that an error message lists."""
+
+_REFUSALS: dict[int, str] = {
+    Reason.REFUSED: "nothing listens on this port of its VPN address. Start the service, and not only on 127.0.0.1",
+    Reason.UNREACHABLE: "this port of its VPN address does not answer. Check the service and the firewall there",
+    Reason.NO_VPN: "the machine has no VPN address, and forwards can reach only that address. See kairos status there",
+    Reason.BUSY: "too many forwarded connections are open. Close some, or use the VPN: kairos bridge",
+    Reason.NOT_ADMITTED: "the machine does not count this one as a member. See kairos status there",
+    Reason.DISABLED: "the machine accepts no forwards. Set p2p.incoming_forwards there and enable its plugin 'forward'",
+    Reason.PORT_NOT_ALLOWED: "the machine accepts no forwards to this port. Add it to p2p.incoming_forwards there",
+}
+
+
+class UnknownNameError(TransportError):
+    """The network has machines, but none of them has the requested name."""
+
+
+def find_machine(name: str, members: Sequence[Member]) -> PeerId:
+    """Return the live machine with this name, VPN address or peer id. Raises TransportError with a suggested fix."""
+    plain = name.lower().removesuffix(".kairos")
+    named = [each for each in members if name in (str(each.peer), each.address)]
+    named = named or [each for each in members if each.name.lower() == plain]
+    usable = [each for each in named if each.alive and each.is_in_vpn]
+    if len(usable) == 1:
+        return usable[0].peer
+    if usable:
+        peers = ", ".join(str(each.peer) for each in usable[:MAX_LISTED])
+        raise TransportError(f"{len(usable)} machines have this name. Use one of their peer ids instead: {peers}")
+    if any(each.alive for each in named):
+        raise TransportError(_REFUSALS[Reason.NO_VPN])
+    if named:
+        raise TransportError("the target machine does not answer. Check its power, its network and its agent")
+    if known := [each.name for each in members if each.is_in_vpn]:
+        raise UnknownNameError(unknown_name_message(name, known))
+    raise TransportError(
+        "no machine was found in the network that this token belongs to. Check the token, or name a node with --peer"
+    )
+
+
+class ForwardClient:
+    """Forwards local TCP connections to `remote`, whose host part is a machine's name, VPN address or peer id.
+
+    The first machine that answers is used permanently: any member could claim its name while it is offline.
+    """
+
+    def __init__(self, remote: Address, host: JobHost, *, warn: Callable[[str], None] = logger.warning) -> None:
+        self._remote, self._host, self._report_warning = remote, host, warn
+        self.is_name_unknown = False  # at the last attempt to reach the peer
+        self._peer: PeerId | None = None
+        self._multiplexer: Multiplexer | None = None
+        self.last_error = "the machine does not answer"
+        self._warned = ("", 0.0)
+
+    async def reach(self, timeout: float | None) -> Stream:
+        """Open a stream to the peer and wait until it accepts forwarding. Raises TransportError on `timeout`."""
+        pause = FIRST_PAUSE
+        try:
+            async with asyncio.timeout(timeout):
+                while (stream := await self._try_dial()) is None:
+                    await asyncio.sleep(pause)
+                    pause = min(1.3 * pause, LONGEST_PAUSE)
+        except TimeoutError:
+            raise TransportError(f"cannot forward to {self._remote}: {self.last_error}") from None
+        return stream
+
+    async def run(self, stream: Stream, listener: socket.socket) -> None:
+        """Forward the connections of a non-blocking listener until cancelled. `stream` is the result of `reach()`."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._accept(listener))
+            while True:
+                await self._forward_over(stream)
+                await asyncio.sleep(FIRST_PAUSE)
+                stream = await self.reach(None)
+                self._report_warning(f"{self._remote} is reachable again")
+
+    async def _try_dial(self) -> Stream | None:
+        try:
+            async with asyncio.timeout(DIAL_TIMEOUT):
+                peer = self._find_peer()
+                if self.is_name_unknown:  # the machine has joined since the last attempt
+                    self.is_name_unknown, self.last_error = False, "the machine does not answer"
+                stream = await self._host.open_stream(peer, "forward")
+                try:
+                    await _read_answer(stream)
+                except BaseException:
+                    await stream.close()
+                    raise
+        except (TransportError, ProtocolError, TimeoutError) as error:
+            self.last_error = str(error) or "the machine does not answer"
+            self.is_name_unknown = isinstance(error, UnknownNameError)
+            return None
+        self._peer = stream.peer
+        return stream
+
+    def _find_peer(self) -> PeerId:
+        members = self._host.members()
+        if self._peer is None:
+            return find_machine(self._remote.host, members)
+        if not any(each.peer == self._peer and each.alive for each in members):
+            raise TransportError(
+                f"the machine {self._peer.short} does not answer. If it was reinstalled, restart `kairos forward`"
+            )
+        return find_machine(str(self._peer), members)
+
+    async def _forward_over(self, stream: Stream) -> None:
+        self._multiplexer = Multiplexer(stream, self._host, set())
+        try:
+            await self._multiplexer.run(self._on_control_frame)
+        except (TransportError, ProtocolError) as error:
+            self.last_error = f"{error}. Trying again"
+            self._warn(self.last_error)
+        finally:
+            self._multiplexer = None
+            await stream.close()
+
+    async def _accept(self, listener: socket.socket) -> None:
+        for number in count():
+            try:
+                connection, _ = await asyncio.get_running_loop().sock_accept(listener)
+            except OSError as error:
+                self._warn(f"cannot accept a connection: {error.strerror}")
+                await asyncio.sleep(FIRST_PAUSE)
+            else:
+                self._open(number % (1 << 32), connection)
+                await asyncio.sleep(0)  # sock_accept does not yield to the event loop if a connection is pending
+
+    def _open(self, number: int, connection: socket.socket) -> None:
+        multiplexer = self._multiplexer
+        if multiplexer is None or len(multiplexer.channels) >= MAX_CHANNELS or number in multiplexer.channels:
+            self._warn(self.last_error if multiplexer is None else _REFUSALS[Reason.BUSY])
+            refuse(connection)
+            return
+        multiplexer.enqueue(encode_control(FrameKind.OPEN, number, self._remote.port))
+        multiplexer.add(number, connection).start()
+
+    def _on_control_frame(self, frame: Frame) -> None:
+        if frame.kind is FrameKind.OPEN:
+            raise ProtocolError(Drop.MALFORMED, "the server tried to open a channel; only the client may do that")
+        if frame.number in _REFUSALS:
+            self._warn(_REFUSALS[frame.number])
+
+    def _warn(self, reason: str) -> None:
+        last, warned_at = self._warned
+        if reason != last or time.monotonic() - warned_at > WARN_AGAIN:
+            self._warned = (reason, time.monotonic())
+            self._report_warning(f"cannot forward to {self._remote}: {reason}")
+
+
+async def _read_answer(stream: Stream) -> None:
+    """Read the peer's reply to the DIAL message, which requests forwarding. Raises TransportError or ProtocolError."""
+    try:
+        answer = await stream.receive()
+    except TransportError:
+        raise TransportError(
+            "the target machine closed the connection, probably because its Kairos is too old for port forwarding. "
+            "Upgrade that machine, or use the VPN: kairos bridge"
+        ) from None
+    if answer != DIAL:
+        raise TransportError(_REFUSALS.get(decode_frame(answer).number, "the machine refuses to forward"))

@@ -1,0 +1,105 @@
+"""`kairos forward` forwards a local TCP port to a port of a node, without root or a tunnel."""
+
+from __future__ import annotations
+
+import math
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import click
+from click.core import ParameterSource
+
+from kairos_app.api.client import ApiClient
+from kairos_app.builtin.forward.manifest import ForwardingPod
+from kairos_app.builtin.forward.session import ForwardRequest, Report, listen_on, run_forward
+from kairos_app.cli.bridge import joining_options
+from kairos_app.cli.options import api_option
+from kairos_app.cli.output import printable
+from kairos_app.cli.progress import Progress, wait_option
+from kairos_app.cli.rootless_member import RootlessMember
+from kairos_core import Address, ControlError, TransportError
+
+
+def _remote(_context: click.Context, _parameter: click.Parameter, text: str) -> Address:
+    try:
+        return Address.parse(text)
+    except ValueError:
+        raise click.BadParameter(f"{text!r} is not a valid NODE:PORT (example: node-3:5432)") from None
+
+
+def _local(_context: click.Context, _parameter: click.Parameter, text: str | None) -> Address | None:
+    try:
+        return None if text is None else Address.parse(text if ":" in text else f"127.0.0.1:{text}")
+    except ValueError:
+        raise click.BadParameter(f"{text!r} is not a valid [HOST:]PORT (examples: 5432, 0.0.0.0:5432)") from None
+
+
+@click.command()
+@click.argument("remote", metavar="NODE:PORT", callback=_remote)
+@click.option("--listen", metavar="[HOST:]PORT", callback=_local, help="Where to listen.  [default: 127.0.0.1:PORT]")
+@joining_options
+@wait_option("30s", "How long to wait for the node; 0: no limit.")
+@api_option
+@click.option(
+    "--state",
+    type=click.Path(path_type=Path, file_okay=False),
+    help="Directory in which to keep this member's identity.  [default: a new one each time]",
+)
+@click.option("--manifest", is_flag=True, help="Print a Deployment and a Service that forward inside a cluster.")
+@click.option("--image", help="With --manifest: a container image that contains kairos.")
+@click.option("--name", help="With --manifest: the name of the Service.  [default: NODE]")
+@click.option("--log-level", default="warning", show_default=True)
+def forward(remote: Address, listen: Address | None, **given: Any) -> None:
+    """Forward a local TCP port to a node, without root.
+
+    Without --token and --config, the bridge or agent that runs on this machine carries the connections.
+    """
+    if not given["manifest"] and (given["image"] or given["name"]):
+        raise click.UsageError("--image and --name apply only to a manifest. Add --manifest, or leave them out")
+    listen = listen or Address("127.0.0.1", remote.port)
+    if given["manifest"]:
+        config, name = (
+            RootlessMember("forward", given).cloud_config(),
+            given["name"] or remote.host.removesuffix(".kairos"),
+        )
+        click.echo(ForwardingPod(name, given["image"] or "", remote, listen.port).manifest(config), nl=False)
+        return
+    has_wait = click.get_current_context().get_parameter_source("wait") is not ParameterSource.DEFAULT
+    wait = 0.0 if given["wait"] == math.inf else given["wait"]
+    request = ForwardRequest(remote=remote, listen=listen, wait=wait, waits_for_name=has_wait)
+    report = partial(_print_event, Progress())
+    if given["api"] or not (given["token"] or given["paths"]):
+        _forward_through_agent(ApiClient(given["api"]), request, report)
+        return
+    member = RootlessMember("forward", given)
+    with listen_on(listen) as listener:
+        member.run(lambda host: run_forward(request, listener, host, report), given["state"])
+
+
+def _forward_through_agent(client: ApiClient, request: ForwardRequest, report: Report) -> None:
+    """Let the running bridge or agent forward the port until Ctrl-C. Raises KairosError."""
+    body = {"remote": str(request.remote), "listen": str(request.listen), "wait": request.wait}
+    has_started = False
+    try:
+        for event in client.events({**body, "waits_for_name": request.waits_for_name}, "forwards"):
+            has_started = True
+            if event["kind"] == "error":
+                raise TransportError(event["message"])
+            report(event["kind"], event["message"])
+    except KeyboardInterrupt:
+        return
+    except ControlError as error:
+        if has_started:
+            raise
+        raise ControlError(
+            "forward needs the network token (--token, KAIROS_TOKEN or --config), or a running `kairos bridge`: "
+            f"{error}"
+        ) from error.__cause__
+
+
+def _print_event(progress: Progress, kind: str, message: str) -> None:
+    if kind == "waiting":
+        progress.report(message)
+    else:
+        click.echo(printable(message), err=kind != "forwarding")

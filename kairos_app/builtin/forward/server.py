@@ -1,0 +1,81 @@
+"""The server side of port forwarding. It connects peers only to ports of this node's VPN address."""
+
+from __future__ import annotations
+
+import socket
+import time
+from functools import partial
+
+from kairos_app.builtin.forward.access_log import AccessLog
+from kairos_app.builtin.forward.channel import Channel
+from kairos_app.builtin.forward.multiplexer import MAX_CHANNELS, Multiplexer
+from kairos_app.builtin.forward.wire import DIAL, Frame, FrameKind, Reason, encode_control
+from kairos_core import Drop, JobHost, PeerId, PortRanges, ProtocolError, Stream
+
+MAX_CALLERS = 64
+"""Maximum concurrent forwarding streams, about 1 MB each. Leaves most of the transport's streams to the gossip."""
+
+MAX_CONNECTIONS = 512
+"""Connections of all callers. Stops members from using up our file descriptors (1024 is a usual limit)."""
+
+
+class ForwardServer:
+    """Accepts port forwarding requests from peers, for the allowed `ports` of this node."""
+
+    def __init__(self, host: JobHost, ports: PortRanges) -> None:
+        self._host = host
+        self._channels: set[Channel] = set()
+        self._callers = 0
+        self._ports, self._access_log = ports, AccessLog()
+
+    async def serve(self, stream: Stream) -> None:
+        """Serve a forwarding stream, after its DIAL message, until it ends. Raises TransportError, ProtocolError."""
+        name = next((each.name for each in self._host.members() if each.peer == stream.peer), "")
+        if (refusal := self._refusal(stream.peer, is_full=self._callers >= MAX_CALLERS)) is not None:
+            self._access_log.record(stream.peer, name, None, refusal, time.monotonic())
+            await stream.send(encode_control(FrameKind.RESET, 0, refusal))
+            return
+        multiplexer = Multiplexer(stream, self._host, self._channels)
+        multiplexer.enqueue(DIAL)
+        self._callers += 1
+        try:
+            await multiplexer.run(partial(self._on_control_frame, multiplexer, name))
+        finally:
+            self._callers -= 1
+
+    def _refusal(self, peer: PeerId, *, is_full: bool) -> Reason | None:
+        if not self._host.is_member(peer):
+            return Reason.NOT_ADMITTED
+        if not self._ports.ranges:
+            return Reason.DISABLED
+        if is_full:
+            self._host.dropped(Drop.TOO_MANY_SESSIONS)
+            return Reason.BUSY
+        return Reason.NO_VPN if self._vpn_address() is None else None
+
+    def _on_control_frame(self, multiplexer: Multiplexer, name: str, frame: Frame) -> None:
+        if frame.kind is FrameKind.OPEN:
+            refusal = self._open(multiplexer, frame)
+            self._access_log.record(multiplexer.peer, name, frame.number, refusal, time.monotonic())
+            if refusal is not None:
+                multiplexer.enqueue(encode_control(FrameKind.RESET, frame.channel, refusal))
+
+    def _vpn_address(self) -> str | None:
+        return me.address if (me := self._host.me).is_in_vpn else None
+
+    def _open(self, multiplexer: Multiplexer, frame: Frame) -> Reason | None:
+        """Start connecting a new channel to its local port. Return the reason if the connection is refused."""
+        if frame.channel in multiplexer.channels:
+            raise ProtocolError(Drop.MALFORMED, "the peer tried to open a channel that is already open")
+        is_full = len(multiplexer.channels) >= MAX_CHANNELS or len(self._channels) >= MAX_CONNECTIONS
+        refusal, address = self._refusal(multiplexer.peer, is_full=is_full), self._vpn_address()
+        if refusal is not None or address is None:
+            return refusal
+        if frame.number not in self._ports:
+            return Reason.PORT_NOT_ALLOWED
+        try:
+            connection = socket.socket()
+        except OSError:  # no file descriptor is left
+            return Reason.BUSY
+        multiplexer.add(frame.channel, connection).connect(address, frame.number)
+        return None

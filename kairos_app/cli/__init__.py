@@ -1,0 +1,20 @@
+"""The command line. It exits with 1 and a one-line error on failure, and with 2 for an invalid flag or argument."""
+
+from __future__ import annotations
+
+import click
+
+from kairos_app.cli.group import LazyGroup
+from kairos_core.version import __version__
+
+
+@click.group(cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"]})
+@click.option("-v", "--verbose", is_flag=True, help="Print a traceback for errors.")
+@click.version_option(__version__, prog_name="kairos")
+def kairos(verbose: bool) -> None:
+    """One shared token on every machine, and a Kubernetes cluster grows by itself."""
+
+
+def main() -> None:
+    """Run the `kairos` command."""
+    kairos(prog_name="kairos")

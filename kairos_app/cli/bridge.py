@@ -1,0 +1,212 @@
+"""`kairos bridge` joins the network as an administrator's machine, which runs no Kubernetes."""
+
+from __future__ import annotations
+
+import json
+import socket
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from kairos_app.api.agent_address import deployed_file
+from kairos_app.cli.ignored_flags import GoFlags, pass_over
+from kairos_app.cli.local_agent import BRIDGE_RUN, LocalAgent, without_tunnel
+from kairos_app.cli.options import config_option
+from kairos_app.cli.other_bridges import choose_listening, find_users_bridge
+from kairos_app.cli.rootless import make_run_directory, needs_root, unprivileged
+from kairos_app.cli.run_node import run_node
+from kairos_app.cli.start import DEFAULT_RUN, Documents, read_config
+
+if TYPE_CHECKING:
+    from kairos_core.config import Config
+    from kairos_core.registry.registry import PluginRegistry
+
+__all__ = ["joining_options"]
+
+LEAST_MTU = 1280
+"""The minimum MTU for IPv6 (RFC 8200, section 5). Existing scripts often pass EdgeVPN's default, 1200."""
+
+_WITHOUT_ROOT = (
+    "Without root this bridge has no tunnel. The dashboard and admin commands work; "
+    "to reach a node's port, run: kairos forward NODE:PORT"
+)
+
+_SECOND_BRIDGE = (
+    "Commands with sudo now use this bridge. Commands without sudo still use your bridge without root, which may keep "
+    "running."
+)
+
+_switch: dict[str, Any] = {"type": click.BOOL, "is_flag": False, "flag_value": "true", "default": None}
+"""A boolean flag that can be given alone or with a value, as in Go: `--dht=false`."""
+
+_JOINING = (
+    click.option(
+        "--token",
+        "--network-token",
+        "token",
+        envvar=["KAIROS_TOKEN", "EDGEVPNTOKEN"],
+        help="The network token. To keep it out of the process list, use KAIROS_TOKEN or --config instead.",
+    ),
+    config_option(
+        "Cloud-config file of the nodes, or EdgeVPN's token file, instead of --token.  [default: $EDGEVPNCONFIG]",
+        envvar="EDGEVPNCONFIG",
+    ),
+    click.option("--dht", **_switch, envvar="EDGEVPNDHT", help="--dht=false: find nodes in the LAN only."),
+    click.option("--peer", "peers", multiple=True, help="HOST:PORT of a node, where it cannot be discovered."),
+    click.option(
+        "--relay", "relays", multiple=True, help="HOST:PORT of a relay, where no node can be reached directly."
+    ),
+    click.option("--bootstrap", multiple=True, help="HOST:PORT of a DHT of your own, as in the nodes' p2p.bootstrap."),
+)
+
+
+def joining_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the options that a command needs to find and join the network, such as --token, --config and --peer."""
+    for option in reversed(_JOINING):
+        command = option(command)
+    return command
+
+
+@click.command(cls=GoFlags, context_settings={"ignore_unknown_options": True})
+@joining_options
+@click.option("--network-id", default=None, help="Which cluster, where several share the token.  [default: kairos]")
+@click.option("--address", default=None, help="A fixed VPN address such as 10.1.0.254/24.  [default: a free one]")
+@click.option("--dhcp", **_switch, help="With --address: use another address if that one is taken.")
+@click.option(
+    "--lease-dir",
+    type=click.Path(path_type=Path, file_okay=False),
+    help="Directory in which to keep this bridge's identity, and so its address.  [default: new ones each time]",
+)
+@click.option("--interface", default=None, help="Name of the tunnel interface.  [default: kairos0]")
+@click.option("--mtu", type=int, default=None, help="MTU of the VPN.  [default: what the LAN allows]")
+@click.option("--api", help="Where to serve the API.  [default: 127.0.0.1:8080, or the next free port]")
+@click.option(
+    "--run-dir",
+    type=click.Path(path_type=Path),
+    help=f"Directory of the API socket.  [default: {DEFAULT_RUN}; without root: $XDG_RUNTIME_DIR/kairos]",
+)
+@click.option("--log-level", default="info", show_default=True)
+@click.argument("others", nargs=-1, type=click.UNPROCESSED, metavar="")
+def bridge(run_dir: Path | None, api: str | None, lease_dir: Path | None, **given: Any) -> None:
+    """Join the network from an administrator's computer.
+
+    Without --token and --config, the bridge reads ~/.config/kairos/kairos.yaml, which kairos deploy writes.
+    """
+    from kairos_core.config import plain_hostname
+    from kairos_core.registry.registry import load_plugins
+
+    ignored = pass_over(given["others"])
+    if ignored:
+        click.echo(f"Warning: ignoring these EdgeVPN flags: {', '.join(dict.fromkeys(ignored))}", err=True)
+    if not (given["token"] or given["paths"]) and (file := deployed_file()):
+        click.echo(f"Using {file}", err=True)
+        given["paths"] = (file,)
+    plugins = load_plugins()
+    agent, p2p = LocalAgent.find(), dict(_p2p(given))
+    flags = agent.bridge_flags(p2p, plugins.sections()) if agent else {"p2p": p2p}
+    config = read_operator_config("bridge", given, flags, plugins)
+    run_dir = make_run_directory(run_dir or (BRIDGE_RUN if agent and agent.status else None))
+    other = find_users_bridge(run_dir)
+    listening = choose_listening(run_dir, api, other)
+    if other and run_dir == DEFAULT_RUN:
+        click.echo(f"{_SECOND_BRIDGE} {other.stop_advice}", err=True)
+        config = replace(config, hostname=plain_hostname(f"{socket.gethostname().partition('.')[0]}-root"))
+    if agent and agent.status:
+        click.echo(
+            "An agent also runs on this machine. To send a command to `kairos bridge` instead, add: --api "
+            f"unix://{run_dir}/api.sock",
+            err=True,
+        )
+    if agent and agent.is_in_network_of(config):  # the kernel can route the VPN's addresses into only one tunnel
+        click.echo(
+            "This machine reaches the nodes through the VPN tunnel of the agent that is already running.", err=True
+        )
+        config = without_tunnel(config)
+    elif needs_root(config):
+        click.echo(_WITHOUT_ROOT, err=True)
+        config = unprivileged(config, plugins.offers("job").values())
+    if not (given["token"] or given["network_id"]):  # otherwise the files may describe another cluster
+        config = replace(config, paths=tuple(str(path.absolute()) for path in given["paths"]))
+    with ExitStack() as stack:
+        # By default each run gets a new identity, so that two laptops never share one. It is kept in memory (/run), so
+        # that not even a power cut leaves a key on the disk.
+        state = (
+            lease_dir / "bridge"
+            if lease_dir
+            else Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bridge-", dir=run_dir)))
+        )
+        run_node(config, plugins, state, "operator", listening)
+
+
+def read_operator_config(command: str, given: dict[str, Any], flags: dict[str, Any], plugins: PluginRegistry) -> Config:
+    """Read the configuration files that the command's options name, and apply `flags` on top. Raises ConfigError."""
+    from kairos_core.errors import ConfigError
+
+    paths = given["paths"]
+    if not given["token"] and not paths:
+        raise ConfigError(
+            f"{command} needs the network token: give --token, set KAIROS_TOKEN, or pass the nodes' cloud-config with "
+            "--config"
+        )
+    text = json.dumps(flags, ensure_ascii=False)  # JSON is YAML
+    config = read_config(lambda: [*_documents(paths), (f"the flags of {command}", text)], plugins)
+    if config.p2p is None:
+        raise ConfigError(f"there is no network token in {', '.join(map(str, paths))}. Give --token, or another file")
+    return config
+
+
+def joining_settings(given: dict[str, Any]) -> Iterator[tuple[str, Any]]:
+    """Convert the options for joining a network, and the log level, to settings of the `p2p` block."""
+    yield from (("loglevel", given["log_level"]), ("role", ""))
+    if given["token"]:
+        yield "network_token", given["token"]
+    for name in ("peers", "relays", "bootstrap"):
+        if given[name]:
+            yield name, list(given[name])
+    if given["dht"] is not None:
+        yield "disable_dht", not given["dht"]
+
+
+def _p2p(given: dict[str, Any]) -> Iterator[tuple[str, Any]]:
+    """Convert all flags of `kairos bridge` to settings of the `p2p` block."""
+    yield from joining_settings(given)
+    if given["network_id"]:
+        yield "network_id", given["network_id"]
+    vpn = {"interface": given["interface"]} if given["interface"] else {}
+    if given["mtu"]:
+        vpn["mtu"] = max(given["mtu"], LEAST_MTU)
+    if given["address"]:
+        vpn["env"] = {"ADDRESS": given["address"], "DHCP": "true" if given["dhcp"] else "false"}
+    elif given["token"] and not given["paths"] and (subnet := _subnet_in(given["token"])):
+        vpn["subnet"] = subnet
+    if vpn:
+        yield "vpn", vpn
+
+
+def _subnet_in(token: str) -> str:
+    """Return the VPN address pool that `kairos create-config` has stored in the token, or "" if there is none."""
+    from kairos_core.crypto.token import parse_token
+    from kairos_core.errors import ConfigError
+
+    try:
+        terms = parse_token(token).kairos
+    except ConfigError:  # reported when the configuration is read
+        return ""
+    return terms.subnet if terms else ""
+
+
+def _documents(paths: tuple[Path, ...]) -> Documents:
+    """Read the configuration files. An EdgeVPN config or a token file is converted to a cloud-config with its token."""
+    from kairos_app.cli.token_file import token_in_file
+    from kairos_core.host.files import read_documents
+
+    documents = []
+    for name, text in read_documents(paths) if paths else ():
+        token = token_in_file(text)
+        documents.append((name, text if token is None else json.dumps({"p2p": {"network_token": token}})))
+    return documents

@@ -1,0 +1,115 @@
+"""`kairos cluster`: replaces a lost cluster, or resolves a conflict between two clusters."""
+
+from __future__ import annotations
+
+import click
+
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.group import SuggestingGroup
+from kairos_app.cli.options import api_option, complete_nodes, json_option
+from kairos_app.cli.output import print_json, printable
+from kairos_core.errors import ControlError
+
+WHAT_IT_DOES = """\
+This abandons the cluster {cluster} (generation {generation}) and creates a new, empty one:
+- all nodes of the network stop taking roles in the old cluster and elect a new first master;
+- workers leave the old cluster and join the new one; their workloads stop;
+- the data of the old cluster stays on its masters, untouched; an old master that returns needs your decision.
+Do this only if the master is permanently lost and has no backup. To keep the data, run instead: kairos restore"""
+
+
+class _ClusterGroup(SuggestingGroup):
+    """The command group `kairos cluster`, including the subcommands that plugins register as `cluster.NAME`."""
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        from kairos_app.cli.plugin_commands import plugin_command_names
+
+        return sorted({*super().list_commands(ctx), *plugin_command_names("cluster")})
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        from kairos_app.cli.plugin_commands import find_plugin_command
+
+        if (builtin := super().get_command(ctx, cmd_name)) is not None:
+            return builtin
+        offer = find_plugin_command(f"cluster.{cmd_name}")
+        return offer.create() if offer else None
+
+
+@click.group(cls=_ClusterGroup)
+def cluster() -> None:
+    """Change the masters, or replace a lost cluster."""
+
+
+@cluster.command("new-generation")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--force", is_flag=True, help="Proceed even if a master of the cluster is running and ready.")
+@api_option
+@json_option
+def new_generation(yes: bool, force: bool, api: str | None, as_json: bool) -> None:
+    """Abandon the cluster and create a new, empty one. Use this if `kairos restore` has no backup."""
+    from kairos_app.cli.signing import Signer
+
+    client = ApiClient(api)
+    signer = Signer.find(client, "begin a new generation")
+    draft = client.post({"force": force}, "drafts", "cluster") if signer else {}
+    masters = printable(", ".join(draft.get("masters", ())))
+    if not yes:
+        _confirm(client, masters)
+    if signer:
+        signer.confirm(draft)
+    answer = draft or client.post({"force": force}, "cluster", "new-generation")
+    if as_json:
+        print_json({"generation": answer["generation"]})
+    elif signer:
+        click.echo(
+            f"A new cluster (generation {answer['generation']}) starts on {masters}. Watch it: kairos status --watch"
+        )
+    else:
+        click.echo(
+            f"A new cluster (generation {answer['generation']}) is requested. It starts when the nodes have seen no "
+            "ready master for five minutes (p2p.auto.ha.replace_after). Watch it: kairos status --watch"
+        )
+
+
+def _confirm(client: ApiClient, masters: str) -> None:
+    """Explain what replacing the cluster does, and ask the user to confirm. Raises ControlError unless they say yes."""
+    status = client.get("status")
+    names = {"cluster": printable(status["cluster_id"] or "(none yet)"), "generation": status["generation"]}
+    click.echo(WHAT_IT_DOES.format(**names), err=True)
+    if masters:
+        click.echo(f"The new masters: {masters}. To choose others, first run: kairos role spare NODE", err=True)
+    if not click.confirm("Abandon the cluster?", default=False, err=True):
+        raise ControlError("nothing was changed. To skip the confirmation, use --yes.")
+
+
+@cluster.command("confirm")
+@click.argument("node", shell_complete=complete_nodes)
+@api_option
+def confirm(node: str, api: str | None) -> None:
+    """Confirm that NODE's cluster is the valid one. Name a machine that you trust: other clusters are fenced off."""
+    from kairos_app.cli.signing import Signer
+
+    signer = Signer.require(ApiClient(api), "confirm a cluster")
+    draft = signer.subject(node)["cluster"]
+    if draft is None:
+        raise ControlError(f"{node} is not in a cluster. Name a machine that runs Kubernetes: kairos role list")
+    signer.confirm(draft)
+    click.echo(printable(f"{draft['cluster_id']}, created by {draft['masters'][0]}, is the cluster of this network."))
+
+
+@cluster.command("adopt")
+@click.argument("cluster_id", metavar="CLUSTER")
+@api_option
+@json_option
+def adopt(cluster_id: str, api: str | None, as_json: bool) -> None:
+    """Move this machine from its current cluster to CLUSTER. `kairos doctor` shows the cluster id.
+
+    Workloads of the old cluster on this machine stop. If it was a master, the old cluster's data stays on its disk.
+    """
+    answer = ApiClient(api).post({"cluster_id": cluster_id}, "cluster", "adopt")
+    if as_json:
+        print_json(answer)
+    else:
+        click.echo(
+            f"This machine is joining the cluster {printable(answer['cluster_id'])}. Watch it: kairos status --watch"
+        )

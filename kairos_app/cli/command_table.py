@@ -1,0 +1,92 @@
+"""The table of built-in commands: the module and the one-line help of each.
+
+The help is repeated here so that `kairos --help` and shell completion need not import the commands; a test compares it
+with each command's docstring. Commands are listed in the order in which users need them.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+SECTIONS = {
+    "everyday": "Everyday commands",
+    "setup": "Set up a cluster",
+    "machines": "Manage machines",
+    "maintenance": "Upgrade, change and back up",
+    "network": "Network",
+    "security": "Security",
+    "inspect": "Inspect this machine",
+    "other": "Other commands",
+}
+"""The headings of `kairos --help`, by the key with which a command selects its section."""
+
+
+class Builtin(NamedTuple):
+    """A built-in command: its import path (`module:attribute`), its one-line help, and its key in `SECTIONS`."""
+
+    target: str
+    help: str
+    section: str = "other"
+
+
+COMMANDS: dict[str, Builtin] = {
+    "status": Builtin("kairos_app.cli.status:status", "Show the machines and their health.", "everyday"),
+    "ping": Builtin("kairos_app.cli.ping:ping", "Show the round-trip time and the path to a machine.", "everyday"),
+    "get-kubeconfig": Builtin(
+        "kairos_app.cli.kubeconfig:get_kubeconfig", "Print the kubeconfig of the cluster.", "everyday"
+    ),
+    "doctor": Builtin(
+        "kairos_app.cli.doctor:doctor", "Check this node and its network, and suggest fixes.", "everyday"
+    ),
+    "bridge": Builtin("kairos_app.cli.bridge:bridge", "Join the network from an administrator's computer.", "everyday"),
+    "demo": Builtin("kairos_app.cli.demo:demo", "Run a demo cluster in namespaces on this machine.", "setup"),
+    "create-config": Builtin("kairos_app.cli.token:create_config", "Print a cloud-config with a new token.", "setup"),
+    "generate-token": Builtin("kairos_app.cli.token:generate_token", "Generate a network token and print it.", "setup"),
+    "validate": Builtin(
+        "kairos_app.cli.validate:validate", "Check cloud-config files (default: this machine's files).", "setup"
+    ),
+    "install": Builtin(
+        "kairos_app.cli.install:install", "Install the agent as a service that starts at boot.", "setup"
+    ),
+    "start": Builtin(
+        "kairos_app.cli.start:start", "Run the agent: find peers, take a role, start Kubernetes.", "setup"
+    ),
+    "admit": Builtin("kairos_app.cli.admit:admit", "List or approve the machines that wait to join.", "machines"),
+    "node": Builtin("kairos_app.cli.node:node", "Remove a machine, or replace a dead one.", "machines"),
+    "role": Builtin("kairos_app.cli.role:role", "List and set the roles of nodes.", "machines"),
+    "cluster": Builtin("kairos_app.cli.cluster:cluster", "Change the masters, or replace a lost cluster.", "machines"),
+    "leave": Builtin("kairos_app.cli.leave:leave", "Remove this machine from the cluster and the network.", "machines"),
+    "join": Builtin(
+        "kairos_app.cli.leave:join", "Let this machine rejoin the network after `kairos leave`.", "machines"
+    ),
+    "uninstall": Builtin(
+        "kairos_app.cli.uninstall:uninstall", "Remove the agent's service from this machine.", "machines"
+    ),
+    "operator": Builtin("kairos_app.cli.operator:operator", "Create, show or recover the operator key.", "security"),
+    "revoke": Builtin("kairos_app.cli.revoke:revoke", "Permanently ban a stolen or lost machine.", "security"),
+    "rotate": Builtin(
+        "kairos_app.cli.rotate:rotate_command", "Rotate the network secret without downtime.", "security"
+    ),
+    "config": Builtin(
+        "kairos_app.cli.config:config", "Show the effective settings, and the source of each.", "inspect"
+    ),
+    "plan": Builtin("kairos_app.cli.plan:plan", "Show how Kubernetes would be started on this machine.", "inspect"),
+    "engine": Builtin("kairos_app.cli.engine:engine", "Manage the Kubernetes service on this machine.", "inspect"),
+    "ledger": Builtin("kairos_app.cli.ledger:ledger", "Read, write and watch the ledger.", "inspect"),
+    "uuid": Builtin("kairos_app.cli.status:uuid", "Print the peer id of this machine.", "inspect"),
+    "self": Builtin(
+        "kairos_app.cli.self_commands:self_group", "Test this installation, or switch versions.", "inspect"
+    ),
+    "help": Builtin("kairos_app.cli.help:help_command", "Show the help of a command.", "other"),
+    "completion": Builtin(
+        "kairos_app.cli.help:completion", "Print the completion script for bash, zsh or fish.", "other"
+    ),
+    "plugins": Builtin("kairos_app.cli.plugins:plugins", "List, install, remove or create plugins.", "other"),
+    "schema": Builtin("kairos_app.cli.validate:schema", "Print the JSON schema of the configuration.", "other"),
+    "version": Builtin(
+        "kairos_app.cli.version:version", "Print the versions of Kairos, its plugins and the platform.", "other"
+    ),
+}
+
+ALIASES = {"g": "generate-token", "c": "create-config"}
+"""Short command names that upstream Kairos accepts."""

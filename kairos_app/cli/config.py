@@ -1,0 +1,63 @@
+"""`kairos config`: shows the effective settings of this machine, and the file that sets each."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import click
+
+from kairos_app.cli.options import PLACES, json_option, state_option
+from kairos_app.cli.output import format_columns, print_json, printable
+from kairos_core.errors import ConfigError
+
+
+@click.command("config")
+@click.argument("files", nargs=-1, metavar="[FILE|DIRECTORY]...", type=click.Path(path_type=Path))
+@click.option("--all", "with_defaults", is_flag=True, help="Also show settings that are at their defaults.")
+@state_option
+@json_option
+def config(files: tuple[Path, ...], with_defaults: bool, state: Path, as_json: bool) -> None:
+    """Show the effective settings, and the source of each.
+
+    Reads cloud-config files as the agent does: it merges them and translates old setting names. Without arguments,
+    reads the files of this machine, and what `kairos apply` has set. Secrets are shown as ***.
+    """
+    from kairos_app.doctor.effective_config import effective_settings
+    from kairos_app.install.network_files import with_applied
+    from kairos_core.host.files import APPLIED_SETTINGS, read_documents
+    from kairos_core.registry.registry import load_plugins
+
+    documents = read_documents(files) if files else with_applied(read_documents(), state)
+    if not documents:
+        raise ConfigError(f"there is no configuration in {PLACES}. Name the files to show.")
+    found, warnings = effective_settings(documents, load_plugins().sections())
+    settings = [setting for setting in found if with_defaults or setting.mark is not None]
+    if as_json:
+        print_json(
+            [
+                {
+                    "setting": setting.path,
+                    "value": setting.value,
+                    "file": setting.mark.file if setting.mark else None,
+                    "line": setting.mark.line if setting.mark else None,
+                }
+                for setting in settings
+            ]
+        )
+        return
+    for warning in warnings:
+        click.echo(f"Warning: {printable(warning)}", err=True)
+    applied = {
+        each.mark: "kairos apply" for each in settings if each.mark and each.mark.file == str(state / APPLIED_SETTINGS)
+    }
+    rows = [
+        (each.path, _text(each.value), applied.get(each.mark, each.mark) if each.mark else "default")
+        for each in settings
+    ]
+    click.echo(format_columns(("SETTING", "VALUE", "FROM"), rows) if rows else "The files contain no Kairos settings.")
+
+
+def _text(value: object) -> str:
+    """Format a value as in a configuration file."""
+    return value if isinstance(value, str) else json.dumps(value) if value is not None else ""

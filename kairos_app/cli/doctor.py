@@ -1,0 +1,217 @@
+"""`kairos doctor`: checks this machine and its network, and prints the findings with suggested fixes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import click
+
+from kairos_app.api.client import AgentError, ApiClient, LeftError
+from kairos_app.cli.options import PLACES, api_option, complete_nodes, config_option, json_option
+from kairos_app.cli.output import VERDICT_COLORS, Colored, print_colored, print_json, printable
+from kairos_app.cli.sudo import runnable, sudo_command
+from kairos_core.errors import ConfigError, ControlError, KairosError
+from kairos_core.model import Finding, Severity
+
+_MARKS = {"ok": "ok", "note": "note", "wrong": "WRONG"}
+_STATE = Path("/var/lib/kairos")
+
+
+@click.command()
+@click.argument("node", required=False, shell_complete=complete_nodes)
+@click.option("--all", "all_nodes", is_flag=True, help="Check every machine of the cluster, and show the problems.")
+@config_option(f"Cloud-config of this machine; may be repeated.  [default: {PLACES}]")
+@click.option(
+    "--bundle",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="Write a support bundle (tar.gz) with logs and diagnostics, without secrets.",
+)
+@click.option("--machine-only", is_flag=True, help="Check only whether this machine can be a node; ask no agent.")
+@api_option
+@json_option
+def doctor(  # noqa: PLR0913 - the options of the command
+    paths: tuple[Path, ...],
+    bundle: Path | None,
+    api: str | None,
+    as_json: bool,
+    *,
+    node: str | None = None,
+    all_nodes: bool = False,
+    machine_only: bool = False,
+) -> None:
+    """Check this node and its network, and suggest fixes.
+
+    Checks this machine (unless --api is given without --config) and fetches the agent's findings. With NODE or --all,
+    other machines run the same checks; that needs the operator key.
+    """
+    if node is not None or all_nodes:
+        if machine_only:
+            raise click.UsageError("--machine-only checks this machine; omit NODE and --all.")
+        if paths or (node is not None and all_nodes):
+            raise click.UsageError("use only one of NODE, --all and --config.")
+        _report_others(node, bundle, api, as_json=as_json)
+        return
+    answer = [] if machine_only else _agent(api)
+    agent = [_document(answer)] if isinstance(answer, Finding) else answer
+    machine = [] if api and not paths and not machine_only else _machine(paths, has_agent=answer is agent)
+    # The agent repeats these findings for a network that it could not start.
+    findings = [*machine, *(finding for finding in agent if finding not in machine)]
+    if bundle is not None:
+        _write(bundle, paths, findings, api)
+    _report(findings, as_json=as_json, is_local=True)
+
+
+def _report(findings: list[dict[str, Any]], *, as_json: bool, is_local: bool = False) -> None:
+    if as_json:
+        print_json(findings)
+    else:
+        shown = _without_repeats(findings)
+        text = "\n".join(line for finding in shown for line in _lines(finding))
+        print_colored(runnable(text) if is_local else text)
+        click.echo(_summary(shown), err=True)
+    if any(finding["verdict"] == "wrong" for finding in findings):
+        raise SystemExit(1)
+
+
+def _summary(findings: list[dict[str, Any]]) -> str:
+    problems, notes = (sum(finding["verdict"] == verdict for finding in findings) for verdict in ("wrong", "note"))
+    text = f"Found {problems or 'no'} problem{'' if problems == 1 else 's'}"
+    return f"{text}, and {notes} note{'' if notes == 1 else 's'}." if notes else f"{text}."
+
+
+def _report_others(node: str | None, bundle: Path | None, api: str | None, *, as_json: bool) -> None:
+    """Print the findings of one other machine, or the problems of all. A plugin's command fetches them."""
+    from kairos_app.cli.plugin_commands import find_plugin_command
+
+    if (offer := find_plugin_command("doctor.nodes")) is None:
+        raise ControlError("no installed plugin can check other machines. Install kairos-fleet.")
+    found = click.get_current_context().invoke(offer.create(), node=node, bundle=bundle, api=api)
+    if node is not None:
+        _report(*found.values(), as_json=as_json)
+        return
+    if as_json:
+        print_json(found)
+    else:
+        for name, findings in found.items():
+            problems = [finding for finding in _without_repeats(findings) if finding["verdict"] != "ok"]
+            lines = (f"  {line}" for finding in problems for line in _lines(finding))
+            print_colored("\n".join([f"{printable(name)}:{'' if problems else ' ok'}", *lines]))
+    if any(finding["verdict"] == "wrong" for findings in found.values() for finding in findings):
+        raise SystemExit(1)
+
+
+def _machine(paths: tuple[Path, ...], *, has_agent: bool) -> list[dict[str, Any]]:
+    """Check this machine. Without a configuration, as on an administrator's laptop, there are no findings."""
+    from kairos_app.install.network_files import with_applied
+    from kairos_core.host.files import read_documents
+
+    try:
+        documents = with_applied(read_documents(paths))
+    except ConfigError as error:
+        return [_document(Finding("configuration", Severity.WRONG, str(error), sudo_command(error) or ""))]
+    return [_document(finding) for finding in _check_machine(documents, has_agent=has_agent)] if documents else []
+
+
+def _check_machine(documents: list[tuple[str, str]], *, has_agent: bool) -> Iterator[Finding]:
+    from kairos_app.doctor.host_checks import (
+        examine_health,
+        examine_kubernetes_ports,
+        examine_machine,
+        examine_peer_ports,
+        examine_plugins,
+        examine_service,
+        examine_traffic,
+        look,
+        possible_previews,
+    )
+    from kairos_app.doctor.kairos_image import examine_image
+    from kairos_app.doctor.network_conflicts import examine_host_networks
+    from kairos_core.agent.standalone import with_network
+    from kairos_core.config import parse_config
+    from kairos_core.registry.registry import load_plugins
+
+    plugins = load_plugins()
+    try:
+        config = with_network(parse_config(documents, plugins.sections()), plugins)
+    except ConfigError as error:
+        yield from (Finding("configuration", Severity.WRONG, line) for line in str(error).splitlines())
+        return
+    if config.p2p is None:
+        remedy = "copy the p2p block from another node. For a new network: kairos create-config"
+        yield Finding("configuration", Severity.WRONG, "the configuration has no p2p block", remedy)
+        return
+    warnings = [Finding("configuration", Severity.NOTE, warning) for warning in config.warnings]
+    files = "1 file is" if len(documents) == 1 else f"{len(documents)} files are"
+    yield from warnings or [Finding("configuration", Severity.OK, f"{files} valid")]
+    previews, machine = possible_previews(config, plugins), look(documents, _STATE)
+    yield from examine_machine(machine, config, previews)
+    yield from examine_kubernetes_ports(machine, config, plugins, previews)
+    yield from examine_traffic(machine, config, previews)
+    yield from examine_host_networks(config, plugins)
+    yield from examine_image(Path(name) for name, _ in documents)
+    yield examine_peer_ports(config)
+    yield from examine_plugins(config, plugins)
+    yield from examine_service(previews)
+    if not has_agent:
+        yield from examine_health(config, plugins)
+
+
+def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]], api: str | None) -> None:
+    from kairos_app.doctor.support_bundle import write_bundle
+    from kairos_app.install.network_files import with_applied
+    from kairos_core.agent.known_secrets import engine_secrets, known_secrets
+    from kairos_core.config import parse_config
+    from kairos_core.host.files import read_documents
+    from kairos_core.registry.registry import Kind, load_plugins
+
+    documents: dict[str, Any] = {"doctor.json": findings}
+    secrets: set[str] = set()
+    plugins, config = load_plugins(), None
+    try:
+        config = parse_config(with_applied(read_documents(paths)), plugins.sections())
+        secrets = known_secrets(config)
+        documents["configuration.txt"] = repr(config)  # unlike the files, the repr hides secrets
+    except KairosError as error:
+        documents["configuration.txt"] = str(error)
+    try:
+        documents["status.json"] = ApiClient(api).get("status")
+    except ControlError as error:
+        documents["status.json"] = str(error)
+    services = [name for kind in Kind for offer in plugins.offers(kind).values() for name in offer.services]
+    write_bundle(bundle, documents, secrets | engine_secrets(config, plugins), services=services)
+    click.echo(f"the support bundle was written to {bundle}; review it before you share it", err=True)
+
+
+def _agent(api: str | None) -> list[dict[str, Any]] | Finding:
+    """Return the agent's findings, or a finding that the agent is not reachable."""
+    try:
+        return list(ApiClient(api).get("doctor"))
+    except ControlError as error:
+        if api:
+            raise
+        verdict = Severity.NOTE if isinstance(error, LeftError) else Severity.WRONG
+        remedy = sudo_command(error) or (error.remedy if isinstance(error, AgentError) else "kairos start")
+        return Finding("agent", verdict, str(error), remedy)
+
+
+def _document(finding: Finding) -> dict[str, Any]:
+    verdict = finding.verdict.value
+    return {"check": finding.check, "verdict": verdict, "message": finding.message, "remedy": finding.remedy}
+
+
+def _without_repeats(findings: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Remove the network's health summary from the findings if it only repeats another finding."""
+
+    def content(finding: dict[str, Any]) -> tuple[str, str, str]:
+        return finding["verdict"], finding["message"], finding["remedy"]
+
+    others = {content(finding) for finding in findings if finding["check"] != "network"}
+    return [finding for finding in findings if finding["check"] != "network" or content(finding) not in others]
+
+
+def _lines(finding: dict[str, Any]) -> list[str]:
+    mark = Colored(_MARKS.get(finding["verdict"], finding["verdict"]), VERDICT_COLORS.get(finding["verdict"]))
+    lines = [f"{mark.render(6)} {printable(finding['check'])}: {printable(finding['message'])}"]
+    return [*lines, f"{'':<6} -> {printable(finding['remedy'])}"] if finding["remedy"] else lines

@@ -1,0 +1,116 @@
+"""The top-level click command group. It imports a subcommand only when it is called, and prints errors in one line."""
+
+from __future__ import annotations
+
+import sys
+import traceback
+from collections.abc import Iterator
+from difflib import get_close_matches
+from importlib import import_module
+from typing import Any
+
+import click
+from click.shell_completion import CompletionItem
+
+from kairos_app.cli.command_table import ALIASES, COMMANDS, SECTIONS
+from kairos_app.cli.output import printable_lines
+from kairos_core.errors import KairosError
+
+_RESOLVED = "kairos.resolved"
+"""The key in click's `Context.meta` for the subcommand that runs and its arguments."""
+
+
+class SuggestingGroup(click.Group):
+    """A command group that suggests the nearest name for a misspelt command, including the commands of plugins."""
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        try:
+            return super().resolve_command(ctx, args)
+        except click.UsageError as error:
+            near = get_close_matches(args[0], self.list_commands(ctx), n=1)
+            if not near:
+                raise
+            raise click.UsageError(f"{error.message} Did you mean {near[0]!r}?", ctx) from None
+
+
+class LazyGroup(SuggestingGroup):
+    """Finds built-in commands in a table and other commands in plugins, and imports only the command that runs."""
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        from kairos_app.cli.plugin_commands import plugin_command_names
+
+        return [*COMMANDS, *plugin_command_names()]
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        builtin = COMMANDS.get(ALIASES.get(cmd_name, cmd_name))
+        if builtin is None:
+            from kairos_app.cli.plugin_commands import find_plugin_command
+
+            offer = find_plugin_command(cmd_name)
+            return offer.create() if offer else None
+        module, _, attribute = builtin.target.partition(":")
+        command = getattr(import_module(module), attribute)
+        assert isinstance(command, click.Command)
+        return command
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        found = super().resolve_command(ctx, args)
+        ctx.meta[_RESOLVED] = found[1:]
+        return found
+
+    def invoke(self, ctx: click.Context) -> Any:
+        try:
+            return super().invoke(ctx)
+        except click.Abort as error:
+            if not isinstance(error.__context__, EOFError) or sys.stdin.isatty():
+                raise
+            click.echo(err=True)  # ends the line of the question
+            advice = "To confirm, add --yes" if _has_yes(ctx, *ctx.meta[_RESOLVED]) else "Run the command in a terminal"
+            raise click.ClickException(f"there is no terminal to answer this question. {advice}") from None
+        except (KairosError, PermissionError) as error:
+            from kairos_app.cli.sudo import runnable, sudo_command
+
+            if ctx.params.get("verbose"):
+                traceback.print_exc()
+            advice = f"\nUse sudo: {command}" if (command := sudo_command(error)) else ""
+            # The error may quote a peer.
+            raise click.ClickException(printable_lines(runnable(str(error)) + advice)) from error
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        from kairos_app.cli.plugin_commands import plugin_command_sections
+
+        sections = plugin_command_sections() | {name: builtin.section for name, builtin in COMMANDS.items()}
+        rows = list(self._rows())
+        width = max(len(name) for name, _ in rows)
+        for section, heading in SECTIONS.items():
+            if listed := [(name.ljust(width), text) for name, text in rows if sections.get(name, "other") == section]:
+                with formatter.section(heading):
+                    formatter.write_dl(listed)
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+        items = [CompletionItem(name, help=text) for name, text in self._rows() if name.startswith(incomplete)]
+        return items + click.Command.shell_complete(self, ctx, incomplete)
+
+    def _rows(self) -> Iterator[tuple[str, str]]:
+        """Yield the name and the one-line help of each command: first the built-in commands, then those of plugins."""
+        from kairos_app.cli.plugin_commands import find_plugin_command, plugin_command_names
+
+        yield from ((name, builtin.help) for name, builtin in COMMANDS.items())
+        for name, help_text in plugin_command_names().items():
+            offer = None if help_text is not None else find_plugin_command(name)
+            try:
+                yield name, help_text or (offer.create().get_short_help_str(70) if offer else "")
+            except KairosError as error:
+                print(f"Warning: {error}", file=sys.stderr)
+
+
+def _has_yes(ctx: click.Context, command: click.Command, args: list[str]) -> bool:
+    """Return True if the command, or the subcommand that the arguments select, has the option `--yes`."""
+    for word in args:
+        if isinstance(command, click.Group):
+            command = command.get_command(ctx, word) or command
+    return any("--yes" in each.opts for each in command.params)

@@ -1,0 +1,200 @@
+"""`kairos get-kubeconfig`: prints the kubeconfig of the cluster, or merges it into kubectl's file."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import click
+
+from kairos_app.api.client import AgentError, ApiClient, LeftError, NotFoundError
+from kairos_app.cli.options import api_option, checked_network, json_option, network_option
+from kairos_app.cli.output import print_json
+from kairos_app.cli.progress import Progress, duration_option
+from kairos_core.errors import ConfigError, ControlError
+
+__all__ = ["fetch_kubeconfig"]
+
+_LOCAL_ONLY = (
+    "This kubeconfig follows the live masters, and works on machines that run an agent or a bridge. "
+    "For any other machine, add --direct."
+)
+
+_MAX_FILE = 64 << 20
+"""Bytes of a kubeconfig to merge into: ten thousand clusters with embedded certificates."""
+
+
+@click.command("get-kubeconfig")
+@api_option
+@network_option
+@click.option("--direct", is_flag=True, help="Use a master's own address, for a machine without an agent or bridge.")
+@click.option("--merge", is_flag=True, help="Merge it into kubectl's config file instead of printing it.")
+@click.option(
+    "--file",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="With --merge: the file to merge into.  [default: the first of $KUBECONFIG, else ~/.kube/config]",
+)
+@click.option("--context", metavar="NAME", help="With --merge: the name for the context, cluster and user.")
+@click.option("--replace", is_flag=True, help="With --merge: replace another cluster's entries of that name.")
+@duration_option("--wait", help="Wait this long for the agent and a ready master (example: 5m).")
+@click.option("--user", metavar="NAME", help="Create a kubeconfig for a colleague, which `kairos access` can revoke.")
+@click.option("--role", type=click.Choice(["view", "edit", "admin"]), help="With --user: the role.  [default: view]")
+@duration_option("--ttl", help="With --user: how long the kubeconfig is valid.  [default: 30d]")
+@click.option(
+    "--namespace",
+    "-n",
+    "namespaces",
+    metavar="NAME",
+    multiple=True,
+    help="With --user: limit the role to this namespace; repeatable.",
+)
+@click.option("--server", metavar="URL", help="With --user: the address at which the user reaches the API server.")
+@json_option
+def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
+    api: str | None,
+    network_id: str | None,
+    merge: bool,
+    file: Path | None,
+    context: str | None,
+    replace: bool,
+    direct: bool = False,
+    wait: float | None = None,
+    as_json: bool = False,
+    **user_options: Any,
+) -> None:
+    """Print the kubeconfig of the cluster."""
+    if not merge and (file or context or replace):
+        raise click.UsageError("--file, --context and --replace require --merge.")
+    if user_options.get("user") is not None:
+        if merge:
+            raise click.UsageError("--merge cannot be used with --user. To save the kubeconfig, add: > FILE")
+        _issue_for_user(api=api, network_id=network_id, wait=wait, as_json=as_json, **user_options)
+        return
+    if any(value not in (None, ()) for value in user_options.values()):
+        raise click.UsageError("--role, --ttl, --namespace and --server require --user.")
+    client = ApiClient(api)
+    kubeconfig = fetch_kubeconfig(client, direct=direct, network_id=network_id, wait=wait)
+    if "server: https://127.0.0.1:" in kubeconfig and not direct:
+        click.echo(_LOCAL_ONLY, err=True)
+    if merge:
+        context = context or checked_network(client, None)
+        target = merge_into(file or default_file(), kubeconfig, context, replace=replace)
+        click.echo(f"the kubeconfig was merged into {target}; kubectl uses the context {context!r} now", err=True)
+    elif as_json:
+        from kairos_core.yaml.parsers import load_yaml
+
+        print_json(load_yaml(kubeconfig))
+    else:
+        click.echo(kubeconfig, nl=False)
+
+
+def _issue_for_user(**options: Any) -> None:
+    """Run the plugin command that prints a kubeconfig for a colleague."""
+    from kairos_app.cli.plugin_commands import find_plugin_command
+
+    if (offer := find_plugin_command("get-kubeconfig.user")) is None:
+        raise ControlError("--user needs the built-in plugin `access`, which did not load. See: kairos plugins list")
+    click.get_current_context().invoke(offer.create(), **options)
+
+
+def fetch_kubeconfig(
+    client: ApiClient, *, direct: bool = False, network_id: str | None = None, wait: float | None = None
+) -> str:
+    """Return the admin kubeconfig from the agent. With `direct`, its server is never the local load balancer.
+
+    Waits up to `wait` seconds for the agent and a ready master, and shows progress on standard error. Raises
+    ControlError if there is no kubeconfig by then, or if the agent is in a network other than `network_id`.
+    """
+    progress = None if wait is None else Progress(wait)
+    while True:
+        try:
+            if network_id:
+                checked_network(client, network_id)
+            return _fetch(client, {"direct": "true"} if direct else {}, progress)
+        except (AgentError, NotFoundError) as error:
+            is_permanent = isinstance(error, LeftError) or isinstance(error.__cause__, PermissionError)
+            if progress is None or progress.is_over or is_permanent:
+                raise
+            progress.report(f"Waiting for the kubeconfig: {error}")
+            progress.pause()
+
+
+def _fetch(client: ApiClient, query: Mapping[str, str], progress: Progress | None) -> str:
+    """Fetch the kubeconfig from the agent. If the agent has none, ask the masters to share it. Raises ControlError."""
+    try:
+        return client.text("kubeconfig", query=query)
+    except NotFoundError:
+        from kairos_app.cli.kubeconfig_grant import fetch_granted
+
+        granted = fetch_granted(client, query, progress)
+        if granted is None:
+            raise
+        return granted
+
+
+def _named_files() -> list[Path]:
+    return [Path(name) for name in os.environ.get("KUBECONFIG", "").split(os.pathsep) if name]
+
+
+def default_file() -> Path:
+    """Return the kubeconfig file that kubectl writes to: the first path in $KUBECONFIG, or else ~/.kube/config."""
+    return next(iter(_named_files()), None) or Path.home() / ".kube" / "config"
+
+
+def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False) -> Path:
+    """Merge a kubeconfig into a file atomically. Return the path that was written, with symlinks resolved.
+
+    The previous content is kept beside it. Raises ConfigError when the file cannot be read, written or merged into.
+    """
+    from kairos_app.kubeconfig.merge import merge_kubeconfig, require_free_name
+    from kairos_core.host.files import read_text_file, write_whole
+
+    def read(path: Path) -> str:
+        try:
+            return read_text_file(path, _MAX_FILE) if path.exists() else ""
+        except ConfigError as error:
+            raise ConfigError(f"{error} It was not changed.") from error
+
+    target = file.expanduser().resolve()
+    try:
+        listed = [each.resolve() for each in _named_files() if os.access(each, os.R_OK)]
+        if not replace and target in [each.resolve() for each in _named_files()]:
+            # kubectl joins these files, and the first entry of a name hides the others.
+            for other in set(listed) - {target}:
+                require_free_name(read(other), kubeconfig, name)
+        if target.exists() and not target.is_file():
+            raise ConfigError(f"{target} is not a regular file, and was not changed. Name another with --file.")
+        target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with _locked(target):
+            existing, status = read(target), target.stat() if target.exists() else None
+            merged = merge_kubeconfig(existing, kubeconfig, name, replace=replace)
+            if existing and merged != existing:
+                previous = target.with_name(f".{target.name}.before-kairos")
+                write_whole(previous, target.read_bytes(), owner=status)
+                click.echo(f"the previous kubeconfig was saved as {previous}", err=True)
+            if status is None or merged != existing or status.st_mode & 0o077:
+                write_whole(target, merged.encode(), owner=status)
+    except OSError as error:
+        raise ConfigError(
+            f"cannot merge the kubeconfig into {target}: {error.strerror}. The file was not changed."
+        ) from None
+    return target
+
+
+@contextmanager
+def _locked(file: Path) -> Iterator[None]:
+    """Lock a kubeconfig file as kubectl does (client-go, tools/clientcmd/config.go: lockFile). Raises ConfigError."""
+    lock = file.with_name(f"{file.name}.lock")
+    try:
+        os.close(os.open(lock, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
+    except FileExistsError:
+        raise ConfigError(
+            f"another process is changing {file}: {lock} exists. Try again, or delete the lock file if it is stale."
+        ) from None
+    try:
+        yield
+    finally:
+        lock.unlink(missing_ok=True)

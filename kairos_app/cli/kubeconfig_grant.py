@@ -1,0 +1,42 @@
+"""Asks the masters to send an encrypted kubeconfig to `kairos bridge`, in a network that has an operator key."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+
+from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_app.cli.progress import Progress
+from kairos_app.cli.signing import Signer, read_book
+from kairos_core.trust.signed_orders import OPERATOR
+
+GRANT_DURATION = 24 * 3600
+"""Seconds for which masters encrypt the kubeconfig for a bridge. A fetched kubeconfig keeps working afterwards."""
+
+SEALING_TIMEOUT, POLL_INTERVAL = 15.0, 0.1
+"""Seconds to wait for a master to respond to a grant, and seconds between polls."""
+
+
+def fetch_granted(
+    client: ApiClient, query: Mapping[str, str] | None = None, progress: Progress | None = None
+) -> str | None:
+    """Sign an order that lets `kairos bridge` receive the kubeconfig, and then fetch the kubeconfig.
+
+    Return None if such an order would not help. Raises ControlError.
+    """
+    status, book = client.get("status"), read_book(client)
+    me = status["me"]
+    if book is None or me["kind"] != "operator" or not status["cluster_id"] or book.get(OPERATOR, me["peer"]):
+        return None
+    signer = Signer.require(client, "get the kubeconfig through a bridge (root on a master needs no key)")
+    signer.send(signer.sign(OPERATOR, me["peer"], {"until": int(time.time()) + GRANT_DURATION}))
+    signer.confirm_undisputed()
+    progress = progress or Progress(SEALING_TIMEOUT)
+    while True:
+        try:
+            return client.text("kubeconfig", query=query)
+        except NotFoundError as error:
+            if progress.is_over:
+                raise
+            progress.report(f"Waiting for the kubeconfig: {error}")
+            time.sleep(POLL_INTERVAL)

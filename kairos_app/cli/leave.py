@@ -1,0 +1,71 @@
+"""`kairos leave` removes this machine from the network; `kairos join` allows it to rejoin."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from kairos_app.api.client import ApiClient, HungAgentError
+from kairos_app.cli.options import api_option, json_option, state_option
+from kairos_app.cli.output import print_json, printable
+from kairos_app.cli.progress import Progress, duration_option
+from kairos_core.errors import ControlError
+
+
+@click.command()
+@click.option("--force", is_flag=True, help="Leave immediately, without waiting for a master to remove the node.")
+@duration_option("--wait", "--timeout", "timeout", default="5m", help="How long to wait. The removal then continues.")
+@api_option
+@json_option
+def leave(force: bool, timeout: float, api: str | None, as_json: bool) -> None:
+    """Remove this machine from the cluster and the network.
+
+    A master drains and deletes the node, and removes its datastore member. Then Kubernetes and its data are deleted
+    from this machine, its address and other ledger entries are released, and its identity is erased. The machine stays
+    out of the network, even after a reboot, until you run `kairos join`.
+    """
+    client = ApiClient(api)
+    answer = client.post({"force": force}, "leave")
+    wait_until_left(client, Progress(timeout))
+    if as_json:
+        print_json(answer)
+    else:
+        click.echo("This machine has left the network. To remove the agent: kairos uninstall. To rejoin: kairos join")
+
+
+def wait_until_left(client: ApiClient, progress: Progress) -> None:
+    """Print the agent's progress in leaving the network, until the agent has exited. Raises ControlError."""
+    while True:
+        try:
+            status = client.get("status")
+        except HungAgentError:
+            if progress.is_over:
+                raise
+            continue
+        except ControlError:
+            return
+        message = printable(status["me"]["message"])
+        if progress.is_over:
+            raise ControlError(
+                f"this machine is not removed yet: {message}. The removal continues; watch it: kairos status --watch"
+            )
+        progress.report(message)
+        progress.pause()
+
+
+@click.command()
+@state_option
+def join(state: Path) -> None:
+    """Let this machine rejoin the network after `kairos leave`.
+
+    It joins as a new node, with its current configuration.
+    """
+    from kairos_core.agent.state_directory import come_back
+
+    if not come_back(state):
+        raise ControlError(
+            f"this machine has not left its network, so it does not need to rejoin (no marker file in {state}). See: "
+            "kairos status"
+        )
+    click.echo("This machine can rejoin the network. If its agent is not running, run: kairos start")

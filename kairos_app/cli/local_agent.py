@@ -1,0 +1,74 @@
+"""Lets `kairos bridge` run on a machine that is also a node, without taking that node's name, ports or socket."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, replace
+from itertools import count
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from kairos_core.errors import ControlError
+
+if TYPE_CHECKING:
+    from kairos_core.config import Config
+
+AGENT_SOCKET = Path("/run/kairos/api.sock")
+AGENT_IDENTITY = Path("/var/lib/kairos/identity")
+
+BRIDGE_RUN = Path("/run/kairos-bridge")
+"""The directory of a bridge's API socket while an agent uses the default one."""
+
+
+@dataclass(frozen=True, slots=True)
+class LocalAgent:
+    """The agent of this machine. `status` is None if the agent is stopped, or if this user may not query it."""
+
+    status: Mapping[str, Any] | None
+
+    @classmethod
+    def find(cls) -> LocalAgent | None:
+        """Return this machine's agent, or None if the machine is not a node."""
+        from kairos_app.api.client import ApiClient
+
+        try:
+            return cls(ApiClient(f"unix://{AGENT_SOCKET}", {}).get("status"))
+        except ControlError:
+            pass
+        try:
+            AGENT_IDENTITY.stat()
+        except PermissionError:  # only an agent creates that private directory
+            pass
+        except OSError:
+            return None
+        return cls(None)
+
+    def bridge_flags(self, p2p: Mapping[str, Any], sections: Collection[str]) -> dict[str, Any]:
+        """Return the settings for `kairos bridge`, with a name, ports and an interface that differ from the agent's."""
+        from kairos_core.config import plain_hostname
+
+        own: dict[str, Any] = {"transport": {"port": 0}} if "p2p.transport" in sections else {}
+        if "p2p.vpn" in sections:
+            taken = {name for _, name in socket.if_nameindex()}
+            free = next(name for number in count(1) if (name := f"kairos{number}") not in taken)
+            own["vpn"] = {"port": 0, "interface": free, **p2p.get("vpn", {})}
+        return {"hostname": plain_hostname(f"bridge-{socket.gethostname()}"), "p2p": {**p2p, **own}}
+
+    def is_in_network_of(self, config: Config) -> bool:
+        """Return True if the agent runs, and is a member of the network that `config` names."""
+        from kairos_core.agent.assembly import network_block
+        from kairos_core.crypto.keyring import Keyring
+        from kairos_core.crypto.token import parse_token
+
+        network = Keyring(parse_token(network_block(config).network_token.get_secret_value())).network.hex()
+        # An older agent does not report its network. Nearly always it is the same one.
+        return self.status is not None and self.status.get("network_hash", network) == network
+
+
+def without_tunnel(config: Config) -> Config:
+    """Turn off the VPN and DNS in the configuration of `kairos bridge`, because the local agent provides both."""
+    from kairos_core.agent.assembly import network_block
+
+    p2p = network_block(config)
+    return replace(config, p2p=replace(p2p, dns=False, plugins=replace(p2p.plugins, networks=())))

@@ -1,0 +1,224 @@
+"""`kairos node`: removes a machine from the cluster and the network, or replaces a dead one."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import click
+
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.key_holders import key_holder_reason
+from kairos_app.cli.leave import wait_until_left
+from kairos_app.cli.options import api_option, complete_nodes, json_option
+from kairos_app.cli.output import print_json, printable
+from kairos_app.cli.progress import Progress, wait_option
+from kairos_app.cli.signing import Signer
+from kairos_core.cluster.leave_requests import LEAVE_REQUEST
+from kairos_core.errors import ControlError, KairosError
+from kairos_core.trust.signed_orders import ROLE
+
+Removal = Mapping[str, Any]
+"""The plan and the progress of a removal, as `api.node_removal.RemovalShape` describes them."""
+
+
+@click.group()
+def node() -> None:
+    """Remove a machine, or replace a dead one."""
+
+
+@node.command()
+@click.argument("name", shell_complete=complete_nodes)
+@click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
+@wait_option("5m", "How long to wait. The removal continues afterwards.")
+@api_option
+@json_option
+def remove(  # noqa: PLR0913 - one parameter for each option
+    name: str, *, yes: bool, dry_run: bool, wait: float, api: str | None, as_json: bool
+) -> None:
+    """Remove an online or offline machine.
+
+    NAME is a machine name, a peer id, or the last eight characters of a peer id. The machine is not banned: `kairos
+    join` on the machine adds it again. For a stolen machine, use `kairos revoke`. It is safe to run the command again.
+    """
+    client = ApiClient(api)
+    removal = client.get("machines", name, "removal")
+    if removal["refusal"]:
+        raise ControlError(removal["refusal"])
+    if removal["state"] == "present":
+        signer = None if removal["is_me"] else Signer.find(client, "remove a machine")
+        click.echo("\n".join(map(printable, (*_plan(removal), *_losses(client, removal)))), err=as_json)
+        if not dry_run:
+            if not yes and not click.confirm(f"Remove {_label(removal)}?", default=False, err=True):
+                raise ControlError("nothing was changed")
+            _request(client, signer, removal)
+    elif dry_run:
+        click.echo(f"The removal of {_label(removal)} is already requested.", err=as_json)
+    if not dry_run:
+        removal = {**removal, **_wait(client, removal, Progress(wait))}
+    if as_json:
+        print_json(removal)
+    elif not dry_run:
+        click.echo(_outcome(removal))
+
+
+def _plan(removal: Removal) -> Iterator[str]:
+    role, state = "a master" if removal["is_master"] else "not a master", "online" if removal["alive"] else "offline"
+    yield f"{_label(removal)} is {role}, and is {state}. The removal will:"
+    if removal["node"]:
+        yield f"  - drain and delete its Kubernetes Node {removal['node']}"
+    if removal["is_etcd_member"] and removal["node"]:
+        yield "  - remove its etcd member"
+    if removal["stays_in_network"]:
+        yield "  - erase Kubernetes and its data on the machine, whose older Kairos then stays in the VPN"
+        return
+    yield "  - release its VPN address, and remove it from the status"
+    condition = "" if removal["alive"] else ", if it returns"
+    yield f"  - erase Kubernetes, its data and the identity on the machine{condition}"
+
+
+def _losses(client: ApiClient, removal: Removal) -> Iterator[str]:
+    """Yield the plan's lines about what goes with a machine. Agents of older versions report only a part."""
+    if guests := removal.get("guests"):
+        yield f"  - end the VPN access of its guests: {', '.join(guests)}"
+    if paths := removal.get("set_aside"):
+        yield f"  - erase the control plane data that was set aside on it: {', '.join(paths)}"
+    yield from _volumes(client, removal["node"], "lose the data of its local volumes")
+    if not removal["alive"] and (reason := key_holder_reason(client, removal["peer"])):
+        yield f"It {reason}, so its disk may have the cluster's keys. Erase that disk before you give it away."
+
+
+def _volumes(client: ApiClient, node_name: str, effect: str) -> Iterator[str]:
+    import asyncio
+
+    from kairos_app.cli.kubeconfig import fetch_kubeconfig
+    from kairos_sdk.kubernetes.local_volumes import local_volumes
+
+    try:
+        if node_name and (volumes := asyncio.run(local_volumes(fetch_kubeconfig(client), node_name))):
+            yield f"  - {effect}: {', '.join(volumes)}"
+    except KairosError:
+        yield f"  - {effect}, if there are any. They cannot be listed from here; see: kubectl get pv"
+
+
+def _request(client: ApiClient, signer: Signer | None, removal: Removal) -> None:
+    peer = removal["peer"]
+    if signer is None:
+        client.post({}, "machines", peer, "leave")
+        return
+    # The masters may have changed during the confirmation, and a signed order takes effect without a check.
+    if refusal := client.get("machines", peer, "removal")["refusal"]:
+        raise ControlError(refusal)
+    signer.send(signer.sign(ROLE, peer, {**LEAVE_REQUEST, "node": removal["node"]}))
+    client.put({"role": LEAVE_REQUEST["role"]}, "roles", peer)  # versions without signed orders read only this
+
+
+def _wait(client: ApiClient, removal: Removal, progress: Progress) -> Removal:
+    """Report the progress until the machine is removed, and return the final state. Raises ControlError."""
+    if removal["is_me"]:
+        wait_until_left(client, progress)
+        return {"state": "removed"}
+    while (latest := client.get("machines", removal["peer"], "removal"))["state"] != "removed":
+        if latest["state"] == "present":
+            raise ControlError(f"the removal of {_label(removal)} was cancelled by a role change. See: kairos status")
+        if progress.is_over:
+            raise ControlError(
+                f"{_label(removal)} is not removed yet: {latest['message']}. The removal continues. To follow it, run "
+                "this command again"
+            )
+        progress.report(f"{_label(removal)}: {latest['message']}")
+        progress.pause()
+    return {key: latest[key] for key in ("state", "message", "stays_in_network")}
+
+
+def _outcome(removal: Removal) -> str:
+    name = _label(removal)
+    if removal["stays_in_network"]:
+        return f"{name} has left Kubernetes, but stays in the VPN. To finish, run on {name}: kairos leave"
+    on_return = "" if removal["alive"] else " If it returns, it leaves the network by itself."
+    return f"{name} is removed.{on_return} To add it again, run on {name}: sudo kairos join"
+
+
+@node.command()
+@click.argument("name", shell_complete=complete_nodes)
+@click.option("--with", "successor", default="", metavar="MACHINE", help="The new machine.  [default: the namesake]")
+@click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
+@wait_option("10m", "How long to wait. The replacement continues afterwards.")
+@api_option
+@json_option
+def replace(  # noqa: PLR0913 - one parameter for each option
+    name: str, *, successor: str, yes: bool, dry_run: bool, wait: float, api: str | None, as_json: bool
+) -> None:
+    """Let a blank machine take over from a dead one.
+
+    The new machine gets the name, the Node's name, labels and taints, the VPN address and the guests of the offline
+    machine NAME. It must be online, and may have joined the cluster. It is safe to run the command again.
+    """
+    client = ApiClient(api)
+    plan = json.loads(client.text("machines", name, "replacement", query={"with": successor}))
+    if plan["state"] == "present":
+        signer = Signer.find(client, "replace a machine")
+        click.echo("\n".join(map(printable, _replacement_plan(client, plan))), err=as_json)
+        if not dry_run:
+            if not yes and not click.confirm(f"Replace {_label(plan)}?", default=False, err=True):
+                raise ControlError("nothing was changed")
+            _request_replacement(client, signer, plan)
+    elif dry_run:
+        click.echo(f"The replacement of {_label(plan)} is already requested.", err=as_json)
+    if not dry_run:
+        plan = {**plan, **_wait_until_replaced(client, plan, Progress(wait))}
+    if as_json:
+        print_json(plan)
+    elif not dry_run:
+        click.echo(f"{_label(plan)} is replaced, and is ready.")
+
+
+def _replacement_plan(client: ApiClient, plan: Removal) -> Iterator[str]:
+    request, own = plan["request"], plan["successor_node"]
+    new = f"{plan['successor_name']} ({plan['successor'][-8:]})"
+    yield f"{_label(plan)} ({plan['peer'][-8:]}) is offline. The machine {new} will:"
+    yield f"  - take its name{', and its place as a master' if plan['takes_master_role'] else ''}"
+    if plan["is_in_place"]:
+        yield f"  - keep its own Node {own} and its VPN address, because it is the only master"
+    else:
+        if own:
+            yield f"  - have its own Node {own} drained and deleted, and erase its Kubernetes data"
+            yield from _volumes(client, own, "lose the data of its own local volumes")
+        if request["node"]:
+            yield f"  - join as the Node {request['node']}, with that Node's labels and taints"
+            yield from _volumes(client, request["node"], "not have the data of that Node's local volumes")
+        if request["address"]:
+            yield f"  - take the VPN address {request['address']}, unless its configuration sets another"
+    if guests := plan["guests"]:
+        yield f"  - take over these guests, which need a new file from `kairos vpn peer show`: {', '.join(guests)}"
+    yield "If the old machine returns, it erases Kubernetes, its data and its identity, and leaves the network."
+
+
+def _request_replacement(client: ApiClient, signer: Signer | None, plan: Removal) -> None:
+    peer, successor = plan["peer"], {"with": plan["successor"]}
+    if signer is None:
+        client.post(successor, "machines", peer, "replacement")
+        return
+    # The machine may have returned during the confirmation, and a signed order takes effect without a check.
+    plan = json.loads(client.text("machines", peer, "replacement", query=successor))
+    if plan["state"] == "present":
+        signer.send(signer.sign(ROLE, peer, plan["request"]))
+
+
+def _wait_until_replaced(client: ApiClient, plan: Removal, progress: Progress) -> Removal:
+    while (latest := client.get("machines", plan["peer"], "replacement"))["state"] != "replaced":
+        if latest["state"] == "present" or progress.is_over:
+            raise ControlError(
+                f"{_label(plan)} is not replaced yet: {printable(latest['message']) or 'the request was withdrawn'}. "
+                f"To continue, run: kairos node replace {plan['peer'][-8:]}"
+            )
+        progress.report(f"{_label(plan)}: {printable(latest['message'])}")
+        progress.pause()
+    return {key: latest[key] for key in ("state", "message")}
+
+
+def _label(removal: Removal) -> str:
+    return printable(removal["name"] or removal["peer"][-8:])

@@ -1,0 +1,149 @@
+"""Stores the private operator key on the administrator's machine, and converts it to and from a recovery phrase.
+
+The phrase is the key itself: base32 (RFC 4648) of the 32-byte seed and three bytes of its SHA-256, in groups of four.
+The key file contains the phrase.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import secrets
+import sys
+import tempfile
+from base64 import b32decode, b32encode
+from pathlib import Path
+from typing import BinaryIO
+
+import click
+
+from kairos_core.crypto.identity import Identity
+from kairos_core.errors import ConfigError
+from kairos_core.yaml.encoding import decode_text
+
+__all__ = ["read_operator_keys"]
+
+VARIABLE = "KAIROS_OPERATOR_KEY"
+SEED_BYTES = 32
+MAX_PHRASE = 4096
+"""Maximum number of bytes to read for a phrase; a complete phrase has 69 characters."""
+
+_PLACE = "kairos/operator.key"
+_DECORATION = re.compile(r"(?m)^[ \t]*(?:#|```).*|\x1b\[[0-9;]*[mK]|[\W_]")
+"""Comments, code fences, terminal colours and punctuation. Dropping them is safe, because the phrase has a checksum."""
+_LOOK_ALIKES = str.maketrans("018", "OLB")
+
+
+def format_phrase(seed: bytes) -> str:
+    """Format the operator key's seed as a recovery phrase: 14 groups of four characters."""
+    text = b32encode(seed + _checksum(seed)).decode().lower()
+    return " ".join(text[at : at + 4] for at in range(0, len(text), 4))
+
+
+def parse_phrase(text: str, source: str = "the recovery phrase") -> bytes:
+    """Decode a recovery phrase to the operator key's seed. Raises ConfigError, which never quotes the phrase."""
+    letters = _DECORATION.sub("", text.replace("\r", "\n"))
+    try:
+        raw = b32decode(letters.upper().translate(_LOOK_ALIKES))
+    except ValueError:
+        raw = b""
+    seed = raw[:SEED_BYTES]
+    if raw[SEED_BYTES:] != _checksum(seed):
+        raise ConfigError(
+            f"{source} is not a valid operator key: a character is wrong or missing. Expected 14 groups of four "
+            "characters; compare the recovery phrase with what you wrote down."
+        )
+    return seed
+
+
+def read_phrase(stream: BinaryIO) -> str:
+    """Read a recovery phrase from a file or pipe, in any encoding that editors write. Raises OSError."""
+    return decode_text(stream.read(MAX_PHRASE), is_lenient=True)
+
+
+def _checksum(seed: bytes) -> bytes:
+    return hashlib.sha256(seed).digest()[:3]
+
+
+def key_files() -> list[Path]:
+    """Return the paths that may hold an operator key: first the path for a new key, then the sudo user's key file."""
+    if named := os.environ.get(VARIABLE):
+        return [Path(named)]
+    own = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), _PLACE)
+    caller = os.environ.get("SUDO_USER")
+    return [own, Path(os.path.expanduser(f"~{caller}/.config"), _PLACE)] if caller else [own]
+
+
+def read_keys() -> dict[Path, Identity]:
+    """Return the operator keys on this machine, by file. Raises ConfigError if a key file is unreadable."""
+    return {file: _read(file) for file in key_files() if os.path.exists(file)}
+
+
+def read_operator_keys() -> list[Identity]:
+    """Return the private operator keys on this machine, for a plugin's command. Raises ConfigError."""
+    return list(read_keys().values())
+
+
+def _read(file: Path) -> Identity:
+    try:
+        with file.open("rb") as stream:
+            return Identity(parse_phrase(read_phrase(stream), str(file)))
+    except OSError as error:
+        raise ConfigError(f"cannot read the operator key {file}: {error.strerror}. Check its owner.") from None
+
+
+def save_key(seed: bytes) -> Path:
+    """Save the operator key atomically with mode 0600. Never overwrites an existing file. Raises ConfigError."""
+    file = key_files()[0]
+    try:
+        file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with tempfile.NamedTemporaryFile("w", dir=file.parent, prefix=f".{file.name}.") as stream:
+            print(format_phrase(seed), file=stream, flush=True)
+            os.fsync(stream.fileno())
+            os.link(stream.name, file)  # unlike a rename, this fails if the file exists
+    except OSError as error:
+        raise ConfigError(
+            f"cannot save the operator key as {file}: {error.strerror}. Name another file in ${VARIABLE}."
+        ) from None
+    return file
+
+
+def ensure_key() -> Identity:
+    """Return this machine's operator key, or create one and print its recovery phrase to stderr. Raises ConfigError.
+
+    If the new key cannot be saved, a warning says that the phrase is the only copy. If stderr is redirected into the
+    output (`> kairos.yaml 2>&1`, `2>&1 | tee log`), the notice is a YAML comment without the phrase, because every
+    machine or reader of the log would otherwise get the key.
+    """
+    is_in_output = _is_stderr_in_output()
+    for file, key in read_keys().items():
+        if not is_in_output:
+            click.echo(f"The operator key is stored in {file}.", err=True)
+        return key
+    seed = secrets.token_bytes(SEED_BYTES)
+    try:
+        notice = f"Created the operator key {save_key(seed)}. Keep it off the machines of the cluster."
+    except ConfigError as error:
+        if is_in_output:
+            raise
+        notice = f"Warning: {error}\nThe phrase below is the only copy. Save it with: kairos operator recover"
+    if is_in_output:
+        notice = f"# {notice}\n# That file holds the recovery phrase. Write it down, and keep it secret."
+        # A cloud-config must begin with its header, so the comment follows the command's output.
+        if context := click.get_current_context(silent=True):
+            context.call_on_close(lambda: click.echo(notice, err=True))
+    else:
+        click.echo(
+            f"{notice}\nWrite down the recovery phrase of the operator key, and keep it secret:\n  "
+            f"{format_phrase(seed)}",
+            err=True,
+        )
+    return Identity(seed)
+
+
+def _is_stderr_in_output() -> bool:
+    try:
+        return not sys.stdout.isatty() and os.path.sameopenfile(sys.stdout.fileno(), sys.stderr.fileno())
+    except OSError:  # streams without a descriptor
+        return False

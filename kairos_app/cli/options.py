@@ -1,0 +1,126 @@
+"""Options that several commands share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, TypeVar
+
+import click
+
+from kairos_app.api.client import ApiClient
+from kairos_core.cluster.machine_names import is_safe_name
+from kairos_core.errors import ControlError, KairosError
+
+__all__ = ["api_option", "complete_nodes", "json_option", "watch_option"]
+
+PLACES = "/etc/kairos, /usr/local/cloud-config and /oem"
+"""The default directories of configuration files (`host.files.DEFAULT_DIRECTORIES`), for help texts."""
+
+_F = TypeVar("_F", bound=Callable[..., Any])
+
+watch_option = click.option("--watch", "-w", is_flag=True, help="Keep showing changes until Ctrl-C.")
+
+state_option = click.option(
+    "--state",
+    type=click.Path(path_type=Path),
+    default=Path("/var/lib/kairos"),
+    show_default=True,
+    help="Directory of this node's identity and ledger.",
+)
+
+
+def api_option(f: _F) -> _F:
+    """Add `--api ENDPOINT` to a click command. The command gets the parameter `api`, and passes it to `ApiClient`."""
+    return click.option(
+        "--api",
+        metavar="ENDPOINT",
+        help="Where the agent listens: unix:///PATH or http://HOST:PORT. "
+        "Default: $KAIROS_API or $EDGEVPN_API, else /run/kairos/api.sock, else 127.0.0.1:8080.",
+    )(f)
+
+
+class _FormatOption(click.Option):
+    """The option `-o json`. If the command has its own `-o` or `--output`, that flag keeps its meaning."""
+
+    siblings: Sequence[click.Parameter] = ()
+
+    @property
+    def opts(self) -> list[str]:
+        taken = {flag for other in self.siblings if not isinstance(other, _FormatOption) for flag in other.opts}
+        return [flag for flag in self._flags if flag not in taken]
+
+    @opts.setter
+    def opts(self, flags: list[str]) -> None:
+        self._flags = flags
+
+    def get_help_record(self, ctx: click.Context) -> tuple[str, str] | None:
+        return super().get_help_record(ctx) if self.opts else None
+
+
+def _read_format(context: click.Context, _: click.Parameter, value: str | None) -> None:
+    if value not in (None, "json", "=json"):  # click reads `-o=json` as the value "=json"
+        raise click.BadParameter(f"{value!r} is not a supported format. Use: -o json")
+    context.meta[__name__] = value is not None
+
+
+def _wants_json(context: click.Context, _: click.Parameter, value: bool) -> bool:
+    return value or context.meta.get(__name__, False)
+
+
+def json_option(f: _F) -> _F:
+    """Add `--json` and `-o json` to a click command. Either flag sets the parameter `as_json` to True."""
+    click.option("--json", "as_json", is_flag=True, callback=_wants_json, help="Print JSON.")(f)
+    # Decorators that are applied later append their options to this same list.
+    siblings = f.params if isinstance(f, click.Command) else vars(f)["__click_params__"]
+    option = _FormatOption(
+        ["-o", "--output", "output_format"],
+        metavar="json",
+        is_eager=True,
+        expose_value=False,
+        callback=_read_format,
+        shell_complete=lambda *_: ["json"],
+        help="Same as --json.",
+    )
+    option.siblings = siblings
+    siblings.append(option)
+    return f
+
+
+def complete_nodes(context: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
+    """Complete a node name in the shell; pass this function as `shell_complete`. Without an agent, offer no names."""
+    try:
+        machines = ApiClient(context.params.get("api")).get("status")["machines"]
+    except KairosError:
+        return []
+    # A peer chooses its own name, and bash inserts a completion into the command line without quotes.
+    names = {machine["name"] for machine in machines if is_safe_name(machine["name"])}
+    return sorted(name for name in names if name.startswith(incomplete))
+
+
+def config_option(help: str, envvar: str | None = None) -> Callable[[_F], _F]:
+    """Return the `--config` option. It sets the parameter `paths` to a tuple, which is empty if no file is given.
+
+    `help` should say what the files are used for, and which files are read by default.
+    """
+    path = click.Path(path_type=Path)
+    return click.option("--config", "-c", "paths", multiple=True, type=path, envvar=envvar, help=help)
+
+
+network_option = click.option(
+    "--network-id",
+    envvar=["KAIROS_NETWORK_ID", "EDGEVPN_NETWORK_ID"],
+    metavar="ID",
+    help="Fail unless the agent is in this network ($KAIROS_NETWORK_ID, $EDGEVPN_NETWORK_ID).",
+)
+
+
+def checked_network(client: ApiClient, wanted: str | None) -> str:
+    """Return the id of the agent's network. Raises ControlError if `wanted` names a different network."""
+    from kairos_core.config.values import network_id
+
+    actual: str = client.get("status")["network_id"]
+    if wanted and network_id(wanted) != actual:
+        advice = "Omit --network-id, or select an agent of that network with --api."
+        raise ControlError(f"the agent is in network {actual!r}, not {wanted!r}. {advice}")
+    return actual

@@ -1,0 +1,73 @@
+"""Prints the output of commands as JSON or as a table."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import click
+
+__all__ = ["format_columns", "print_json", "printable"]
+
+VERDICT_COLORS = {"ok": "green", "note": "yellow", "wrong": "red"}
+
+
+class Colored(NamedTuple):
+    """Untrusted text with the name of a terminal colour."""
+
+    text: str
+    color: str | None = None
+
+    def render(self, width: int = 0) -> str:
+        """Return the escaped text for `print_colored`, padded with spaces to `width` characters."""
+        text = printable(self.text)
+        return (click.style(text, fg=self.color) if self.color else text) + " " * (width - len(text))
+
+
+def print_colored(text: str) -> None:
+    """Print text. Its colours appear only on a terminal, and only if $NO_COLOR is empty (https://no-color.org)."""
+    is_plain = os.environ.get("NO_COLOR") or os.environ.get("TERM") == "dumb"
+    click.echo(text, color=False if is_plain else None)
+
+
+def print_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
+    """Print the table that `format_table` returns."""
+    print_colored(format_table(header, rows))
+
+
+def format_table(header: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
+    """Lay out rows in aligned columns under a header. Columns that are empty in every row are left out."""
+    used = [n for n in range(len(header)) if any(row[n] for row in rows)]
+    return format_columns([header[n] for n in used], [[row[n] for n in used] for row in rows])
+
+
+def printable(text: object) -> str:
+    """Return text with control characters escaped. A peer's name may contain terminal escape sequences that inject
+    input or hide a line."""
+    if (raw := str(text)).isprintable():
+        return raw
+    return "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in raw)
+
+
+def printable_lines(text: str) -> str:
+    """Escape the control characters in multi-line text. Tabs are kept, because the text may quote a file."""
+    return "\n".join("\t".join(map(printable, line.split("\t"))) for line in text.split("\n"))
+
+
+def format_columns(headers: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
+    """Lay out rows in columns under their headers, with two spaces between; an empty cell is a dash."""
+    lines = [list(map(Colored, headers)), *(list(map(_cell, row)) for row in rows)]
+    widths = [max(len(printable(cell.text)) for cell in column) for column in zip(*lines, strict=True)]
+    padded = ("  ".join(cell.render(width) for cell, width in zip(line, widths, strict=True)) for line in lines)
+    return "\n".join(line.rstrip() for line in padded)
+
+
+def _cell(value: object) -> Colored:
+    return value if isinstance(value, Colored) else Colored("-" if value in (None, "") else str(value))
+
+
+def print_json(value: Any, *, indent: int | None = 2) -> None:
+    """Print a value as JSON. With `indent=None` the value takes one line, which suits streams of values."""
+    click.echo(json.dumps(value, indent=indent))

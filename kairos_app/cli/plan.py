@@ -1,0 +1,90 @@
+"""`kairos plan`: shows how Kubernetes would be started on this machine, with the reason for each argument."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from kairos_app.cli.options import PLACES, json_option
+from kairos_app.cli.output import print_json
+from kairos_core.errors import ConfigError
+from kairos_core.model import NodePlan, Preview, Role, StepKind
+
+if TYPE_CHECKING:
+    from kairos_core.config import Config
+    from kairos_core.registry.registry import PluginRegistry
+
+_HEADS = {StepKind.ARGUMENT: "arguments", StepKind.VARIABLE: "environment", StepKind.FILE: "files"}
+
+
+@click.command()
+@click.argument("files", nargs=-1, metavar="[FILE|DIRECTORY]...", type=click.Path(path_type=Path))
+@click.option("--role", type=click.Choice([role.value for role in Role]), help="Show only the plan for this role.")
+@json_option
+def plan(files: tuple[Path, ...], role: str | None, as_json: bool) -> None:
+    """Show how Kubernetes would be started on this machine.
+
+    Reads the given cloud-config files, or else those of this machine. For each role that this machine may get, shows
+    the command, environment and files, each with its reason. Secrets are shown as ***. Values that are known only at
+    run time are shown in angle brackets.
+    """
+    from kairos_app.doctor.network_conflicts import examine_host_networks
+    from kairos_core.agent.plan_preview import possible_roles, preview_roles
+    from kairos_core.registry.builtin_names import wants_firewall
+    from kairos_core.registry.registry import load_plugins
+    from kairos_sdk.firewall.job import port_filter_of
+
+    plugins = load_plugins()
+    config = _read(files, plugins)
+    roles = (Role(role),) if role else possible_roles(config, plugins)
+    previews = preview_roles(config, plugins, roles)
+    ports = port_filter_of(config, plugins, previews)
+    firewall = str(ports) if wants_firewall(config) and ports.is_effective else None
+    if as_json:
+        print_json([_document(*each) | {"firewall": firewall} for each in previews])
+        return
+    conflicts = (f"{each.message}. To fix it: {each.remedy}" for each in examine_host_networks(config, plugins))
+    for warning in (*config.warnings, *conflicts):
+        click.echo(f"Warning: {warning}", err=True)
+    if not previews:
+        click.echo("This machine joins the network but does not run Kubernetes.")
+    click.echo("\n\n".join("\n".join(_lines(*each)) for each in previews))
+    if firewall:
+        click.echo(f"\nFirewall (p2p.vpn.firewall): {firewall}")
+
+
+def _read(files: tuple[Path, ...], plugins: PluginRegistry) -> Config:
+    from kairos_app.install.network_files import with_applied
+    from kairos_core.agent.standalone import with_network
+    from kairos_core.config import parse_config
+    from kairos_core.host.files import read_documents
+
+    documents = read_documents(files) if files else with_applied(read_documents())
+    if not documents:
+        raise ConfigError(f"there is no configuration in {PLACES}. Name the configuration files to preview.")
+    return with_network(parse_config(documents, plugins.sections()), plugins)
+
+
+def _document(node: NodePlan, preview: Preview) -> dict[str, Any]:
+    steps = {head: [{"text": step.text, "why": step.why} for step in preview.steps if step.kind is kind]
+             for kind, head in _HEADS.items()}  # fmt: skip
+    return {"role": node.role.value, "service": preview.service, "command": preview.command, **steps}
+
+
+def _lines(node: NodePlan, preview: Preview) -> Iterator[str]:
+    yield f"As {node.role}, the service {preview.service} runs: {preview.command}"
+    for kind, head in _HEADS.items():
+        steps = [step for step in preview.steps if step.kind is kind]
+        if steps:
+            yield f"  {head}"
+            yield from _columns((step.text, step.why) for step in steps)
+
+
+def _columns(rows: Iterable[tuple[str, str]]) -> Iterator[str]:
+    listed = list(rows)
+    width = min(48, max(len(text) for text, _ in listed))
+    for text, why in listed:
+        yield f"    {text:<{width}}  {why}"

@@ -1,0 +1,103 @@
+"""Finds the commands of plugins, and imports as few plugins as possible.
+
+A plugin declares a command in the entry point group `kairos.commands`, as `"NAME - Help. [SECTION]" = "module"`.
+The optional SECTION is a key of `command_table.SECTIONS`. The module implements `register_commands`, and is imported
+only when the command runs. The name `cluster.NAME` adds a subcommand to `kairos cluster`, and `doctor.nodes` lets
+`kairos doctor` check other machines.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import cache
+from importlib.machinery import ModuleSpec, PathFinder
+from importlib.metadata import EntryPoint, EntryPoints, entry_points
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from kairos_app.cli.command_table import ALIASES, COMMANDS, SECTIONS
+
+if TYPE_CHECKING:
+    from kairos_core.registry.providers import Provider
+
+
+def parse_declaration(point: EntryPoint) -> tuple[str, str, str]:
+    """Return the name, the help and the help section of a declared command. An unknown section becomes "other"."""
+    name, _, text = point.name.partition(" - ")
+    if found := re.fullmatch(r"(.*) \[(\w+)\]", text):
+        return name, found[1], found[2] if found[2] in SECTIONS else "other"
+    return name, text, "other"
+
+
+def plugin_command_sections() -> dict[str, str]:
+    """Return the help section of each declared plugin command, by the command's name."""
+    return {name: section for name, _, section in map(parse_declaration, _declared())}
+
+
+def plugin_command_names(group: str = "") -> dict[str, str | None]:
+    """Return the sorted names of the plugin commands in a group, with their help if the plugin declares it."""
+    declared = {name: text for name, text, _ in map(parse_declaration, _declared())}
+    found = sorted({**dict.fromkeys(undeclared_commands()), **declared}.items())
+    found = [(name.rpartition(".")[2], text) for name, text in found if name.rpartition(".")[0] == group]
+    return {name: text or None for name, text in found if group or name not in (*COMMANDS, *ALIASES)}
+
+
+def find_plugin_command(name: str) -> Provider | None:
+    """Find a plugin command by name. Plugins whose entry points list only other commands are not imported."""
+    declaring = (point for point in _declared() if point.name.partition(" - ")[0] == name)
+    return _load((*declaring, *_undeclared())).get(name)
+
+
+def undeclared_commands() -> dict[str, Provider]:
+    """Return the commands of plugins that have no entry point in `kairos.commands`, by name."""
+    return _load(_undeclared())
+
+
+@cache
+def _installed() -> EntryPoints:
+    return entry_points()  # type: ignore[return-value]  # before Python 3.12 a different class, with the same `select`
+
+
+def _declared() -> EntryPoints:
+    return _installed().select(group="kairos.commands")
+
+
+@cache
+def _undeclared() -> tuple[EntryPoint, ...]:
+    declared = {point.value for point in _declared()}
+    plugins = _installed().select(group="kairos.plugins")
+    return tuple(point for point in plugins if point.value not in declared and may_offer_commands(point))
+
+
+@cache
+def _load(points: tuple[EntryPoint, ...]) -> dict[str, Provider]:
+    if not points:
+        return {}
+    from kairos_core.registry.registry import load_plugins
+
+    return load_plugins(found=points).offers("commands")
+
+
+def forget_commands() -> None:
+    """Clear the cached lists of plugin commands. Tests call this after they install a plugin."""
+    for cached in (_installed, _undeclared, _load):
+        cached.cache_clear()
+
+
+def may_offer_commands(point: EntryPoint) -> bool:
+    """Return False if a plugin's source file lacks the word `register_commands`, so the plugin has no commands.
+
+    Reading the file takes microseconds; importing every plugin would add a quarter of a second to `kairos --help`.
+    """
+    try:
+        spec: ModuleSpec | None = None
+        for part in point.module.split("."):  # importlib.util.find_spec would import the parent packages
+            spec = PathFinder.find_spec(part, list(spec.submodule_search_locations or ()) if spec else None)
+            if spec is None:
+                return True
+        if spec is None or not (spec.origin or "").endswith(".py") or point.attr:
+            return True
+        source = Path(str(spec.origin)).read_bytes()
+    except Exception:  # loading the plugin will report the error
+        return True
+    return b"register_commands" in source or b"import *" in source

@@ -1,0 +1,141 @@
+"""The commands `kairos plugins list`, `install`, `remove` and `new`."""
+
+from __future__ import annotations
+
+import secrets
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from kairos_app.cli.command_table import ALIASES, COMMANDS
+from kairos_app.cli.options import config_option, json_option
+from kairos_app.cli.output import print_json, print_table
+from kairos_core.errors import PluginError
+
+if TYPE_CHECKING:
+    from kairos_core.config import Config
+    from kairos_core.registry.loader import Record
+    from kairos_core.registry.registry import PluginRegistry
+
+KINDS = (
+    *("discovery", "transport", "ledger_store", "network", "engine", "job", "peer_service"),
+    *("routes", "commands", "actions"),
+)
+
+
+@click.group()
+def plugins() -> None:
+    """List, install, remove or create plugins."""
+
+
+@plugins.command("list")
+@config_option("Cloud-config file or directory that selects the providers; may be repeated.  [default: none]")
+@json_option
+def list_plugins(paths: tuple[Path, ...], as_json: bool) -> None:
+    """List the providers of the installed plugins, and which of them a node would use.
+
+    STATE is loaded, failed, refused (by the plugin itself) or disabled (by the configuration); REASON says why.
+    """
+    from kairos_core.registry.registry import load_plugins
+
+    installed = load_plugins()
+    config = _config(paths, installed)
+    if config.p2p and config.p2p.plugins.disabled:
+        installed = load_plugins(config.p2p.plugins.disabled)
+    rows, warnings = _rows(installed, config)
+    for warning in (*installed.warnings, *warnings):
+        click.echo(f"Warning: {warning}", err=True)
+    if as_json:
+        print_json(rows)
+    else:
+        header = ("kind", "name", "distribution", "version", "state", "chosen", "reason")
+        cells = [[str(row[column]) for column in header[:-2]] for row in rows]
+        marks = [["yes" if row["chosen"] else "", str(row["reason"])] for row in rows]
+        print_table([column.upper() for column in header], [a + b for a, b in zip(cells, marks, strict=True)])
+
+
+def _config(paths: tuple[Path, ...], installed: PluginRegistry) -> Config:
+    from kairos_core.config import parse_config
+    from kairos_core.crypto.token import format_token, new_token
+    from kairos_core.host.files import read_documents
+
+    if paths:
+        return parse_config(read_documents(paths), installed.sections())
+    text = f"p2p: {{network_token: {format_token(new_token(secrets.choice))}}}"
+    return parse_config([("the default configuration", text)], installed.sections())
+
+
+def _rows(installed: PluginRegistry, config: Config) -> tuple[list[dict[str, str | bool]], list[str]]:
+    from kairos_core.registry.providers import Kind
+    from kairos_core.registry.selection import selected_names
+
+    used: set[tuple[str, str]] = set()
+    warnings = []
+    for kind in Kind:
+        try:
+            names = selected_names(kind, config, config.p2p, installed) if config.p2p else ()
+            used |= {(kind.value, name) for name in names}
+        except PluginError as error:
+            warnings.append(str(error))
+    rows = [_row(record, (record.kind, record.name) in used) for record in installed.records]
+    return sorted(rows, key=lambda row: (_rank(str(row["kind"])), str(row["name"]))), warnings
+
+
+def _row(record: Record, is_used: bool) -> dict[str, str | bool]:
+    row: dict[str, str | bool] = {
+        "kind": record.kind,
+        "name": record.name,
+        "plugin": record.plugin,
+        "distribution": record.distribution,
+        "version": record.version,
+        "state": record.state,
+        "chosen": is_used and record.state == "loaded",
+        "reason": record.reason,
+    }
+    if record.kind == "commands" and (record.name in COMMANDS or record.name in ALIASES):
+        return {**row, "chosen": False, "reason": "a built-in command has this name"}
+    return row
+
+
+def _rank(kind: str) -> int:
+    return KINDS.index(kind) if kind in KINDS else len(KINDS)
+
+
+@plugins.command("install")
+@click.argument("sources", nargs=-1, required=True, metavar="SOURCE...")
+def install_plugins(sources: tuple[str, ...]) -> None:
+    """Install third-party plugins. Upgrades keep them, and Kairos keeps its version.
+
+    SOURCE is what pip accepts: a name, a wheel, a directory or a URL. pip's configuration and variables apply.
+    """
+    from kairos_app.install.third_party import plugin_location
+
+    names = plugin_location().install(sources)
+    click.echo(f"installed the plugins {', '.join(names)}. Restart the agent to use the change.")
+
+
+@plugins.command("remove")
+@click.argument("distributions", nargs=-1, required=True, metavar="DISTRIBUTION...")
+def remove_plugins(distributions: tuple[str, ...]) -> None:
+    """Remove third-party plugins."""
+    from kairos_app.install.third_party import plugin_location
+
+    plugin_location().remove(distributions)
+    click.echo(f"removed the plugins {', '.join(distributions)}. Restart the agent to use the change.")
+
+
+@plugins.command("new")
+@click.argument("kind", type=click.Choice(KINDS))
+@click.argument("name")
+@click.argument("directory", type=click.Path(path_type=Path))
+def new_plugin(kind: str, name: str, directory: Path) -> None:
+    """Create a plugin project in DIRECTORY with a provider of this KIND and NAME.
+
+    The project can be installed as it is. Its test runs the conformance check for its kind, and passes once you have
+    implemented the provider.
+    """
+    from kairos_app.cli.scaffold import write_project
+
+    for path in write_project(kind, name, directory):
+        click.echo(str(path))

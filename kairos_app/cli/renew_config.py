@@ -1,0 +1,45 @@
+"""`kairos create-config --renew`: adds the current network secret to a cloud-config, so it works after a rotation."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.signing import Signer
+from kairos_core.agent.assembly import network_block
+from kairos_core.config import parse_config
+from kairos_core.crypto.keyring import Keyring
+from kairos_core.crypto.token import VERSION_WITH_SECRETS, Terms, format_token, parse_token
+from kairos_core.errors import ConfigError
+from kairos_core.host.files import read_documents
+from kairos_core.registry.registry import load_plugins
+
+
+def renewed_config(file: Path, client: ApiClient) -> str:
+    """Return the text of a cloud-config file, with the current secret added to its token. Raises KairosError."""
+    documents = read_documents([file])
+    old = network_block(parse_config(documents, load_plugins().sections())).network_token.get_secret_value()
+    text = "".join(text for _, text in documents)
+    if old not in text:
+        raise ConfigError(f"the token in {file} spans several lines, so it cannot be replaced. Write it on one line")
+    return text.replace(old, _renewed_token(old, file, Signer.require(client, "put the current secret into a file")))
+
+
+def _renewed_token(old: str, file: Path, signer: Signer) -> str:
+    token = parse_token(old)
+    terms = token.kairos or Terms()
+    if Keyring(token).network != signer.network:
+        raise ConfigError(
+            f"{file} is for a different network than this agent's. Use a cloud-config of the agent's network"
+        )
+    if terms.approve:
+        raise ConfigError(
+            f"{file} does not need renewal: it contains no network secret, because new machines need approval. To "
+            "approve one, run: kairos admit NODE"
+        )
+    current = signer.current_eras().secrets()
+    if not current:
+        raise ConfigError(f"the network secret has never been rotated, so {file} is still valid for new machines")
+    terms = replace(terms, version=VERSION_WITH_SECRETS, operator=signer.book.operator, secrets=current)
+    return format_token(replace(token, kairos=terms))

@@ -1,0 +1,180 @@
+"""`kairos revoke`: bans a stolen or lost machine from the network and the cluster, and prints the remaining steps."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Any
+
+import click
+
+from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_app.cli.key_holders import key_holder_reason
+from kairos_app.cli.options import api_option, complete_nodes
+from kairos_app.cli.output import printable
+from kairos_app.cli.progress import Progress
+from kairos_app.cli.rotate import RotationPlan, find_row, plan_rotation, rotate
+from kairos_app.cli.signing import Signer
+from kairos_core.cluster.node_name import kubernetes_name
+from kairos_core.errors import ControlError
+from kairos_core.model import PeerId
+from kairos_core.trust.signed_orders import REVOKE, revoked_at
+
+Subject = Mapping[str, Any]
+"""A node, as `api.orders.SubjectShape` describes it."""
+
+REPORT_TIMEOUT = 15.0
+"""Seconds to wait for a master's removal report. The removal continues after a timeout."""
+
+LIMITS = """\
+Limits of a revocation:
+- Its kubelet's certificate stays valid, and with k3s so does the workers' join token. Masters now delete new nodes
+  that belong to no member, but that takes seconds: close port 6443 to all but the VPN (p2p.vpn.firewall), and check
+  `kubectl get nodes` for unknown nodes that joined earlier.
+- Anyone who has the machine can read its disk. Disconnected machines trust it until they receive the revocation."""
+
+OF_A_MASTER = """\
+A master has the keys of the cluster's CA and all Secrets. Anyone who has it and can reach port 6443 is a cluster
+admin. Only a new CA or a new cluster removes that access: kairos cluster new-generation --force"""
+
+OF_A_KEY_HOLDER = """\
+It has had the keys of the cluster's CA and all Secrets. Anyone who has copied them, or recovers them from its disk, is
+a cluster admin. Only a new CA or a new cluster removes that access: kairos cluster new-generation --force"""
+
+
+@click.command()
+@click.argument("node", shell_complete=complete_nodes)
+@click.option("--without", multiple=True, metavar="NODE", help="Also withhold the new secret from this machine.")
+@click.option("--force", is_flag=True, help="Revoke the machine even if it is a master.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
+@api_option
+def revoke(  # noqa: PLR0913 - one for each option
+    node: str, without: tuple[str, ...], force: bool, yes: bool, api: str | None, *, dry_run: bool = False
+) -> None:
+    """Permanently ban a stolen or lost machine.
+
+    NODE is a machine name, a peer id, or the last eight characters of a peer id. All other machines reject it and get a
+    new network secret, and a master deletes its pods and its node. It is safe to run the command again.
+    """
+    signer = Signer.require(ApiClient(api), "revoke a machine")
+    subject = _find(signer, node)
+    _check(subject, force=force)
+    left_out = {PeerId.parse(each["peer"]) for each in (subject, *(_find(signer, name) for name in without))}
+    plan = _plan(signer, left_out)
+    past = "" if subject["is_master"] else key_holder_reason(signer.client, subject["peer"])
+    click.echo("\n".join(_announcement(subject, plan, past)))
+    if dry_run:
+        return
+    if not yes and not click.confirm("Revoke it? Say no if a machine above is not yours", default=False, err=True):
+        raise ControlError("nothing was changed. To also exclude an unknown machine, add: --without NODE")
+    signer.send(signer.sign(REVOKE, subject["peer"], _body(signer, subject)))
+    click.echo(f"{_label(subject)} is revoked.")
+    if plan is not None:
+        rotate(signer, plan)
+    signer.confirm_undisputed()
+    click.echo("\n".join(map(printable, _outcome(subject, _await_report(signer, subject)))))
+    click.echo(f"{LIMITS}\n{OF_A_MASTER}" if subject["is_master"] else LIMITS)
+    if plan is None:
+        raise ControlError(
+            "the network secret was not rotated, so the revoked machine can rejoin with a new identity. See: kairos "
+            "rotate"
+        )
+
+
+def _find(signer: Signer, text: str) -> Subject:
+    """Look up a machine, even if it is revoked, removed, or has been offline for days. Raises ControlError."""
+    revoked = {order.subject: {"name": "", **order.body} for order in signer.book.of(REVOKE).values()}
+    known = {row["peer"]: {"name": row["name"]} for row in signer.client.get("members")["members"]} | revoked
+    if len(namesakes := [row["peer"][-8:] for row in signer.client.get("machines") if row["name"] == text]) > 1:
+        # Elsewhere a name means the online machine, but a stolen machine is often the offline one.
+        raise ControlError(f"{len(namesakes)} machines are named {text}. Use one of these ids: {', '.join(namesakes)}")
+    try:
+        subject = signer.subject(text)
+    except NotFoundError:
+        with suppress(ControlError):  # the member list omits a machine after `kairos node remove`
+            removed = signer.client.get("machines", text, "removal")
+            known.setdefault(removed["peer"], {"name": removed["name"]})
+        subject = signer.subject(
+            find_row(({**row, "peer": peer} for peer, row in known.items()), text, "is known")["peer"]
+        )
+    if subject["node"] or not (row := known.get(subject["peer"])):
+        return subject
+    return {**subject, "node": row["name"] and kubernetes_name(row["name"]), **row}
+
+
+def _body(signer: Signer, subject: Subject) -> dict[str, Any]:
+    """Return the body of a signed order that revokes a node. A repeated revocation keeps the date of the first."""
+    at = subject.get("time", time.time())  # older agents do not report it
+    if held := signer.book.get(REVOKE, subject["peer"]):
+        at = min(at, revoked_at(held))
+    return {"name": subject["name"], "node": subject["node"], "at": int(at)}
+
+
+def _check(subject: Subject, *, force: bool) -> None:
+    if subject["is_me"]:
+        raise ControlError(
+            f"{_label(subject)} is this machine. Run the command on another machine, or use: kairos leave"
+        )
+    if subject["is_master"] and not force:
+        raise ControlError(
+            f"{_label(subject)} is a master: revoking it destroys the cluster if too few other masters remain. "
+            "Nothing was changed. To revoke it anyway, use --force."
+        )
+
+
+def _plan(signer: Signer, without: set[PeerId]) -> RotationPlan | None:
+    """Prepare a rotation of the network secret. Return None on failure, so that the revocation still goes ahead."""
+    try:
+        return plan_rotation(signer, without, force=True)
+    except ControlError as error:
+        click.echo(f"Warning: no rotation: {printable(str(error))}", err=True)
+        return None
+
+
+def _announcement(subject: Subject, plan: RotationPlan | None, past: str) -> Iterator[str]:
+    role = "is a master" if subject["is_master"] else past or "is not a master"
+    yield f"{_label(subject)} {role}, and {'answers' if subject['alive'] else 'does not answer'}."
+    if past:
+        yield OF_A_KEY_HOLDER
+    yield "It will be banned permanently. If it receives the revocation, it erases its Kubernetes and all its data."
+    if keys := subject.get("values"):  # older agents do not report them
+        yield "It wrote these names and values, which will be ignored. Set those that you need again:"
+        yield from (f"  {printable(key)}" for key in keys)
+    yield from plan.lines if plan else ()
+
+
+def _await_report(signer: Signer, subject: Subject) -> Mapping[str, Any]:
+    """Wait for a master's final report on the node's removal. On timeout, return the latest (maybe empty) report."""
+    progress = Progress(REPORT_TIMEOUT if subject["node"] else 0.0)
+    while True:
+        report = signer.subject(subject["peer"])["expulsion"] or {}
+        if report.get("done") or report.get("message") or progress.is_over:
+            return report
+        progress.report(f"Waiting for a master to delete the node {subject['node']}")
+        progress.pause()
+
+
+def _outcome(subject: Subject, report: Mapping[str, Any]) -> Iterator[str]:
+    node, secrets = subject["node"], report.get("secrets")
+    if not node:
+        yield "It has no known node in this cluster. If there is one: kubectl delete node NAME"
+        return
+    if report.get("done"):
+        yield f"Its node {node} is drained and deleted, with all its pods."
+    else:
+        why = report.get("message") or "a ready master does that within minutes, unless another machine has the name"
+        name = kubernetes_name(node).lower()
+        yield f"Its node {node} is not removed yet: {why}."
+        yield "Until it is, the machine can read its pods' Secrets, even changed ones. To do it by hand:"
+        yield f"  kubectl delete node {name}; kubectl delete pods -A --force --field-selector spec.nodeName={name}"
+    if secrets is None:
+        yield "No master has listed the Secrets of its pods yet. Check later: kairos ledger get farewells"
+    else:
+        yield f"Secrets of its pods, which you should change: {', '.join(secrets) or 'none'}."
+    yield "Pods that were evicted earlier are not included: Kubernetes evicts them after five minutes offline."
+
+
+def _label(subject: Subject) -> str:
+    return f"{printable(subject['name']) or 'The machine'} ({subject['peer'][-8:]})"

@@ -1,0 +1,99 @@
+"""`kairos role`: lists the roles of nodes, and sets them."""
+
+from __future__ import annotations
+
+import click
+
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.options import api_option, checked_network, complete_nodes, json_option, network_option
+from kairos_app.cli.output import format_columns, print_json, printable
+from kairos_app.cli.status_text import machine_names
+from kairos_app.health.words import machine_words
+from kairos_core.errors import ControlError
+from kairos_core.model import Role
+
+_FIELDS = ("name", "peer", "role", "address", "alive")
+
+
+@click.group()
+def role() -> None:
+    """List and set the roles of nodes."""
+
+
+@role.command("list")
+@network_option
+@api_option
+@json_option
+def list_roles(network_id: str | None, api: str | None, as_json: bool) -> None:
+    """List the nodes with their roles."""
+    client = ApiClient(api)
+    if network_id:
+        checked_network(client, network_id)
+    machines = [machine for machine in client.get("machines") if machine["kind"] != "operator"]
+    rows = [{field: machine[field] for field in _FIELDS} for machine in machines]
+    if as_json:
+        print_json(rows)
+        return
+    names = machine_names(rows)
+    table = [
+        (names[each["peer"]], machine_words(each).role, each["address"], "yes" if each["alive"] else "no")
+        for each in machines
+    ]
+    click.echo(format_columns(("NODE", "ROLE", "ADDRESS", "ALIVE"), table))
+
+
+@role.command("set")
+@click.argument("node", shell_complete=complete_nodes)
+@click.argument("wish", metavar="ROLE", type=click.Choice([*map(str, Role), "auto"]))
+@network_option
+@api_option
+@json_option
+def set_role(node: str, wish: str, network_id: str | None, api: str | None, as_json: bool) -> None:
+    """Set the role of NODE. NODE is a machine name, a peer id, or the last eight characters of a peer id.
+
+    ROLE is master, master/clusterinit, master/ha, worker, none, or auto to let the network decide.
+    """
+    from kairos_app.cli.signing import Signer
+    from kairos_core.trust.signed_orders import ROLE
+
+    client = ApiClient(api)
+    if network_id:
+        checked_network(client, network_id)
+    if signer := Signer.find(client, "set a role"):
+        peer = signer.subject(node)["peer"]
+        if wish != "auto" and Role(wish).is_master:
+            _refuse_second_master(client, peer)  # the agent refuses too, but only after the order has taken effect
+        signer.send(signer.sign(ROLE, peer, {"role": "" if wish == "auto" else wish}))
+    answer = client.put({"role": wish}, "roles", node)  # also sent with a key: older versions read only this
+    if as_json:
+        print_json(answer)
+    elif wish == "auto":
+        click.echo(f"The role of {printable(node)} is now chosen automatically.")
+    else:
+        click.echo(f"{printable(node)}: role set to {wish}")
+
+
+def _refuse_second_master(client: ApiClient, peer: str) -> None:
+    """Raise ControlError if another node is the only master of the cluster. With HA, no node has the role `master`."""
+    from kairos_core.cluster.roles import SECOND_MASTER
+
+    status = client.get("status")
+    if status["cluster_id"] and any(
+        each["role"] == Role.MASTER and each["peer"] != peer for each in status["machines"]
+    ):
+        raise ControlError(SECOND_MASTER)
+
+
+@role.command("spare")
+@click.argument("node", shell_complete=complete_nodes)
+@click.option("--undo", is_flag=True, help="Withdraw the permission. A node that is already a master stays one.")
+@api_option
+def spare(node: str, undo: bool, api: str | None) -> None:
+    """Allow NODE to replace a lost master. In a network with an operator key, only these spare nodes can."""
+    from kairos_app.cli.signing import Signer
+    from kairos_core.trust.signed_orders import LEAD
+
+    signer = Signer.require(ApiClient(api), "name a spare")
+    peer = signer.subject(node)["peer"]
+    signer.send(signer.sign(LEAD, peer, {"may": not undo}))
+    click.echo(f"The node {printable(node)} is {'not ' if undo else ''}allowed to replace a lost master.")

@@ -1,0 +1,104 @@
+"""Lets a command join the network while the command runs. It needs no root, and starts no tunnel, jobs or HTTP API."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import socket
+import tempfile
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from kairos_app.cli.bridge import joining_settings, read_operator_config
+from kairos_app.cli.log_format import show_names_in_logs
+from kairos_app.cli.rootless import unprivileged
+from kairos_app.cli.run_node import first_error, operator_keys, set_up_logging
+from kairos_core.errors import KairosError, TransportError
+from kairos_core.interfaces.job import JobHost
+
+__all__ = ["RootlessMember"]
+
+_NEEDS_APPROVAL = (
+    "this token is not enough to join the network. Use a file from kairos create-config --renew; or run with "
+    "--state DIRECTORY --wait 0, and ask the administrator to run: kairos admit"
+)
+_IN_MEMORY = Path("/dev/shm")  # noqa: S108 - only the parent of a private directory
+
+
+class RootlessMember:
+    """Joins the network temporarily, for a command that accepts options such as --token (see `joining_options`)."""
+
+    def __init__(self, command: str, options: dict[str, Any]) -> None:
+        """Read the configuration for joining the network. `options` are the command's flags, and may include
+        `log_level`.
+
+        Raises ConfigError.
+        """
+        from kairos_core.agent.assembly import network_block
+        from kairos_core.config import plain_hostname
+        from kairos_core.registry.registry import load_plugins
+
+        plugins = load_plugins()
+        # Use neither the port nor the name of an agent on this machine.
+        any_port = {"transport": {"port": 0}} if "p2p.transport" in plugins.sections() else {}
+        p2p = dict(joining_settings({"log_level": "warning", **options})) | any_port
+        flags = {"hostname": plain_hostname(f"{command}-{socket.gethostname()}"), "p2p": p2p}
+        self._command, self._config = command, unprivileged(read_operator_config(command, options, flags, plugins))
+        self._p2p = network_block(self._config)
+
+    def cloud_config(self) -> str:
+        """Return a cloud-config with only the token and the discovery settings. All other secrets are left out."""
+        p2p = self._p2p
+        seeds = {name: [str(each) for each in getattr(p2p, name) or ()] for name in ("peers", "relays", "bootstrap")}
+        block = {
+            "network_token": p2p.network_token.get_secret_value(),
+            "network_id": p2p.network_id,
+            "disable_dht": p2p.disable_dht,
+            **({"operator": str(p2p.operator)} if p2p.operator else {}),
+            **{name: addresses for name, addresses in seeds.items() if addresses},
+        }
+        return "#cloud-config\n" + yaml.safe_dump({"p2p": block})
+
+    def run(self, work: Callable[[JobHost], Awaitable[None]], state: Path | None = None) -> None:
+        """Join the network, run `work` until it ends or a signal arrives, and then leave. Raises KairosError.
+
+        `work` starts before any peer is found. `state` keeps the identity; by default each run has a new one.
+        """
+        from kairos_core.agent.agent import Node
+        from kairos_core.registry.registry import load_plugins
+
+        failures: list[KairosError] = []
+
+        async def serve(node: Node) -> None:
+            task = asyncio.current_task()
+            assert task is not None
+            for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+                if number is not signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:  # nohup(1)
+                    asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+            try:
+                await work(node.job_host)
+            except KairosError as error:  # raised after leaving; otherwise the other nodes would still list this one
+                is_pending = node.doorkeeper and node.doorkeeper.waiting
+                error.args = (node.driver.replica.names.insert(str(error)),)
+                failures.append(TransportError(_NEEDS_APPROVAL) if is_pending else error)
+
+        set_up_logging(self._p2p.loglevel)
+        prefix, parent = f"kairos-{self._command}-", _IN_MEMORY if _IN_MEMORY.is_dir() else None
+        with nullcontext(str(state)) if state else tempfile.TemporaryDirectory(prefix=prefix, dir=parent) as directory:
+            plugins, keys = load_plugins(self._p2p.plugins.disabled), operator_keys(self._config)
+            node = Node(self._config, plugins, Path(directory, self._command), "operator", keys)
+            show_names_in_logs(node.driver.replica.names.insert)
+            try:
+                asyncio.run(node.run(serve))
+            except ExceptionGroup as group:
+                raise first_error(group) from group
+        if failures:
+            raise failures[0]
+        if node.has_left:
+            raise TransportError(
+                "this machine's access to the network was revoked. Ask the administrator for a new configuration file"
+            )

@@ -1,0 +1,173 @@
+"""`kairos rotate`: replaces the secret of a running network. `kairos revoke` reuses `plan_rotation` and `rotate`."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import click
+
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.options import api_option
+from kairos_app.cli.output import printable
+from kairos_app.cli.progress import Progress
+from kairos_app.cli.signing import Signer
+from kairos_core.cluster.machine_names import name_suggestion
+from kairos_core.errors import ControlError
+from kairos_core.model import PeerId
+from kairos_core.trust.secret_versions import SecretVersionSigner, can_seal_to
+
+Row = Mapping[str, Any]
+"""A member or a pending machine, as `GET /api/v1/members` returns it."""
+
+CONFIRMATION_TIME = 15.0
+"""Seconds to wait for live machines to confirm the new secret. The rotation continues after a timeout."""
+
+LIMITS = (
+    "A rotation changes no password or certificate of Kubernetes, and does not protect traffic that was recorded "
+    "before. For a stolen machine use: kairos revoke NODE"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class RotationPlan:
+    """The machines that will receive a new network secret, and text that describes them to the administrator."""
+
+    members: Sequence[Row]
+    lines: Sequence[str]
+    eras: Sequence[str]  # the secret versions that the agent uses
+
+
+@click.command("rotate")
+@click.option("--without", multiple=True, metavar="NODE", help="Exclude this machine; it then needs approval.")
+@click.option("--force", is_flag=True, help="Exclude the workers that could not use the new secret.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@api_option
+def rotate_command(without: tuple[str, ...], yes: bool, api: str | None, *, force: bool = False) -> None:
+    """Rotate the network secret without downtime.
+
+    Every member receives the new secret; offline members receive it when they return. Copies of the old cloud-config no
+    longer allow a machine to join.
+    """
+    signer = Signer.require(ApiClient(api), "rotate the network's secret")
+    members = signer.client.get("members")["members"]
+    left_out = [find_row(members, name, "is a member") for name in without]
+    plan = plan_rotation(signer, {PeerId.parse(row["peer"]) for row in left_out}, force=force)
+    if left_out:
+        click.echo(f"Left out: {labels(left_out)}.")
+    click.echo("\n".join(plan.lines))
+    if not yes and not click.confirm("Are all these machines yours?", default=False, err=True):
+        raise ControlError("nothing was changed. To exclude a machine: kairos rotate --without NODE")
+    rotate(signer, plan)
+    click.echo(LIMITS)
+
+
+def plan_rotation(signer: Signer, without: Collection[PeerId] = (), *, force: bool = False) -> RotationPlan:
+    """Choose which machines will receive a new network secret. Raises ControlError if members would be locked out.
+
+    Anyone with the old secret can add a member that cannot follow. So such a bridge is excluded, and with `force` such
+    a worker too.
+    """
+    state = signer.client.get("members")
+    _check_agent(state)
+    excluded = {*without, *signer.book.revoked}
+    members = [row for row in state["members"] if _peer(row) not in excluded and can_seal_to(_peer(row))]
+    unable = [row for row in members if row["is_alive"] and not row["can_follow"]]
+    machines = [row for row in unable if not row["is_bridge"]]
+    cause = "its Kairos is too old, or its cloud-config lacks this operator key"
+    if needed := [row for row in machines if not force or signer.subject(row["peer"])["is_master"]]:
+        raise ControlError(
+            f"a new network secret would lock out {labels(needed)}: {cause}. Upgrade that machine and check "
+            "p2p.operator, or exclude it: kairos rotate --without NODE. To exclude all such workers: kairos rotate "
+            "--force"
+        )
+    members = [row for row in members if row not in unable]
+    lines = [f"Locked out until you admit it, because {cause}: {labels(unable)}."] if unable else []
+    return RotationPlan(members, (*_describe(members, is_first=not state["eras"]), *lines), state["eras"])
+
+
+def _check_agent(state: Row) -> None:
+    if state["is_waiting"]:
+        raise ControlError(
+            "this agent is pending approval, so it does not know the network's members. Start `kairos bridge` and "
+            "run the command against the bridge"
+        )
+    own = [row for row in state["members"] if row["peer"] == state["me"] and not row["is_bridge"]]
+    if not state["is_introduced"] and not own:
+        raise ControlError(
+            "`kairos bridge` has not reached any machine yet. Wait until the machines appear in: kairos status"
+        )
+
+
+def _describe(members: Sequence[Row], *, is_first: bool) -> Iterator[str]:
+    count = sum(not row["is_bridge"] for row in members)
+    yield f"New secret for {count} machine{'' if count == 1 else 's'}. Any other will need: kairos admit NODE"
+    if new := [row for row in members if row["is_new"]]:
+        yield f"{'Members' if is_first else 'New since the last rotation'}: {labels(new)}."
+    if off := [row for row in members if not row["is_alive"]]:
+        yield f"Offline, and updated on return: {labels(off)}."
+    if 2 * len(off) > count:
+        yield "Most machines do not answer. If this agent itself is cut off, its member list may be incomplete."
+    if unable := [row for row in off if not row["can_follow"]]:
+        yield f"Needs a newer Kairos, or p2p.operator, before it can return: {labels(unable)}."
+
+
+def rotate(signer: Signer, plan: RotationPlan) -> None:
+    """Sign and send a new network secret, await the live machines' replies, and print a report. Raises ControlError."""
+    machines, bridges = ([_peer(row) for row in plan.members if row["is_bridge"] is kind] for kind in (False, True))
+    try:
+        orders = SecretVersionSigner(signer.key, signer.book, secrets.token_bytes).rotate(machines, bridges, plan.eras)
+    except ValueError as error:
+        raise ControlError(
+            f"{error}. This network has had too many secret rotations; create a new network token"
+        ) from error
+    signer.send(*orders)  # only the last order activates the secret, so an interruption changes nothing
+    late = await_secret(signer.client, [row for row in plan.members if row["is_alive"]])
+    if late:
+        click.echo(f"The network secret is rotated. Not confirmed yet by {labels(late)}; watch: kairos status")
+    else:
+        click.echo("The network secret is rotated, and every online member has the new secret.")
+    if not signer.client.get("members")["needs_approval"]:
+        click.echo("Only new machines need a new cloud-config: kairos create-config --renew OLD-FILE")
+
+
+def await_secret(client: ApiClient, rows: Sequence[Row]) -> list[Row]:
+    """Wait until the given machines have the current network secret; return those that did not get it in time."""
+    progress = Progress(CONFIRMATION_TIME)
+    while True:
+        state = client.get("members")
+        proven = {row["peer"] for row in state["members"] if row["has_secret"]}
+        late = [row for row in rows if row["peer"] not in proven]
+        if not late or state["is_waiting"] or progress.is_over:
+            return late
+        progress.report(f"Waiting for {len(late)} of {len(rows)} machines to confirm the network secret")
+        progress.pause()
+
+
+def find_row(rows: Iterable[Row], name: str, where: str) -> Row:
+    """Return the one machine that has this name, peer id or peer id suffix. Raises ControlError."""
+    known = list(rows)
+    found = [row for row in known if name == row["peer"]]
+    found = found or [row for row in known if name in (row["peer"][-8:], row["name"])]
+    if len(found) > 1:
+        peers = ", ".join(str(_peer(row)) for row in found)
+        raise ControlError(f"{len(found)} machines are named {name!r}: {peers}. Select one by its peer id")
+    if not found:
+        suggestion = name_suggestion(name, (row["name"] for row in known))
+        advice = "Give its full peer id; to print it, run on that machine: kairos uuid"
+        raise ControlError(f"no machine called {name!r} {where}. {suggestion or advice}")
+    return found[0]
+
+
+def labels(rows: Iterable[Row]) -> str:
+    """Format machines as a list of names, each with its short peer id."""
+    return ", ".join(
+        f"{printable(row['name']) or 'a machine'} ({'bridge ' * row.get('is_bridge', False)}{_peer(row).short})"
+        for row in rows
+    )
+
+
+def _peer(row: Row) -> PeerId:
+    return PeerId.parse(row["peer"])

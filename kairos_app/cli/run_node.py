@@ -1,0 +1,193 @@
+"""Runs an agent or a bridge in this process: its node, API, log and signals."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+import sys
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from kairos_app.cli.log_format import OneLineFormatter, show_names_in_logs
+
+if TYPE_CHECKING:
+    from kairos_core.agent.agent import Node
+    from kairos_core.config import Config
+    from kairos_core.crypto.identity import Identity
+    from kairos_core.registry.registry import PluginRegistry
+    from kairos_sdk.service.sd_notify import Notifier
+
+LOOK_FOR_RETURN = 2.0
+"""Seconds between two checks of the marker file of a machine that has left. When it is deleted, the machine rejoins."""
+
+
+class Listening:
+    """The addresses on which the API of this process listens."""
+
+    def __init__(self, run_dir: Path, tcp: str | None) -> None:
+        """Parse the API addresses. `:PORT` means all IPv4 addresses, as in EdgeVPN scripts. Raises ConfigError."""
+        from kairos_core.errors import ConfigError
+        from kairos_core.model import Address
+
+        self.run_dir = run_dir
+        if tcp and tcp.startswith(":") and tcp[1:].isdecimal():
+            tcp = f"0.0.0.0{tcp}"  # noqa: S104 - requested; beyond loopback each request needs the token
+        try:
+            self.tcp = Address.parse(tcp) if tcp else None
+        except ValueError as error:
+            raise ConfigError(f"--api: {error}") from None
+
+
+def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, listening: Listening) -> None:
+    """Run the agent or `kairos bridge` until it gets SIGINT or SIGTERM. Raises KairosError."""
+    from kairos_app.api.app import route_table
+    from kairos_app.api.server import Listen, serving
+    from kairos_app.api.sessions import sudo_or_own_uid
+    from kairos_app.control.agent_control import AgentControl
+    from kairos_app.install.this_agent import RESTART_SIGNAL, run_command_again
+    from kairos_core.agent.agent import Node
+    from kairos_sdk.service.sd_notify import Notifier
+
+    plugins = _without_disabled(plugins, config)
+    set_up_logging(config.p2p.loglevel if config.p2p else "info")
+    notifier = Notifier()
+    _wait_for_rejoin(state, notifier)
+    _warn(*config.warnings)
+    routes = route_table(plugins, config.settings)
+    _enter_network(config, plugins, state, kind)
+    node = Node(config, plugins, state, kind, operator_keys(config) if kind == "operator" else ())
+    show_names_in_logs(node.driver.replica.names.insert)
+    tcp = (listening.tcp.host, listening.tcp.port) if listening.tcp else None
+    listen = Listen(listening.run_dir / "api.sock", tcp, listening.run_dir / "api.token")
+    node.job_host.api_socket = (listening.run_dir / "api.sock").absolute()
+    signals: set[int] = set()
+
+    async def serve(running: Node) -> None:
+        stop = asyncio.Event()
+
+        def stop_on(number: int) -> None:
+            signals.add(number)
+            stop.set()
+
+        for number in (signal.SIGINT, signal.SIGTERM, RESTART_SIGNAL):
+            asyncio.get_running_loop().add_signal_handler(number, stop_on, number)
+        control = AgentControl(running)
+        async with serving(control, listen, routes) as served, asyncio.TaskGroup() as tasks:
+            background = tasks.create_task(control.run())
+            if any(route.path == "/" for route in routes):
+                code = served.sessions.new_code(sudo_or_own_uid()) if kind == "operator" else ""
+                _print_dashboard_link(served.endpoints[-1], listen.token_file, code)
+            logging.getLogger("kairos").info("%s is running with the peer id %s", kind, running.driver.me)
+            notifier.ready(f"the {'agent' if kind == 'node' else 'bridge'} is running; see: kairos status")
+            await stop.wait()
+            if signals != {RESTART_SIGNAL}:
+                notifier.stopping()
+            background.cancel()
+
+    try:
+        asyncio.run(node.run(serve))
+    except ExceptionGroup as group:
+        raise first_error(group) from group
+    if signals == {RESTART_SIGNAL}:
+        run_command_again()
+    if node.is_copy:
+        _warn("this machine's disk is a copy of another machine's, including its identity; creating a new identity")
+        run_node(config, plugins, state, kind, listening)
+    if node.has_left:
+        _wait_for_rejoin(state, notifier)
+
+
+def _without_disabled(plugins: PluginRegistry, config: Config) -> PluginRegistry:
+    from kairos_core.registry.registry import load_plugins
+
+    return load_plugins(config.p2p.plugins.disabled) if config.p2p and config.p2p.plugins.disabled else plugins
+
+
+def _warn(*messages: str) -> None:
+    for message in messages:
+        logging.getLogger("kairos").warning("%s", message)
+
+
+def _enter_network(config: Config, plugins: PluginRegistry, state: Path, kind: str = "node") -> None:
+    """Put the state files of the configured network in place. Raises KairosError.
+
+    If the machine comes from another network, a change that is still being tested is undone: nobody could confirm it.
+    """
+    from kairos_app.install.network_files import enter_network, files_network, network_name
+    from kairos_app.install.trial import Trial, TrialStep
+    from kairos_core.agent.standalone import with_network
+    from kairos_core.agent.state_directory import StateDirectory
+    from kairos_core.errors import StoreError
+
+    if kind != "node" or with_network(config, plugins).p2p is None:  # the agent refuses the latter
+        return
+    name, trial, locked = network_name(config), Trial(state), StateDirectory(state)
+    try:
+        if files_network(state, name) != name:
+            _warn("this machine is now in another network; settings that were applied in the previous one are not used")
+            if trial.step in (TrialStep.PENDING, TrialStep.FAILED):
+                trial.restore()
+            trial.close()
+        enter_network(state, name)
+    except OSError as error:
+        raise StoreError(
+            f"cannot set aside the files of the previous network in {state}: {error.strerror}. Free some space, or "
+            "check the disk"
+        ) from error
+    finally:
+        locked.release()
+
+
+def operator_keys(config: Config) -> list[Identity]:
+    """Return this machine's operator keys, so `kairos bridge` can join with an outdated token. Raises ConfigError."""
+    from kairos_app.cli.operator_key import read_keys
+    from kairos_core.agent.assembly import network_block, operator_of
+
+    operator = operator_of(network_block(config))
+    return [key for key in read_keys().values() if key.peer_id == operator] if operator else []
+
+
+def _print_dashboard_link(endpoint: str, token_file: Path, code: str = "") -> None:
+    """Print the dashboard's link if the API listens on TCP. Print only to a terminal: the link has the API token."""
+    if endpoint.startswith("http") and sys.stderr.isatty():
+        sign_in = f"&code={code}" if code else ""
+        print(f"Open {endpoint}/#token={token_file.read_text().strip()}{sign_in}", file=sys.stderr)
+
+
+def _wait_for_rejoin(state: Path, notifier: Notifier) -> None:
+    """Sleep until `kairos join` lets this machine rejoin. If the agent exited, the init system would restart it."""
+    from kairos_core.agent.state_directory import has_left, left_mark
+
+    if not has_left(state):
+        return
+    from kairos_app.api.client import left_error
+    from kairos_app.install.this_agent import run_command_again
+
+    why = str(left_error(left_mark(state))).removesuffix(".")
+    _warn(why)
+    notifier.ready(why)
+    while has_left(state):
+        time.sleep(LOOK_FOR_RETURN)
+    # Start a new process, because the configuration may have changed, possibly to another network.
+    run_command_again()
+
+
+def first_error(group: ExceptionGroup[Exception]) -> Exception:
+    """Return the first error in an ExceptionGroup, which is the error that cancelled the other tasks."""
+    error: Exception = group
+    while isinstance(error, ExceptionGroup):
+        error = error.exceptions[0]
+    return error
+
+
+def set_up_logging(level: str, stream: object = None) -> None:
+    """Log to stderr, one line per message. Under systemd the time is omitted, because the journal adds it."""
+    stamp = "" if os.environ.get("JOURNAL_STREAM") else "%(asctime)s "
+    handler = logging.StreamHandler(sys.stderr)
+    handler.setFormatter(OneLineFormatter(f"{stamp}%(levelname).1s %(message)s"))
+    logging.basicConfig(handlers=[handler], level=level.upper(), force=True)
+    for noisy in ("zeroconf", "uvicorn", "asyncio", "pyroute2"):
+        logging.getLogger(noisy).setLevel(logging.WARNING)

@@ -1,0 +1,158 @@
+"""Signs orders (administrator commands) with the operator key and sends them to an agent, which never sees the key."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from base64 import b64decode, b64encode
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_app.cli.operator_key import VARIABLE, key_files, read_keys
+from kairos_core.crypto.identity import Identity
+from kairos_core.errors import ControlError
+from kairos_core.ledger.entry import unpack
+from kairos_core.model import PeerId
+from kairos_core.trust.secret_versions import SecretVersionSigner, has_inherited_secret
+from kairos_core.trust.signed_orders import GENERATION, VALUE, Order, OrderBook, sign_order
+
+__all__ = ["Signer"]
+
+AT_ONCE = 3
+"""Orders per request: this many orders of the maximum size fit into a request body."""
+
+
+def read_book(client: ApiClient) -> OrderBook | None:
+    """Fetch and verify an agent's signed orders. Return None if its network has no operator key. Raises KairosError."""
+    try:
+        answer = client.get("orders")
+    except NotFoundError:  # an agent of a version without orders
+        return None
+    if answer["operator"] is None:
+        return None
+    former = map(PeerId.parse, answer.get("former", ()))  # older agents do not report former keys
+    book = OrderBook(PeerId.parse(answer["operator"]), bytes.fromhex(answer["network"]), former)
+    for order in (*answer["orders"], *answer.get("inherited", ())):
+        book.restore(b64decode(order["signed"]))
+    return book
+
+
+@dataclass(frozen=True, slots=True)
+class Signer:
+    """Signs orders and sends them to an agent. Holds the operator key, the API client and the current signed orders."""
+
+    client: ApiClient
+    book: OrderBook
+    key: Identity
+
+    @classmethod
+    def find(cls, client: ApiClient, purpose: str) -> Signer | None:
+        """Return a Signer, or None if the network has no operator key. `purpose` names the action in error messages.
+
+        Raises ControlError when the key is not on this machine.
+        """
+        book = read_book(client)
+        if book is None:
+            return None
+        keys = read_keys()
+        for key in keys.values():
+            if key.peer_id == book.operator:
+                return cls(client, book, key)
+        found = f"{next(iter(keys))} is a different key" if keys else f"{key_files()[0]} does not exist"
+        raise ControlError(
+            f"the operator key {book.operator.short} is needed to {purpose}, and {found}. Do one of these: run the "
+            f"command through `kairos bridge` on the machine where kairos create-config ran; set ${VARIABLE} to the "
+            "key file; or enter the recovery phrase in: kairos operator recover. If the key and the phrase are lost, "
+            "see: kairos operator adopt --help"
+        )
+
+    @classmethod
+    def require(cls, client: ApiClient, purpose: str) -> Signer:
+        """Return the signer, like `find`, but raise ControlError if the network has no operator key."""
+        signer = cls.find(client, purpose)
+        if signer is None:
+            raise ControlError(
+                f"an operator key is needed to {purpose}, and this network has none. Create one with `kairos "
+                "operator create`, add the lines that it prints to the cloud-config of each remaining machine, and "
+                "restart their agents."
+            )
+        return signer
+
+    @property
+    def network(self) -> bytes:
+        return self.book.network
+
+    def current_eras(self) -> SecretVersionSigner:
+        """Return a signer for network secrets. Raises ControlError if an old operator key made the current secret."""
+        if has_inherited_secret(self.book):
+            raise ControlError(
+                "the current network secret was created with a previous operator key. First run: kairos operator adopt"
+            )
+        return SecretVersionSigner(self.key, self.book, secrets.token_bytes)
+
+    def sign(self, kind: str, subject: str, body: Mapping[str, Any]) -> Order:
+        """Sign an order that replaces any earlier one on the same subject. Raises ControlError if it is too large.
+
+        The serial is the time in milliseconds, so the later order wins even if the agent missed the earlier one.
+        """
+        held = self.book.get(kind, subject)
+        serial = max(int(time.time() * 1000), held.serial + 1 if held and not self.book.is_inherited(held) else 0)
+        try:
+            return sign_order(Order(kind, subject, serial, body), self.key, self.network)
+        except ValueError as error:
+            raise ControlError(str(error)) from error
+
+    def send(self, *orders: Order) -> None:
+        """Send signed orders to the agent in batches of AT_ONCE, and wait until it saves them. Raises ControlError."""
+        texts = [b64encode(order.raw).decode() for order in orders]
+        for at in range(0, len(texts), AT_ONCE):
+            self.client.put({"orders": texts[at : at + AT_ONCE]}, "orders")
+        for order in orders:
+            self.book.take(order.raw)
+
+    @staticmethod
+    def signed_values(client: ApiClient, prefix: str) -> Mapping[str, Any]:
+        """Return the values that the operator key has signed (see `JobHost.signed_values`). Raises KairosError."""
+        book = read_book(client)
+        return book.signed_values(prefix) if book is not None else {}
+
+    def set_value(self, key: str, value: Any) -> None:
+        """Sign a value with the operator key and send it to the agent. None deletes the value. Raises ControlError."""
+        self.send(self.sign(VALUE, key, {} if value is None else {"value": value}))
+
+    def amend_value(self, key: str, old: Any, new: Any, *, priority: int) -> bool:
+        """Replace a signed value only if the value is still `old`. Return True on success. Raises ControlError.
+
+        The serial increases by `priority`, and not to the current time. So a later `set_value` wins even if this agent
+        has not received it yet. Of two simultaneous amendments, the one with the higher `priority` wins.
+        """
+        held = self.book.get(VALUE, key)
+        if held is None or held.body.get("value") != old:
+            return False
+        try:
+            order = sign_order(Order(VALUE, key, held.serial + priority, {"value": new}), self.key, self.network)
+        except ValueError as error:
+            raise ControlError(str(error)) from error
+        self.send(order)
+        book = read_book(self.client)
+        return book is not None and order.raw in (each.raw for each in book)
+
+    def subject(self, node: str) -> Mapping[str, Any]:
+        """Ask the agent for the details of a node, given its name or peer id. Raises ControlError."""
+        return dict(self.client.get("drafts", "nodes", node))
+
+    def confirm(self, draft: Mapping[str, Any]) -> None:
+        """Sign and send an order that declares this cluster to be the valid one. Raises ControlError."""
+        self.send(self.sign(GENERATION, draft["subject"], unpack(b64decode(draft["body"]))))
+
+    def confirm_undisputed(self) -> None:
+        """If all nodes are in one cluster, confirm it by a signed order, so no second cluster can block new nodes.
+
+        The administrator did not request this order, so its serial decreases with time and is below those of `sign`. It
+        therefore never replaces an earlier order, even one that an attacker withholds from the agent.
+        """
+        if draft := self.client.get("drafts", "cluster"):
+            order = Order(GENERATION, draft["subject"], (1 << 40) - int(time.time()), unpack(b64decode(draft["body"])))
+            self.send(sign_order(order, self.key, self.network))

@@ -1,0 +1,70 @@
+"""`kairos start` runs a node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeAlias
+
+import click
+
+from kairos_app.cli.options import PLACES, config_option, state_option
+from kairos_app.cli.run_node import Listening, run_node
+
+if TYPE_CHECKING:
+    from kairos_core.config import Config
+    from kairos_core.registry.registry import PluginRegistry
+
+Documents: TypeAlias = Sequence[tuple[str, str]]
+"""Cloud-config files: name and text."""
+
+DEFAULT_RUN = Path("/run/kairos")
+
+run_dir_option = click.option(
+    "--run-dir",
+    type=click.Path(path_type=Path),
+    default=DEFAULT_RUN,
+    show_default=True,
+    help="Directory of the API socket.",
+)
+
+
+@click.command()
+@config_option(f"Cloud-config file or directory; may be repeated.  [default: {PLACES}]")
+@state_option
+@run_dir_option
+@click.option("--api", help="Serve the API over TCP too, for example 127.0.0.1:8080.")
+def start(paths: tuple[Path, ...], state: Path, run_dir: Path, api: str | None) -> None:
+    """Run the agent: find peers, take a role, start Kubernetes."""
+    from kairos_app.install.trial import watched
+    from kairos_core.host.memory import permanent_objects
+
+    with watched(state):
+        with permanent_objects():
+            from kairos_app.install.network_files import with_applied
+            from kairos_core.host.files import DEFAULT_DIRECTORIES, read_documents
+            from kairos_core.registry.registry import load_plugins
+
+            plugins = load_plugins()
+            config = read_config(lambda: with_applied(read_documents(paths), state), plugins)
+        places = paths or filter(Path.is_dir, DEFAULT_DIRECTORIES)
+        run_node(replace(config, paths=tuple(map(str, places))), plugins, state, "node", Listening(run_dir, api))
+
+
+def read_config(documents: Callable[[], Documents], plugins: PluginRegistry) -> Config:
+    """Parse the configuration in a short-lived child process, so the agent does not keep the validator's 15 MB.
+
+    Meanwhile this process imports the modules of a node. Raises ConfigError.
+    """
+    from kairos_sdk.host.fork_call import ForkCall
+
+    def read() -> Config:
+        from kairos_core.config import parse_config
+
+        return parse_config(documents(), plugins.sections())
+
+    reading = ForkCall(read)
+    import kairos_app.api.server  # noqa: F401
+
+    return reading.result()

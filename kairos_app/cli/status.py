@@ -1,0 +1,121 @@
+"""`kairos status` shows the state of this node and its network; `kairos uuid` prints the node's peer id."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import click
+
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.options import api_option, complete_nodes, json_option, watch_option
+from kairos_app.cli.output import print_colored, print_json
+from kairos_app.cli.status_text import Document, format_machine, format_status, format_verbose_status, machines_of
+from kairos_core.cluster.machine_names import unknown_name_message
+from kairos_core.errors import ControlError
+
+STATE_DIRECTORY = Path("/var/lib/kairos")
+WATCH_INTERVAL = 2.0
+"""Seconds between updates of --watch."""
+
+
+@click.command()
+@click.argument("node", required=False, shell_complete=complete_nodes)
+@click.option("--verbose", "-v", is_flag=True, help="Also show backups, counters, peer ids and each machine's message.")
+@watch_option
+@json_option
+@api_option
+def status(api: str | None, as_json: bool, watch: bool, *, node: str | None = None, verbose: bool = False) -> None:
+    """Show the machines and their health.
+
+    With NODE, show the details of one machine. NODE is a machine name, a peer id, or the last eight characters of a
+    peer id.
+    """
+    client = ApiClient(api)
+
+    def read() -> str:
+        document = client.get("status")
+        machine = None if node is None else _find_machine(document, node)
+        if as_json:
+            return json.dumps(machine or document, indent=None if watch else 2)
+        if machine:
+            return format_machine(machine, document)
+        return format_verbose_status(document) if verbose else format_status(document)
+
+    if not watch:
+        print_colored(read())
+        return
+    with suppress(KeyboardInterrupt):  # Ctrl-C ends --watch
+        _watch(read, as_json=as_json)
+
+
+def _watch(read: Callable[[], str], *, as_json: bool) -> None:
+    """Print the text from `read` whenever the text changes. On a terminal, new text replaces the old text."""
+    shown = None
+    while True:
+        if (text := read()) != shown:
+            if not as_json:
+                click.clear()
+            print_colored(text if as_json else f"{text}\n")
+            shown = text
+        time.sleep(WATCH_INTERVAL)
+
+
+def _find_machine(document: Document, node: str) -> Document:
+    """Return the one machine with this name, peer id or short peer id. Raises ControlError."""
+    machines = machines_of(document)
+    found = [machine for machine in machines if node == machine["peer"]]
+    found = found or [machine for machine in machines if node in (machine["name"], machine["peer"][-8:])]
+    if not found:
+        raise ControlError(unknown_name_message(node, (machine["name"] for machine in machines)))
+    if len(found) > 1:
+        ids = ", ".join(machine["peer"][-8:] for machine in found)
+        raise ControlError(f"{len(found)} machines are named {node!r}. Select one by its id: {ids}")
+    return found[0]
+
+
+@click.command()
+@api_option
+@json_option
+@click.option(
+    "--state",
+    type=click.Path(path_type=Path, file_okay=False),
+    help=f"Read the identity from this state directory, not from the agent. If no agent runs: {STATE_DIRECTORY}.",
+)
+def uuid(api: str | None, as_json: bool, state: Path | None) -> None:
+    """Print the peer id of this machine."""
+    peer = _stored_peer(state) if state else _peer(api)
+    if as_json:
+        print_json({"peer": peer})
+    else:
+        click.echo(peer)
+
+
+def _peer(api: str | None) -> str:
+    """Return the peer id from the agent. If no agent is running and --api is not given, read the state directory."""
+    try:
+        return str(ApiClient(api).get("status")["me"]["peer"])
+    except ControlError as error:
+        if api or not (STATE_DIRECTORY / "identity").exists():
+            raise
+        try:
+            return _stored_peer(STATE_DIRECTORY)
+        except ControlError as second:
+            raise ControlError(f"{error} And {second}") from None
+
+
+def _stored_peer(directory: Path) -> str:
+    from kairos_core.crypto.identity import Identity
+
+    path = directory / "identity"
+    try:
+        seed = path.read_bytes()
+    except OSError as error:
+        advice = "The agent creates it when it first starts."
+        raise ControlError(f"cannot read the identity {path}: {error.strerror}. {advice}") from None
+    if len(seed) != 32:
+        raise ControlError(f"the identity {path} has {len(seed)} bytes, expected 32: restore it from a backup.")
+    return str(Identity(seed).peer_id)

@@ -1,0 +1,136 @@
+"""`kairos uninstall`: removes the agent or relay service, and with --purge also the state and Kubernetes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shutil
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from kairos_core.errors import ControlError, KairosError
+
+if TYPE_CHECKING:
+    from kairos_app.install.definition import AgentService
+    from kairos_app.install.installer import Installation
+
+WHAT_IT_DOES = """\
+This permanently removes from this machine:
+- the agent's service, and the agent's identity, election state and ledger in {state};
+- the relay's service, if there is one;
+- Kubernetes, its containers and its data. If this is the cluster's only master, the cluster is lost.
+It keeps your configuration, which holds the network token, the pods' local volumes, and the Kairos installation."""
+
+HERE = Path("/")
+
+
+@click.command()
+@click.option("--purge", is_flag=True, help="Also delete the agent's state and Kubernetes, permanently.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option(
+    "--state",
+    type=click.Path(path_type=Path, file_okay=False),
+    help="State directory to purge.  [default: that of the installed service, else /var/lib/kairos]",
+)
+@click.option(
+    "--root",
+    type=click.Path(path_type=Path, exists=True, file_okay=False, resolve_path=True),
+    default=HERE,
+    help="Remove the service from the image in this directory; not with --purge.",
+)
+@click.option("--relay", is_flag=True, help="Remove only the relay's service.")
+def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: bool, **context: bool) -> None:
+    """Remove the agent's service from this machine.
+
+    Kubernetes keeps running, and the identity and ledger are kept, so a reinstalled agent is the same node. --purge
+    deletes them too. Running the command again changes nothing.
+    """
+    from kairos_app.install import trial_service
+    from kairos_app.install.init_system import installed_init, running_init
+    from kairos_app.install.installer import Installation
+
+    if purge and root != HERE:
+        raise click.UsageError("--purge cannot be used with --root: an image has no state and no Kubernetes yet.")
+    if purge and relay:
+        raise click.UsageError(
+            "--purge cannot be used with --relay: --purge removes everything, and --relay removes only the relay "
+            "service."
+        )
+    running = running_init() if root == HERE else None
+    init = running or installed_init(root)
+    installation = Installation(init, root, is_live=running is not None) if init else None
+    relays = Installation(init.for_relay(), root, is_live=running is not None) if init else None
+    if relay:
+        click.echo("\n".join((relays and relays.uninstall(purge=False)) or ["nothing to remove"]))
+        return
+    agent = installation.installed() if installation else None
+    state = (state or Path(agent.state if agent else "/var/lib/kairos")).absolute()
+    if purge and not yes:
+        _confirm(state)
+    done = trial_service.uninstall(is_agent=False) if running else []
+    if purge:
+        done += relays.uninstall(purge=True) if relays else []
+        done += _purge(installation, agent, state, Path(init.log) if init and init.log else None)
+    else:
+        done += installation.uninstall(purge=False) if installation else []
+    done += _remove_jobs(agent, state) if root == HERE else []
+    click.echo("\n".join(done) if done else "nothing to remove")
+    if done and not purge and root == HERE:
+        stop = _stop_without_kairos(agent) if context.get("removes_command") else "kairos engine stop"
+        advice = f" To stop Kubernetes: {stop}" if stop else ""
+        click.echo(f"Kubernetes and the agent's state were not removed.{advice}")
+    if relays and relays.is_installed():
+        click.echo("The relay service was not removed. To remove it: kairos uninstall --relay")
+
+
+def _stop_without_kairos(agent: AgentService | None) -> str:
+    """Return the init system's command that stops and disables Kubernetes, or "" if there is no Kubernetes."""
+    from kairos_app.cli.engine import configured_engine
+
+    try:
+        engine = configured_engine(agent.configs if agent else ())
+        service = asyncio.run(engine.service()) if engine else None
+    except KairosError:
+        return ""  # this must not stop the removal of a package
+    if service is None:
+        return ""
+    sudo = "sudo " if "SUDO_USER" in os.environ else ""
+    if shutil.which("systemctl"):
+        return f"{sudo}systemctl disable --now {service.name}"
+    return f"{sudo}rc-service {service.name} stop; {sudo}rc-update delete {service.name} default"
+
+
+def _confirm(state: Path) -> None:
+    """Print the consequences of --purge, and ask for consent. Raises ControlError unless the answer is yes."""
+    click.echo(WHAT_IT_DOES.format(state=state), err=True)
+    if not click.confirm("Remove it?", default=False, err=True):
+        raise ControlError("nothing was changed. To skip the confirmation, use --yes.")
+
+
+def _remove_jobs(agent: AgentService | None, state: Path) -> list[str]:
+    """Undo the changes of the firewall and of plugin jobs; return the steps done. Raises KairosError."""
+    from kairos_app.cli.engine import configuration
+    from kairos_core.agent.assembly import remove_jobs
+    from kairos_sdk.firewall.job import remove_port_filter
+
+    return asyncio.run(remove_port_filter(state)) + remove_jobs(*configuration(agent.configs if agent else ()))
+
+
+def _purge(installation: Installation | None, agent: AgentService | None, state: Path, log: Path | None) -> list[str]:
+    """Remove the service, the state and Kubernetes from this machine; return the steps done. Raises KairosError."""
+    from kairos_app.cli.engine import configuration
+    from kairos_app.cli.start import DEFAULT_RUN
+    from kairos_app.install.purge import Leftovers, remove_all
+    from kairos_core.agent.assembly import make_engine, make_networks
+    from kairos_core.agent.state_directory import DEFAULT_STATE
+
+    config, plugins = configuration(agent.configs if agent else ())
+    engine, networks = make_engine(config, plugins), make_networks(config, plugins)
+    remains = Leftovers(installation, engine, state, DEFAULT_RUN, (log,) if log else (), networks)
+    done = asyncio.run(remove_all(remains))
+    with contextlib.suppress(OSError):  # with a different --state, it contained only the engine's record
+        DEFAULT_STATE.rmdir()
+    return done

@@ -1,0 +1,74 @@
+"""Builds the machine table of `kairos status` from the cluster's state, the membership table and the event history."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from kairos_app.control.interface import MachineStatus
+from kairos_app.health.peer_paths import PeerPath
+from kairos_app.health.summary import MachineState, machine_states
+from kairos_core.agent.agent import Node
+from kairos_core.cluster import leases, roles
+from kairos_core.cluster.view import NodeEntry, Report
+from kairos_core.health.connectivity import Connectivity
+from kairos_core.health.situation import Situation
+from kairos_core.model import PeerId, Role
+from kairos_core.runtime.connectivity import read_reaches
+
+
+class MachineTable:
+    """A snapshot of all machines in the network, from which their status is built."""
+
+    def __init__(
+        self,
+        node: Node,
+        situation: Situation,
+        paths: Mapping[PeerId, PeerPath],
+        details: Sequence[Mapping[PeerId, Mapping[str, str | int]]] = (),
+    ) -> None:
+        driver, self._paths, self._details = node.driver, paths, details
+        self._reconciler, self._view, self._decision = node.reconciler, situation.view, situation.decision
+        self._names = driver.replica.names
+        self._members = driver.gossip.membership.members
+        self._leases = node.leases.node_addresses()
+        self._states, self._reaches = machine_states(situation), read_reaches(driver, situation.view)
+
+    def rows(self) -> tuple[MachineStatus, ...]:
+        """Return all machines, sorted by name."""
+        return tuple(sorted(map(self.row, self._view.nodes), key=lambda machine: (machine.name, machine.peer)))
+
+    def row(self, peer: PeerId) -> MachineStatus:
+        """Return the status of one machine, even if it has no `peers` entry in the ledger yet."""
+        view, path = self._view, self._paths.get(peer, PeerPath())
+        node, member, vote = view.nodes.get(peer) or NodeEntry(peer), self._members.get(peer), view.registers.get(peer)
+        report = self._reconciler.report if peer == view.me else view.reports.get(peer, Report())
+        address = report.address or leases.held_by(peer, self._leases)
+        return MachineStatus(
+            peer=peer,
+            name=node.name,
+            kind=node.kind,
+            role=self._role(node, report),
+            address=str(address) if address else None,
+            underlay=str(member.address) if member and member.address else None,
+            alive=peer in view.alive,
+            engine=report.engine,
+            message=self._names.insert(report.message),
+            os=node.os,
+            arch=node.arch,
+            version=node.version,
+            path=path.kind,
+            relayed_by=path.relay,
+            path_reason=path.reason,
+            state=self._states.get(peer, MachineState.WAITING),
+            silent_since=None if peer in view.alive else self._reconciler.history.silent_since.get(peer),
+            has_voted=vote is not None and vote.value is not None,
+            reach=self._reaches.get(peer, Connectivity()),
+            details={name: value for each in self._details for name, value in each.get(peer, {}).items()},
+        )
+
+    def _role(self, node: NodeEntry, report: Report) -> Role | None:
+        if report.role in set(Role):
+            return Role(report.role)
+        if self._decision is not None and node.kind == "node":
+            return roles.role_of(self._view, self._decision, node.peer)
+        return None

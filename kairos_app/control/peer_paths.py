@@ -1,0 +1,62 @@
+"""Describes how this node reaches each peer. It reports the VPN's path if there is one, otherwise the gossip path."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Any
+
+from kairos_app.health.peer_paths import PathFacts, PeerPath, explain_path
+from kairos_core.agent.agent import Node
+from kairos_core.gossip.membership import MemberState
+from kairos_core.host.lan_addresses import lan_addresses
+from kairos_core.ledger.buckets import PEERS
+from kairos_core.model import Address, PeerId
+
+_VIA_RELAY_SERVER = "relay p2p.relays"
+"""The path that a network reports for a relayed address, since it does not know which relay is used."""
+
+
+def find_paths(node: Node, states: Iterable[Mapping[str, Any]]) -> dict[PeerId, PeerPath]:
+    """Return how this node reaches each live peer. `states` holds the state of each network plugin."""
+    tunnels, entries, lan = dict(_tunnels(states)), node.reconciler.look().nodes, lan_addresses()
+    ours, paths = node.detours.reachability(node.port) or "", {}
+    for member in node.driver.gossip.membership.alive():
+        if member.peer in entries:
+            endpoint, relay = _next_hop(node, member, tunnels.get(str(member.peer), {}))
+            is_near = endpoint is not None and (endpoint.is_loopback or any(own.is_near(endpoint) for own in lan))
+            facts = PathFacts(
+                endpoint, relay, is_near, entries[member.peer].addresses, ours, _nat_of(node, member.peer)
+            )
+            paths[member.peer] = explain_path(facts)
+    return paths
+
+
+def _tunnels(states: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, Mapping[str, Any]]]:
+    """Yield the peer id and tunnel details of each peer that a network plugin reports."""
+    for state in states:
+        rows = state.get("members")
+        for row in rows if isinstance(rows, list) else ():
+            if isinstance(row, dict):
+                yield str(row.get("peer")), row
+
+
+def _next_hop(node: Node, member: MemberState, tunnel: Mapping[str, Any]) -> tuple[Address | None, str]:
+    """Return the address at which a peer is directly reachable or, for a relayed peer, the name of its relay."""
+    path, address = str(tunnel.get("path")), member.address
+    if path == "direct":
+        with suppress(ValueError):
+            return Address.parse(str(tunnel.get("endpoint"))), ""
+    if path.startswith("relay ") and path != _VIA_RELAY_SERVER:
+        return None, path.removeprefix("relay ")
+    if path == _VIA_RELAY_SERVER or (address is not None and address.is_detour):
+        return None, node.detours.relay_to(member.peer) or "a disconnected relay"
+    if member.witness is not None and (witness := node.reconciler.look().nodes.get(member.witness.peer)):
+        return None, witness.name
+    return address if member.direct_at > 0 else None, ""  # an address that has never answered is only a candidate
+
+
+def _nat_of(node: Node, peer: PeerId) -> str:
+    entry = node.driver.get(PEERS, str(peer))
+    nat = entry.content.get("nat") if entry is not None and isinstance(entry.content, dict) else None
+    return nat if isinstance(nat, str) else ""

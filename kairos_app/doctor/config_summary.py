@@ -1,0 +1,62 @@
+"""Summarizes cloud-config files for commands that prepare other machines."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from ipaddress import IPv4Network
+from typing import Any
+
+from kairos_core.agent.assembly import network_block
+from kairos_core.config import parse_config
+from kairos_core.crypto.keyring import Keyring
+from kairos_core.crypto.token import Terms, parse_token
+from kairos_core.registry.builtin_names import DEFAULT_OFFERS
+from kairos_core.registry.providers import Kind
+from kairos_core.registry.registry import load_plugins
+
+__all__ = ["ConfigSummary", "summarize_config"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConfigSummary:
+    """The main settings of a valid configuration. It does not contain the network token."""
+
+    network: str  # the token's public fingerprint, in hexadecimal; a secret rotation does not change it
+    network_id: str
+    nodes: int | None  # the node count in the token
+    quorum: int | None  # the quorum in the token
+    nodes_to_start: int  # the nodes that a new cluster waits for
+    masters: int
+    engine: str
+    dns: bool
+    vpn_subnet: IPv4Network | None  # None without a VPN
+    warnings: tuple[str, ...]
+    settings: Mapping[str, Any] = field(repr=False)  # the validated sections of the plugins, by path
+
+
+def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
+    """Merge and validate cloud-config files, given as (name, text).
+
+    Raises ConfigError, also if they have no token, and PluginError if their engine is not installed.
+    """
+    plugins = load_plugins()
+    config = parse_config(documents, plugins.sections())
+    p2p = network_block(config)
+    if p2p.plugins.engine:
+        plugins.get(Kind.ENGINE, p2p.plugins.engine)
+    token = parse_token(p2p.network_token.get_secret_value())
+    terms = token.kairos or Terms()
+    return ConfigSummary(
+        network=Keyring(token).network.hex(),
+        network_id=p2p.network_id,
+        nodes=terms.nodes,
+        quorum=terms.quorum,
+        nodes_to_start=max(p2p.nodes_to_start, terms.quorum or 1),
+        masters=p2p.auto.ha_masters + 1,
+        engine=p2p.plugins.engine or DEFAULT_OFFERS[Kind.ENGINE],
+        dns=p2p.dns,
+        vpn_subnet=p2p.vpn_subnet,
+        warnings=config.warnings,
+        settings=config.settings,
+    )

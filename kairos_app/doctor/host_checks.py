@@ -1,0 +1,289 @@
+"""The checks of `kairos doctor` on this machine. They work without an agent."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+from kairos_app.doctor.file_permissions import Document, public_documents, secrecy
+from kairos_app.doctor.forwarding import examine_forwarding
+from kairos_app.doctor.route_conflicts import examine_routes
+from kairos_core.agent.assembly import make_engine
+from kairos_core.agent.plan_preview import plans_of, possible_roles, preview_roles
+from kairos_core.config import Config
+from kairos_core.errors import ConfigError, KairosError
+from kairos_core.host.lan_addresses import LanAddress, attachment_of, is_linked, lan_addresses
+from kairos_core.interfaces import Engine
+from kairos_core.model import EngineState, Finding, NodePlan, Preview, Role, Severity
+from kairos_core.registry.builtin_names import (
+    lan_metrics_port,
+    overlay_port,
+    overlay_settings,
+    uses_multicast_dns,
+    wants_firewall,
+)
+from kairos_core.registry.providers import Kind
+from kairos_core.registry.registry import PluginRegistry
+from kairos_core.registry.selection import selected_names
+from kairos_core.runtime.node_ip import saved_node_ip
+from kairos_sdk.firewall.iptables import read_all_rules
+from kairos_sdk.firewall.job import port_filter_of
+from kairos_sdk.firewall.required_ports import MDNS, examine_firewall, openings_of
+from kairos_sdk.firewall.rules import examine_closed, examine_open, is_of_kairos
+from kairos_sdk.host.listening_ports import Port, check_ports
+from kairos_sdk.host.nftables import find_nft
+from kairos_sdk.host.ufw import read_ufw
+from kairos_sdk.service.systemd import examine_drop_ins
+
+BORN = 1735689600
+"""2025-01-01 as Unix time. Kairos did not exist before that, so an earlier date means the clock was never set."""
+
+MIN_FREE_BYTES = 1 << 30
+"""Minimum free bytes on the disk for state, containers and images; below this, the kubelet evicts pods."""
+
+USUAL_PORT = 7373
+"""The default port of the transport."""
+
+AGENT = frozenset(("kairos", "kairos_core.cli"))
+"""The names that identify an agent process in a command line."""
+
+
+@dataclass(frozen=True, slots=True)
+class MachineFacts:
+    """The facts about this machine that the checks need; `ruleset` is None where the firewall could not be read."""
+
+    lan: Sequence[LanAddress]
+    unix_now: float
+    is_root: bool
+    ruleset: Sequence[Mapping[str, Any]] | None
+    free: int
+    public: Sequence[Document] = field(repr=False)  # the configuration files that every user may read
+    ufw: str = ""  # the rule list of ufw
+    has_nft: bool = field(default=True, kw_only=True)
+    has_carrier: bool = field(default=True, kw_only=True)
+    lost_node_ip: str = field(default="", kw_only=True)  # the saved node IP, if no interface has it any more
+
+
+def look(documents: Sequence[Document], state: Path) -> MachineFacts:
+    """Gather the facts about this machine; `documents` are the files of its configuration."""
+    existing = next(each for each in (state, *state.parents) if each.exists())
+    node_ip = saved_node_ip(state)
+    return MachineFacts(
+        lan=lan_addresses(),
+        unix_now=time.time(),
+        is_root=os.geteuid() == 0,
+        ruleset=read_all_rules(),
+        free=shutil.disk_usage(existing).free,
+        public=public_documents(documents),
+        ufw=read_ufw(),
+        has_nft=find_nft() is not None,
+        has_carrier=is_linked(),
+        lost_node_ip="" if attachment_of(node_ip).interface else node_ip,
+    )
+
+
+def examine_machine(
+    machine: MachineFacts, config: Config, previews: Sequence[tuple[NodePlan, Preview]] = ()
+) -> Iterator[Finding]:
+    """Run the built-in checks on this machine, and yield the findings.
+
+    `previews` has the Kubernetes settings for each role that this machine could get.
+    """
+    yield _lan(machine)
+    yield from _node_ip(machine, config, previews)
+    yield _clock(machine)
+    yield secrecy(machine.public, config)
+    yield _firewall(machine, config, previews)
+    yield _disk_space(machine)
+
+
+def examine_kubernetes_ports(
+    machine: MachineFacts, config: Config, plugins: PluginRegistry, previews: Sequence[tuple[NodePlan, Preview]]
+) -> Iterator[Finding]:
+    """Yield a finding that says whether Kubernetes' ports are reachable only through the VPN."""
+    if previews:
+        ports = port_filter_of(config, plugins, previews)
+        if wants_firewall(config) and ports.is_effective:
+            yield examine_closed(ports, machine.ruleset, has_nft=machine.has_nft)
+        else:
+            yield from examine_open(ports, machine.ruleset, machine.lan)
+
+
+def examine_traffic(
+    machine: MachineFacts, config: Config, previews: Sequence[tuple[NodePlan, Preview]]
+) -> Iterator[Finding]:
+    """Yield findings on the routes that the kernel chooses for the VPN, and on forwarded traffic."""
+    vpn = overlay_settings(config)
+    yield from examine_routes(vpn) if vpn else ()
+    yield from examine_forwarding(_of_others(machine), vpn, previews)
+
+
+def examine_peer_ports(config: Config) -> Finding:
+    """Report which process listens on the port for peer traffic. While the agent runs, no other process should.
+
+    If no port is configured, the agent picks a free one, so a conflict is only a note.
+    """
+    number = _peer_port(config)
+    remedy = "set another p2p.transport.port"
+    if number is None:
+        remedy = "check whether p2p.peers on other machines lists this one: the agent will use another free port"
+    ports = [Port(each, USUAL_PORT if number is None else number, "peers", remedy) for each in ("tcp", "udp")]
+    return check_ports("peer ports", ports if number != 0 else (), AGENT, must=number is not None)
+
+
+def examine_plugins(config: Config, plugins: PluginRegistry) -> Iterator[Finding]:
+    """Run the checks of the discovery, network and engine plugins that this machine would use; yield the findings."""
+    assert config.p2p is not None
+    yield from _discoveries(config, plugins)
+    for kind in (Kind.NETWORK,) if config.p2p.role is Role.NONE else (Kind.NETWORK, Kind.ENGINE):
+        try:
+            offers = plugins.select(kind, selected_names(kind, config, config.p2p, plugins))
+        except KairosError as error:
+            yield Finding(kind.noun, Severity.WRONG, str(error), "kairos plugins list")
+            continue
+        for offer in offers:
+            try:
+                provider = offer.create(config.settings)
+                yield from provider.examine(_plans(config, plugins)) if kind is Kind.ENGINE else provider.examine()
+            except KairosError as error:
+                yield Finding(offer.name, Severity.WRONG, str(error))
+
+
+def _discoveries(config: Config, plugins: PluginRegistry) -> Iterator[Finding]:
+    assert config.p2p is not None
+    try:
+        offers = plugins.select(Kind.DISCOVERY, selected_names(Kind.DISCOVERY, config, config.p2p, plugins))
+    except KairosError as error:
+        yield Finding(Kind.DISCOVERY.noun, Severity.WRONG, str(error), "kairos plugins list")
+        return
+    for offer in offers:
+        with suppress(ConfigError):  # the agent skips a discovery that lacks a setting, and logs that
+            yield from offer.create(config.settings).examine()
+
+
+def possible_previews(config: Config, plugins: PluginRegistry) -> tuple[tuple[NodePlan, Preview], ...]:
+    """Return the Kubernetes configuration and its preview for each possible role of this machine; empty on error."""
+    try:
+        return preview_roles(config, plugins, possible_roles(config, plugins))
+    except KairosError:  # `examine_plugins` reports it
+        return ()
+
+
+def examine_service(previews: Iterable[tuple[NodePlan, Preview]], root: Path = Path("/")) -> Iterator[Finding]:
+    """Yield a finding if systemd drop-in files change the Kubernetes service."""
+    finding = examine_drop_ins(dict.fromkeys(preview.service for _, preview in previews), root)
+    yield from [finding] if finding else []
+
+
+def examine_health(config: Config, plugins: PluginRegistry) -> Iterator[Finding]:
+    """Yield a finding on the health of Kubernetes on this machine, if an agent has installed it.
+
+    Only for machines without a running agent: an agent reports more detail.
+    """
+    try:
+        engine = make_engine(config, plugins)
+    except KairosError:  # `examine_plugins` has reported it
+        return
+    if engine is not None:
+        try:
+            finding = asyncio.run(_health(engine))
+        except KairosError as error:
+            finding = Finding("Kubernetes", Severity.WRONG, str(error), "run as root")
+        yield from [finding] if finding else []
+
+
+async def _health(engine: Engine) -> Finding | None:
+    status, service = await engine.status(), await engine.service()
+    if service is None or status.state is EngineState.ABSENT:
+        return None
+    if status.state is EngineState.READY:
+        return Finding("Kubernetes", Severity.OK, status.message)
+    if status.state is EngineState.STOPPED:
+        return Finding("Kubernetes", Severity.NOTE, status.message, "kairos engine start")
+    if not await service.is_running():
+        remedy = "kairos engine start; to see why it stopped: kairos engine logs"
+    elif status.state is EngineState.FAILED:
+        remedy = "fix the cause, then run: kairos engine restart"
+    else:
+        remedy = "wait a minute or two; if nothing changes: kairos engine logs, and kairos engine restart"
+    return Finding("Kubernetes", Severity.WRONG, status.message, remedy)
+
+
+def _plans(config: Config, plugins: PluginRegistry) -> tuple[NodePlan, ...]:
+    """Return the Kubernetes configuration for each possible role. Empty on an error, which another check reports."""
+    try:
+        return plans_of(config, plugins, possible_roles(config, plugins))
+    except KairosError:
+        return ()
+
+
+def _lan(machine: MachineFacts) -> Finding:
+    if not machine.lan:
+        message = "no LAN interface has an address"
+        return Finding("LAN", Severity.WRONG, message, "plug in a cable, or start DHCP")
+    if not machine.has_carrier:
+        return Finding("LAN", Severity.WRONG, "no LAN interface has a link", "plug in a cable, or connect to Wi-Fi")
+    shown = ", ".join(f"{each.host} on {each.interface}" for each in machine.lan[:4])
+    return Finding("LAN", Severity.OK, shown)
+
+
+def _node_ip(machine: MachineFacts, config: Config, previews: Sequence[tuple[NodePlan, Preview]]) -> Iterator[Finding]:
+    """Report that Kubernetes uses a LAN address that this machine no longer has."""
+    vpn = overlay_settings(config)
+    if machine.lost_node_ip and machine.lan and previews and not (vpn and vpn.use):
+        message = f"Kubernetes uses the address {machine.lost_node_ip}, which this machine no longer has"
+        remedy = f"reserve that address in the DHCP server; or restart the agent to move to {machine.lan[0].host}"
+        yield Finding("node IP", Severity.WRONG, message, remedy)
+
+
+def _clock(machine: MachineFacts) -> Finding:
+    if machine.unix_now < BORN:
+        day = time.strftime("%Y-%m-%d", time.gmtime(machine.unix_now))
+        message = f"this machine's clock says {day}, so it was never set; certificates are not valid yet"
+        return Finding("date", Severity.WRONG, message, "timedatectl set-ntp true")
+    return Finding("date", Severity.OK, time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(machine.unix_now)))
+
+
+def _peer_port(config: Config) -> int | None:
+    """Return the configured transport port. 0 means any free port; None means that the default port is tried first."""
+    port: int | None = getattr(config.settings.get("p2p.transport"), "port", None)
+    return port
+
+
+def _firewall(machine: MachineFacts, config: Config, previews: Sequence[tuple[NodePlan, Preview]]) -> Finding:
+    port = _peer_port(config) or USUAL_PORT
+    # A dynamic port needs no rule: both ends send first, and the firewall allows replies.
+    fixed = overlay_port(config)
+    peers = (f"{port}/tcp", f"{port}/udp", *([f"{fixed}/udp"] if fixed else []))
+    if metrics := lan_metrics_port(config):
+        peers += (f"{metrics}/tcp",)
+    vpn = overlay_settings(config)
+
+    def examine(*more: str) -> Finding:
+        openings = replace(openings_of((*peers, *more), previews), member=str(vpn.pool[1]) if vpn else "")
+        return examine_firewall(_of_others(machine), machine.ufw, openings, machine.lan)
+
+    found = examine(MDNS) if uses_multicast_dns(config) else examine()
+    has_other_discovery = config.p2p is not None and bool(config.p2p.peers or config.p2p.bootstrap)
+    if found.verdict is Severity.WRONG and has_other_discovery and examine().verdict is not Severity.WRONG:
+        return replace(found, verdict=Severity.NOTE)
+    return found
+
+
+def _of_others(machine: MachineFacts) -> Sequence[Mapping[str, Any]] | None:
+    """Return the firewall rules of other software. Kairos' own rules drop only what the configuration forbids."""
+    return machine.ruleset and [entry for entry in machine.ruleset if not is_of_kairos(entry)]
+
+
+def _disk_space(machine: MachineFacts) -> Finding:
+    text = f"{machine.free / (1 << 30):.1f} GiB are free"
+    if machine.free < MIN_FREE_BYTES:
+        return Finding("disk", Severity.WRONG, f"{text}; pods will be evicted soon", "free up disk space in /var/lib")
+    return Finding("disk", Severity.OK, text)

@@ -1,0 +1,66 @@
+"""Validates a cloud-config that is meant to be merged over a machine's own files, and lists what it sets."""
+
+from __future__ import annotations
+
+import json
+import secrets
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from kairos_app.doctor.effective_config import Setting, effective_settings
+from kairos_core.config.parse import rewritten
+from kairos_core.config.warnings import ENGINE_BLOCKS
+from kairos_core.crypto.token import format_token, new_token
+from kairos_core.host.files import read_documents
+from kairos_core.host.redaction import REDACTION
+from kairos_core.registry.registry import load_plugins
+from kairos_core.yaml.tree import YamlNode, leaves
+
+__all__ = ["SettingText", "read_partial_config"]
+
+
+@dataclass(frozen=True, slots=True)
+class SettingText:
+    """A setting's value as one line of YAML, and a copy for display in which secrets are replaced by `***`."""
+
+    yaml: str = field(repr=False)
+    shown: str
+
+
+def read_partial_config(file: Path, *, engine: str = "") -> tuple[dict[tuple[str, ...], SettingText], list[str]]:
+    """Return the settings in a cloud-config file (old key names updated), and warnings. Raises ConfigError.
+
+    `engine` names the Kubernetes engine of the machines that get the file. Another engine's block causes a warning.
+    """
+    plugins = {"plugins": {"engine": engine}} if engine in ENGINE_BLOCKS else {}
+    own = {"p2p": {"network_token": format_token(new_token(secrets.choice)), **plugins}}
+    base = ("the machine's own files", json.dumps(own))
+    documents, sections = [base, *read_documents([file])], load_plugins().sections()
+    settings, warnings = effective_settings(documents, sections)
+    blocks = {each.path.partition(".")[0] for each in settings} | {name.partition(".")[0] for name in sections}
+    found, foreign = {}, set()
+    for path, node in leaves(rewritten(documents, sections).root):
+        if node.mark.order == 0 or node.value in (None, {}):
+            continue
+        if path[0] in blocks:
+            found[path] = SettingText(_as_yaml(node), _shown(".".join(path), settings))
+        else:
+            foreign.add(path[0])
+    ignored = [f"Kairos does not read these blocks, so they are ignored: {', '.join(sorted(foreign))}"] * bool(foreign)
+    return found, [*(each.replace("this node runs", "the cluster runs") for each in warnings), *ignored]
+
+
+def _as_yaml(node: YamlNode) -> str:
+    if isinstance(node.value, dict):
+        return "{" + ", ".join(f"{json.dumps(key)}: {_as_yaml(child)}" for key, child in node.value.items()) + "}"
+    if isinstance(node.value, list):
+        return "[" + ", ".join(map(_as_yaml, node.value)) + "]"
+    if node.text and not isinstance(node.value, str):
+        return node.text  # a text setting keeps the spelling of 007
+    return json.dumps(node.value, ensure_ascii=False)
+
+
+def _shown(name: str, settings: list[Setting]) -> str:
+    items = [each.value for each in settings if each.path.startswith(f"{name}[")]
+    value = items or {each.path: each.value for each in settings}.get(name, REDACTION)
+    return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)

@@ -1,0 +1,1 @@
+"""The checks of `kairos status` and `kairos doctor` on the network and the cluster. No I/O."""

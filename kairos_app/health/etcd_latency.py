@@ -1,0 +1,52 @@
+"""Warns about etcd with only two masters, or with slow links between masters: each write needs a majority."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from kairos_core.cluster import roles
+from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.view import Report, View
+from kairos_core.health.situation import Situation
+from kairos_core.model import Finding, PeerId, Role, Severity
+
+MAX_ROUND_TRIP = 0.05
+"""Round-trip time in seconds above which two masters count as far apart. etcd's heartbeat interval should be about one
+round trip (etcd.io, Tuning). k3s uses 0.5 s, which leaves a margin."""
+
+
+def examine_distance(view: View, decision: Decision | None, round_trips: Mapping[PeerId, float]) -> Iterator[Finding]:
+    """Yield a finding if this node is a master and its `round_trips` to the other masters are slow."""
+    masters = roles.masters(view, decision) if decision is not None else set()
+    if view.me not in masters:
+        return
+    far = sorted(
+        (-round_trips[peer], view.nodes[peer].name)
+        for peer in masters & view.alive & round_trips.keys() & view.nodes.keys()
+        if round_trips[peer] > MAX_ROUND_TRIP
+    )
+    if far:
+        names = ", ".join(f"{name} ({-trip * 1000:.0f} ms)" for trip, name in far)
+        message = f"masters are far from this one: {names}; every write to the cluster waits for a majority of masters"
+        remedy = (
+            "set p2p.site on all machines, one name per location, so that new masters are chosen from one site. Then, "
+            f"once that site has a worker to take its place, run on {far[0][1]}: kairos leave"
+        )
+        yield Finding("distance", Severity.NOTE, message, remedy)
+
+
+def examine_etcd_size(it: Situation) -> Iterator[Finding]:
+    """Yield a finding if etcd has two members. Call this only for a cluster without an external datastore."""
+    view, decision, masters = it.view, it.decision, it.masters
+    if len(masters) != 2 or (decision is None and all(view.reports[peer].role != Role.HA for peer in masters)):
+        return
+    message = f"etcd has two members, {it.names_of(masters)}: the Kubernetes API stops if either one fails"
+    workers = [peer for peer in view.candidates() if view.reports.get(peer, Report()).role == Role.WORKER]
+    if decision is None:
+        remedy = f"add a third master: a machine with p2p.role: {Role.HA}"
+    elif workers:
+        where = "with the operator key" if view.mandate else "on a master"
+        remedy = f"add a third master; {where}: kairos role set {min(map(it.name_of, workers))} {Role.HA}"
+    else:
+        remedy = f"add a machine; if it joins as a worker, promote it: kairos role set NODE {Role.HA}"
+    yield Finding("etcd", Severity.NOTE, message, remedy)

@@ -1,0 +1,117 @@
+"""Removes all of Kairos from a machine: service, Kubernetes, identity, ledger, sockets and logs."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from kairos_app.install.installer import Installation
+from kairos_core.agent.state_directory import DEFAULT_STATE, StateDirectory
+from kairos_core.errors import ServiceError
+from kairos_core.interfaces import Engine, Network
+from kairos_core.registry.builtin_names import STATE_FILES
+from kairos_sdk.firewall.job import MARKER, remove_port_filter
+
+_NETWORK = "[0-9a-f]" * 8
+_WRITTEN_WHOLE = (
+    "identity",
+    "election-*.json",
+    "voter-*",
+    "machine",
+    "lan-address",
+    "leased-address",
+    "left",
+    f"orders-{_NETWORK}",
+    f"operators-{_NETWORK}",
+    f"roll-{_NETWORK}",
+    f"holders-{_NETWORK}",
+)
+_DRAFTS = tuple(f".{name}.*" for name in _WRITTEN_WHOLE)
+_STATE = (*_WRITTEN_WHOLE, *_DRAFTS, "ledger", "lock", MARKER, *STATE_FILES)
+"""The files that the agent and the first-party plugins create in a state directory."""
+
+_RUN = ("api.sock", "api.token")
+
+
+@dataclass(frozen=True, slots=True)
+class Leftovers:
+    """The parts of Kairos that `kairos uninstall --purge` removes."""
+
+    installation: Installation | None
+    engine: Engine | None
+    state: Path
+    run: Path
+    logs: tuple[Path, ...] = ()
+    networks: tuple[Network, ...] = ()
+
+
+async def remove_all(remains: Leftovers) -> list[str]:
+    """Remove Kairos from this machine, and return the steps done. After a failure, a second call removes the rest.
+
+    The agent is stopped first, because it would restart Kubernetes. The engine, whose record is in the state directory,
+    and the network interfaces are next. The service is last, because it records the path of the state directory. Raises
+    KairosError.
+    """
+    done = remains.installation.stop() if remains.installation else []
+    with without_agent(remains.state):
+        if remains.engine is not None:
+            has_run = await remains.engine.service() is not None
+            await remains.engine.remove()
+            done += ["removed Kubernetes and its data"] if has_run else []
+        if remains.state.is_dir():
+            done += await remove_port_filter(remains.state)
+            for network in remains.networks:
+                await network.remove(remains.state)
+        done += purge(remains.state, remains.run, remains.logs)
+    return done + (remains.installation.uninstall(purge=True) if remains.installation else [])
+
+
+@contextlib.contextmanager
+def without_agent(state: Path) -> Iterator[None]:
+    """Lock a state directory so that no agent can start. Raises StoreError if an agent is using it."""
+    held = StateDirectory(state) if state.is_dir() else None
+    try:
+        yield
+    finally:
+        if held is not None:
+            held.release()
+
+
+def purge(state: Path, run: Path, logs: tuple[Path, ...] = ()) -> list[str]:
+    """Delete an agent's state, sockets and logs; return the steps done. Raises ServiceError.
+
+    The default state directory is deleted entirely. Any other may contain unrelated files, so only the agent's files
+    are deleted there, and the directory only if it is then empty.
+    """
+    done: list[str] = []
+    for path in (*_own(state, _STATE, is_whole=state == DEFAULT_STATE), *_own(run, _RUN), *logs):
+        if path.exists() or path.is_symlink():
+            _delete(path)
+            done.append(f"removed {path}")
+    for directory in (state, run):
+        if directory.is_dir() and not directory.is_mount():
+            with contextlib.suppress(OSError):  # it contains other files, such as a bridge's socket
+                directory.rmdir()
+                done.append(f"removed {directory}")
+    if state.is_dir() and any(state.iterdir()):
+        done.append(f"kept {state}: it contains files that Kairos did not create")
+    return done
+
+
+def _own(directory: Path, patterns: tuple[str, ...], *, is_whole: bool = False) -> Iterator[Path]:
+    if directory.is_dir():
+        for pattern in ("*",) if is_whole else patterns:
+            yield from sorted(directory.glob(pattern))
+
+
+def _delete(path: Path) -> None:
+    try:
+        if path.is_dir() and not path.is_symlink():
+            shutil.rmtree(path)
+        else:
+            path.unlink(missing_ok=True)
+    except OSError as error:
+        raise ServiceError(f"cannot delete {path}: {error.strerror}. Is something still using it?") from None

@@ -1,0 +1,103 @@
+"""Checks that an installation of Kairos can run on this machine. It uses only loopback, and writes no file."""
+
+from __future__ import annotations
+
+import asyncio
+import pkgutil
+import secrets
+import time
+from collections.abc import Iterator
+from importlib import import_module
+from pathlib import Path
+
+from kairos_app.install.versions import running_tree
+from kairos_core.config import parse_config
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.keyring import Keyring, NetworkKey
+from kairos_core.crypto.token import Token, format_token, new_token
+from kairos_core.errors import PluginError, TransportError
+from kairos_core.interfaces import Stream, Transport, TransportHost
+from kairos_core.model import Address
+from kairos_core.registry.builtin_names import DEFAULT_OFFERS
+from kairos_core.registry.providers import Kind
+from kairos_core.registry.registry import PluginRegistry, load_plugins
+
+_TIMEOUT = 60.0
+_NOT_IMPORTED = ("__main__", "kairos_core.testing")  # programs, and the old path of the test kit
+
+
+def self_test() -> Iterator[str]:
+    """Run the checks, and yield a line for each one that passes. Raises KairosError."""
+    plugins = load_plugins()
+    for record in plugins.records:
+        if record.state == "failed":
+            raise PluginError(
+                f"the plugin {record.plugin} of {record.distribution} cannot be loaded: {record.reason.rstrip('.')}. "
+                "Upgrade or remove it."
+            )
+    yield f"loaded {len({record.plugin for record in plugins.records})} plugins"
+    if tree := running_tree():
+        yield f"imported {_import_all(tree)} modules"
+    try:
+        asyncio.run(asyncio.wait_for(_exchange(plugins), _TIMEOUT))
+    except TimeoutError:
+        raise TransportError(
+            "the self-test's TLS connection to 127.0.0.1 timed out. Check that the firewall allows loopback."
+        ) from None
+    yield "opened a TLS stream"
+
+
+def _import_all(tree: Path) -> int:
+    """Import all bundled Kairos modules and Python's compiled modules. An agent imports these only on demand."""
+    names = [module.name for module in pkgutil.iter_modules(map(str, tree.glob("lib/*/lib-dynload")))]
+    site = tree / "lib/python3/dist-packages"
+    for file in sorted(site.glob("kairos_*/**/*.py")):
+        names.append(".".join(file.relative_to(site).with_suffix("").parts).removesuffix(".__init__"))
+    names = [name for name in names if not any(part in name for part in _NOT_IMPORTED)]
+    for name in names:
+        try:
+            import_module(name)
+        except ImportError as error:
+            raise PluginError(f"cannot import {name}: {error}. Install Kairos again.") from error
+    return len(names)
+
+
+class _Host(TransportHost):
+    """One end of the test stream."""
+
+    def __init__(self, token: Token) -> None:
+        self.identity, self._keyring = Identity(secrets.token_bytes(32)), Keyring(token)
+        self.accepted: asyncio.Queue[Stream] = asyncio.Queue()
+
+    def network_keys(self) -> tuple[NetworkKey, ...]:
+        return self._keyring.accepted(time.time())
+
+    def datagram_received(self, data: bytes, source: Address) -> None:
+        """Ignore the datagram."""
+
+    def stream_accepted(self, stream: Stream) -> None:
+        self.accepted.put_nowait(stream)
+
+    def dropped(self, drop: str) -> None:
+        """Ignore a report of dropped traffic. If the handshake fails, `connect` raises an error anyway."""
+
+
+async def _exchange(plugins: PluginRegistry) -> None:
+    token = new_token(secrets.choice)
+    provider = plugins.get(Kind.TRANSPORT, DEFAULT_OFFERS[Kind.TRANSPORT])
+    text = f"p2p: {{network_token: {format_token(token)}, transport: {{port: 0, listen: [127.0.0.1]}}}}"
+    settings = parse_config([("the self-test", text)], plugins.sections()).settings
+    client: Transport = provider.create(settings)
+    server: Transport = provider.create(settings)
+    host, message = _Host(token), secrets.token_bytes(1000)
+    try:
+        await client.start(_Host(token))
+        outgoing = await client.connect(Address("127.0.0.1", await server.start(host)))
+        await outgoing.send(message)
+        if await (await host.accepted.get()).receive() != message:
+            raise TransportError(
+                "the self-test's TLS connection to 127.0.0.1 delivered the wrong bytes. Report this as a bug."
+            )
+    finally:
+        await client.close()
+        await server.close()

@@ -1,0 +1,154 @@
+"""Installs third-party plugins: beside the self-contained archive, or into the environment of pip or uv."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterable, Sequence
+from importlib.metadata import Distribution, distributions
+from importlib.util import find_spec
+from pathlib import Path
+
+from kairos_app.install.versions import home_of, running_tree
+from kairos_core.errors import PluginError
+from kairos_core.registry.loader import plain
+
+
+class PluginDirectory:
+    """The directory of third-party plugins, shared by all Kairos versions. pip installs there with `--user`."""
+
+    def __init__(self, tree: Path) -> None:
+        self._tree, self._directory = tree, home_of(tree) / "plugins"
+
+    def install(self, sources: Sequence[str]) -> list[str]:
+        """Install plugins and their libraries; return the plugins' names. Raises PluginError.
+
+        Requirements on `kairos-*` are only checked by name: plugins for 0.1 declare `kairos-core<0.2`, but still work.
+        """
+        bundled = _versions([self._tree / "lib/python3/dist-packages"])
+        with tempfile.TemporaryDirectory() as work:
+            self._pip("wheel", "--no-deps", "--wheel-dir", work, "--", *sources)
+            wheels = sorted(map(str, Path(work).glob("*.whl")))
+            found = list(distributions(path=wheels))
+            names = [plain(each.name) for each in found]
+            if included := sorted(bundled.keys() & names):
+                raise PluginError(
+                    f"the plugin {included[0]} is bundled with Kairos and is upgraded together with Kairos. Remove it "
+                    "from the command."
+                )
+            libraries = _libraries(found, available={*bundled, *names, *self._installed()})
+            if libraries:
+                # The archive's libraries come first on the module path, so a different version would not be used.
+                pins = Path(work, "constraints.txt")
+                pins.write_text("".join(f"{name}=={version}\n" for name, version in bundled.items()))
+                self._pip("install", "--user", "--no-warn-conflicts", "--constraint", str(pins), "--", *libraries)
+            self._pip("install", "--user", "--no-deps", "--force-reinstall", "--no-warn-script-location", *wheels)
+        return names
+
+    def remove(self, names: Sequence[str]) -> None:
+        """Uninstall Python packages from the plugin directory. Raises PluginError."""
+        installed = self._installed()
+        for name in names:
+            if plain(name) not in installed:
+                raise PluginError(
+                    f"the plugin {name} is not in {self._directory}, which has: "
+                    f"{', '.join(sorted(installed)) or 'nothing'}. To turn off a bundled plugin, list it in "
+                    "p2p.plugins.disabled."
+                )
+        self._pip("uninstall", "--yes", "--", *names)
+
+    def _installed(self) -> dict[str, str]:
+        return _versions(self._directory.glob("lib/*/site-packages"))
+
+    def _pip(self, *arguments: str) -> None:
+        environment = {
+            **os.environ,
+            "PYTHONUSERBASE": str(self._directory),
+            "PIP_DISABLE_PIP_VERSION_CHECK": "1",
+            "PIP_ROOT_USER_ACTION": "ignore",
+        }
+        if certificates := os.environ.get("SSL_CERT_FILE"):  # Debian's pip knows only Debian's path
+            environment.setdefault("PIP_CERT", certificates)
+        command = [sys.executable, "-P", str(self._tree / "lib/pip.whl/pip"), "--quiet", *arguments]
+        if subprocess.run(command, env=environment, umask=0o022, check=False).returncode:
+            raise PluginError(f"pip {arguments[0]} failed. See its messages above.")
+
+
+class PluginEnvironment:
+    """The Python environment into which pip or uv has installed Kairos."""
+
+    def install(self, sources: Sequence[str]) -> list[str]:
+        """Install plugins as `PluginDirectory.install` does, and keep the core's version. Raises PluginError."""
+        installed = {plain(each.name): each for each in distributions()}
+        with tempfile.TemporaryDirectory() as work:
+            self._pip("install", "--no-deps", "--target", work, "--", *sources)
+            found = list(distributions(path=[work]))
+            names = [plain(each.name) for each in found]
+            _refuse_core(names)
+            if libraries := _libraries(found, available={*installed, *names}):
+                core = installed[plain("kairos-core")]
+                kept = {plain(core.name), *(_name(each) for each in core.requires or () if "extra" not in each)}
+                pins = Path(work, "constraints.txt")
+                pins.write_text("".join(f"{name}=={installed[name].version}\n" for name in kept & installed.keys()))
+                self._pip("install", "--constraint", str(pins), "--", *libraries)
+        self._pip("install", "--no-deps", "--force-reinstall", "--", *sources)
+        return names
+
+    def remove(self, names: Sequence[str]) -> None:
+        """Uninstall Python packages. Raises PluginError."""
+        _refuse_core(map(plain, names))
+        installed = {plain(each.name) for each in distributions()}
+        for name in names:
+            if plain(name) not in installed:
+                raise PluginError(f"the plugin {name} is not installed. To list the plugins, run: kairos plugins list")
+        self._pip("uninstall", *(["--yes"] if find_spec("pip") else []), "--", *names)
+
+    def _pip(self, action: str, *arguments: str) -> None:
+        if find_spec("pip"):
+            command = [sys.executable, "-P", "-m", "pip", "--disable-pip-version-check", action]
+        elif uv := os.environ.get("UV") or shutil.which("uv"):  # uv creates environments without pip
+            command = [uv, "pip", action, "--python", sys.executable]
+        else:
+            raise PluginError(f"this Python has no pip, and uv is not on the PATH. Run: {sys.executable} -m ensurepip")
+        if subprocess.run([*command, "--quiet", *arguments], umask=0o022, check=False).returncode:
+            raise PluginError(f"pip {action} failed. See its messages above.")
+
+
+def plugin_location() -> PluginDirectory | PluginEnvironment:
+    """Return the place where this installation of Kairos keeps third-party plugins."""
+    tree = running_tree()
+    return PluginEnvironment() if tree is None else PluginDirectory(tree)
+
+
+def _refuse_core(names: Iterable[str]) -> None:
+    if plain("kairos-core") in names:
+        raise PluginError("kairos-core is Kairos itself, not a plugin. Remove it from the command.")
+
+
+def _name(requirement: str) -> str:
+    return plain(re.split(r"[^\w.-]", requirement)[0])
+
+
+def _versions(directories: Iterable[Path]) -> dict[str, str]:
+    return {plain(each.name): each.version for each in distributions(path=list(map(str, directories)))}
+
+
+def _libraries(plugins: Iterable[Distribution], available: set[str]) -> list[str]:
+    """Return the plugins' requirements other than Kairos and other plugins. Raises PluginError if one is missing."""
+    libraries = []
+    for plugin in plugins:
+        for requirement in plugin.requires or ():
+            name = _name(requirement)
+            if re.search(r";.*\bextra\b", requirement):
+                continue
+            if not name.startswith(plain("kairos-")):
+                libraries.append(requirement)
+            elif name not in available:
+                raise PluginError(
+                    f"the plugin {plugin.name} needs {name}, which is not installed. Install both together."
+                )
+    return libraries

@@ -1,0 +1,214 @@
+"""A trial is an agent upgrade or settings change that is rolled back unless the restarted agent confirms it in time.
+
+The directory `trial` in the state directory has a copy of what the change replaces, and one empty file that is named
+after the step. Each step is one rename, so the agent and the watchdog never both decide, even across a power cut:
+
+    pending ──the agent──> confirmed
+       └──the agent, or the watchdog's timeout──> failed ──the watchdog──> undone
+
+The watchdog is a service of its own (`trial_watchdog`). An agent that is not a service is its own watchdog.
+
+Going back needs no disk space: beside each replaced file or link lies a copy, `.NAME.old`, which is renamed.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import signal
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from enum import StrEnum
+from pathlib import Path
+from typing import Any
+
+from kairos_app.install.this_agent import is_service, restart_agent, run_command_again
+from kairos_core.errors import KairosError
+from kairos_core.host.files import sync_to_disk, write_whole
+
+__all__ = ["Trial", "TrialStep"]
+
+TIMEOUT = 120
+"""Seconds that the agent has to confirm a change. They start again after a reboot."""
+
+_SILENT = f"the restarted agent did not work within {TIMEOUT} s"
+
+
+class TrialStep(StrEnum):
+    """The states of a trial: a change to the agent that is rolled back unless it is confirmed."""
+
+    PENDING = "pending"
+    CONFIRMED = "confirmed"
+    FAILED = "failed"
+    UNDONE = "undone"
+
+
+class Trial:
+    """A change to the agent that is rolled back unless it is confirmed.
+
+    Only one change can be tested at a time. The methods block, and raise OSError.
+
+    Call `begin`, make the change, and call `restart_agent`. Then call `confirm` or `fail`, and finally `close`.
+    """
+
+    def __init__(self, state: Path) -> None:
+        self.state = state.absolute()
+        self._directory = self.state / "trial"
+
+    @property
+    def is_open(self) -> bool:
+        """True while a change to the agent is being tested: from the call of `begin` until `close`."""
+        return self._directory.is_dir()
+
+    @property
+    def step(self) -> TrialStep | None:
+        """The state of the change that is being tested, or None if there is no such change."""
+        # A rename only moves forward in this order, so a concurrent one is not missed.
+        return next((step for step in TrialStep if (self._directory / step).exists()), None)
+
+    @property
+    def notes(self) -> Mapping[str, Any]:
+        """The caller's own data about the tested change, as passed to `begin`."""
+        return dict(self._record()["notes"])
+
+    @property
+    def reason(self) -> str:
+        """The last problem that the agent has reported."""
+        with suppress(OSError):
+            return (self._directory / "reason").read_text(errors="replace")
+        return _SILENT
+
+    def begin(self, paths: Sequence[Path], notes: Mapping[str, Any]) -> None:
+        """Back up these text files or symlinks, and start the rollback watchdog. Raises OSError, ServiceError."""
+        self.close()
+        self._directory.mkdir(0o700)
+        saved = {str(path): _save(path) for path in paths}
+        write_whole(self._directory / "record", json.dumps({"saved": saved, "notes": notes}).encode())
+        write_whole(self._directory / "reason", _SILENT.encode())
+        for path in paths:
+            _prepare_copy(path, saved[str(path)])
+        sync_to_disk(self.state)
+        if is_service():
+            self._start_watchdog()
+        write_whole(self._directory / TrialStep.PENDING, b"")
+
+    def report(self, problem: str) -> None:
+        """Save the reason why the tested change is not confirmed yet. Write errors are ignored."""
+        if self.step is TrialStep.PENDING and problem != self.reason:
+            try:
+                write_whole(self._directory / "reason", problem.encode())
+            except OSError:  # on a full disk, the file can still be overwritten
+                with suppress(OSError), (self._directory / "reason").open("r+b") as file:
+                    file.write(problem.encode())
+                    file.truncate()
+
+    def confirm(self) -> bool:
+        """Confirm the tested change, so that it is not rolled back. Return False if the change has already failed."""
+        return self._advance(TrialStep.PENDING, TrialStep.CONFIRMED)
+
+    def fail(self, problem: str = "") -> None:
+        """Roll back the change that is being tested, and restart the agent.
+
+        Does nothing if the change is already confirmed or rolled back.
+        """
+        self.reject(problem)
+        if self.step is TrialStep.FAILED:
+            # `kairos uninstall` may have removed the watchdog during the trial.
+            (self._start_watchdog if is_service() else restart_agent)()
+
+    def reject(self, problem: str = "") -> bool:
+        """Mark the tested change as failed if it is still unconfirmed. Return True if it was marked."""
+        if problem:
+            self.report(problem)
+        return self._advance(TrialStep.PENDING, TrialStep.FAILED)
+
+    def restore(self) -> None:
+        """Put the saved files and links back. Safe to repeat."""
+        for name, saved in self._record()["saved"].items():
+            _restore(Path(name), saved)
+
+    def mark_undone(self) -> None:
+        """Record that the agent with the failed change no longer runs."""
+        self._advance(TrialStep.FAILED, TrialStep.UNDONE)
+
+    def close(self) -> None:
+        """Remove the rollback watchdog and the backup files. Raises OSError, ServiceError."""
+        if self.is_open:
+            from kairos_app.install import trial_service  # noqa: PLC0415
+
+            trial_service.uninstall()
+            for step in TrialStep:  # first, so that no step remains without its record
+                (self._directory / step).unlink(missing_ok=True)
+            with suppress(FileNotFoundError, ValueError):  # `begin` was interrupted
+                for name in self._record()["saved"]:
+                    _copy_of(Path(name)).unlink(missing_ok=True)
+            shutil.rmtree(self._directory)
+
+    def _start_watchdog(self) -> None:
+        from kairos_app.install import trial_service  # noqa: PLC0415 - keeps the agent's start fast
+
+        trial_service.install(self.state)
+
+    def _record(self) -> Any:
+        return json.loads((self._directory / "record").read_bytes())
+
+    def _advance(self, old: TrialStep, new: TrialStep) -> bool:
+        try:
+            (self._directory / old).rename(self._directory / new)
+        except FileNotFoundError:
+            return False
+        sync_to_disk(self._directory)
+        return True
+
+
+@contextmanager
+def watched(state: Path) -> Iterator[None]:
+    """Roll back an unconfirmed change if the agent fails inside this context.
+
+    If the agent does not run as a service, it also enforces the time limit itself, in place of the watchdog.
+    """
+    trial = Trial(state)
+    is_own_watchdog = trial.is_open and not is_service()
+    if is_own_watchdog and trial.step is TrialStep.FAILED:
+        trial.restore()
+        trial.mark_undone()
+    was_pending = trial.is_open and trial.step is TrialStep.PENDING
+    if is_own_watchdog and was_pending:
+        signal.signal(signal.SIGALRM, lambda *_: run_command_again() if trial.reject() else None)
+        signal.alarm(TIMEOUT)
+    try:
+        yield
+    except Exception as error:
+        problem = str(error) if isinstance(error, KairosError) else f"{type(error).__name__}; see its log"
+        if was_pending and trial.reject(f"the restarted agent exited: {problem}") and is_own_watchdog:
+            run_command_again()
+        raise
+
+
+def _save(path: Path) -> dict[str, str]:
+    if path.is_symlink():
+        return {"link": str(path.readlink())}
+    return {"text": path.read_bytes().decode()} if path.exists() else {}
+
+
+def _copy_of(path: Path) -> Path:
+    return path.with_name(f".{path.name}.old")
+
+
+def _prepare_copy(path: Path, saved: Mapping[str, str]) -> None:
+    copy = _copy_of(path)
+    if _save(copy) != saved:
+        copy.unlink(missing_ok=True)
+        if "text" in saved:
+            write_whole(copy, saved["text"].encode())
+        elif "link" in saved:
+            copy.symlink_to(saved["link"])
+
+
+def _restore(path: Path, saved: Mapping[str, str]) -> None:
+    if not saved:
+        path.unlink(missing_ok=True)
+    elif _save(path) != saved:
+        _prepare_copy(path, saved)  # a trial that version 0.2.0 began has no copy
+        _copy_of(path).replace(path)
+    sync_to_disk(path.parent)

@@ -1,0 +1,1 @@
+"""The load balancer for the Kubernetes API, which each node and each bridge runs."""

@@ -1,0 +1,253 @@
+"""Keeps the clients of the Kubernetes API on this machine working when a master is lost.
+
+It closes their connections to a dead master, and serves one local address that leads to a live master.
+See docs/decisions/connections.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import hashlib
+import logging
+import socket
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
+from typing import Any, TypeAlias
+
+from kairos_app.load_balancer.tcp_proxy import Balancer, connect_first
+from kairos_core.agent.agent import Node
+from kairos_core.cluster.api_servers import api_addresses, balancer_port, is_ready, needs_balancer, ranked_servers
+from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.view import ApiServer, View
+from kairos_core.model import Address
+from kairos_core.runtime.peer_services import FORWARD_SERVICE
+from kairos_sdk.host.connections import close_connections, has_connections
+
+logger = logging.getLogger(__name__)
+
+INTERVAL = 1.0
+"""Seconds between two checks of the masters."""
+
+PROBE_TIMEOUT = 2.0
+"""Seconds in which an API server must accept a connection to count as running: time for one lost SYN. Lowering it
+fails over sooner, and may close working connections on a slow link."""
+
+EAGER, RELAXED_INTERVAL = 60.0, 10.0
+"""Seconds after the loss of a master during which its connections are closed at each check, and seconds between later
+rounds. Once is not enough: k3s' own load balancer dials the dead master again, and older versions have no timeout."""
+
+Forward: TypeAlias = Callable[[socket.socket], Coroutine[Any, Any, None]]
+
+
+class LocalPort:
+    """The listening port of a cluster's local load balancer. If kubeconfigs cannot use the port, `error` says why.
+
+    An agent and a bridge of the same cluster may run on one machine, and then either may serve the port. An abstract
+    socket named after the cluster distinguishes that case from an unrelated process that uses the port.
+    """
+
+    def __init__(self, cluster_id: str) -> None:
+        self.cluster_id, self.address = cluster_id, Address("127.0.0.1", balancer_port(cluster_id))
+        self.listener: socket.socket | None = None
+        self.error = ""
+        self._sockets = contextlib.ExitStack()
+
+    def open(self) -> None:
+        """Listen on the load balancer's port, unless this or another process of the cluster already listens there."""
+        if self.listener is not None:
+            return
+        error = ""
+        try:
+            if self._claim():
+                listener = self._sockets.enter_context(socket.create_server((self.address.host, self.address.port)))
+                listener.setblocking(False)
+                self.listener = listener
+        except OSError as failure:
+            error = (
+                f"the API load balancer cannot listen on {self.address} ({str(failure.strerror).partition(' (')[0]}), "
+                "so kubeconfigs from this machine name a single master. Stop the process that uses the port; to find "
+                f"it: ss -tlnp sport = :{self.address.port}"
+            )
+        if self.listener is None:
+            self.close()
+        if error and error != self.error:
+            logger.warning("%s", error)
+        self.error = error
+
+    def close(self) -> None:
+        """Close the load balancer's listening port."""
+        self.listener = None
+        self._sockets.close()
+
+    def _claim(self) -> bool:
+        """Lock the load balancer by binding an abstract socket; False if another process has it. Raises OSError."""
+        name = f"\0kairos-api/{hashlib.sha256(self.cluster_id.encode()).hexdigest()}"
+        try:
+            self._sockets.enter_context(socket.socket(socket.AF_UNIX)).bind(name)
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+            return False
+        return True
+
+
+class Failover:
+    """Keeps the Kubernetes API clients on this machine connected to a live master.
+
+    The callback `look` returns the cluster's current state.
+
+    With `closes_all` it closes every process's connections to a dead master, else only the load balancer's.
+    `find_forward` returns a function that serves the listener if this machine has no route to a server, else None.
+    With `always_listens` it serves the local port even for a single master, so that a bridge with root can replace a
+    bridge without root, whose kubeconfigs name that port.
+    """
+
+    def __init__(
+        self,
+        look: Callable[[], tuple[View, Decision | None]],
+        *,
+        closes_all: bool,
+        find_forward: Callable[[ApiServer], Forward | None] = lambda _: None,
+        always_listens: bool = False,
+    ) -> None:
+        self._always_listens = always_listens
+        self._read_view, self._closes_all, self._find_forward = look, closes_all, find_forward
+        self._balancer = Balancer(lambda: [Address(server.endpoint, server.port) for server in self._servers()])
+        self._port: LocalPort | None = None
+
+    @property
+    def error(self) -> str:
+        """The reason why the required load balancer is not running, or "" if there is no problem."""
+        return self._port.error if self._port else ""
+
+    def local_address(self, view: View, decision: Decision) -> Address | None:
+        """Return the address of the load balancer; None if the cluster needs none, or its port is taken.
+
+        A machine without a route to the masters needs it even for a single master.
+        """
+        if not needs_balancer(view, decision) and not any(map(self._find_forward, ranked_servers(view, decision))):
+            return None
+        return self._listen(decision)
+
+    def _listen(self, decision: Decision) -> Address | None:
+        if self._port is None:
+            self._port = LocalPort(decision.cluster_id)
+        self._port.open()
+        return self._port.address if self._port.cluster_id == decision.cluster_id and not self._port.error else None
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._close_lost())
+            try:
+                while True:
+                    await self._serve()
+            finally:
+                self._release()
+
+    def _servers(self) -> list[ApiServer]:
+        view, decision = self._read_view()
+        return ranked_servers(view, decision) if decision else []
+
+    def _release(self) -> None:
+        if self._port is not None:
+            self._port.close()
+            self._port = None
+
+    async def _serve(self) -> None:
+        """Accept connections on the local API port until the cluster changes.
+
+        If the port is forwarded to one master, also return when a better master appears.
+        """
+        view, decision = self._read_view()
+        if self._port is not None and (decision is None or decision.cluster_id != self._port.cluster_id):
+            self._release()
+        if decision is not None and self._always_listens:
+            self._listen(decision)
+        elif decision is not None:
+            self.local_address(view, decision)
+        port, servers = self._port, self._servers()
+        if port is None or port.listener is None or not servers:
+            await asyncio.sleep(INTERVAL)
+            return
+        forward = self._find_forward(servers[0])
+        async with asyncio.TaskGroup() as tasks:
+            serving = tasks.create_task((forward or self._balancer.run)(port.listener))
+            while self._is_current(port, servers[0], is_forward=forward is not None):  # noqa: ASYNC110 - polls a view
+                await asyncio.sleep(INTERVAL)
+            serving.cancel()
+
+    def _is_current(self, port: LocalPort, server: ApiServer, *, is_forward: bool) -> bool:
+        view, decision = self._read_view()
+        if decision is None or decision.cluster_id != port.cluster_id:
+            return False
+        servers = ranked_servers(view, decision)
+        if not is_forward:
+            return not servers or self._find_forward(servers[0]) is None
+        return server in servers and (is_ready(view, server) or server == servers[0])
+
+    async def _close_lost(self) -> None:
+        """Close the connections to each dead master whose API server is down.
+
+        Revoked and replaced masters are also checked for a while.
+        """
+        seen: dict[Address, float] = {}  # when each address was last live, or first known
+        relaxed_at = 0.0
+        while True:
+            await asyncio.sleep(INTERVAL)
+            view, decision = self._read_view()
+            if decision is None or not decision.masters:
+                continue
+            addresses, now = api_addresses(view, decision), time.monotonic()
+            seen = {address: at for address, at in seen.items() if address in addresses.dead or now < at + EAGER}
+            seen = dict.fromkeys(addresses.dead, now) | seen | dict.fromkeys(addresses.live, now)
+            lost = [address for address in seen if address not in addresses.live]
+            if now >= relaxed_at:
+                relaxed_at = now + RELAXED_INTERVAL
+            else:
+                lost = [address for address in lost if now < seen[address] + EAGER]
+            if addresses.remote:
+                await asyncio.gather(*(self._close_if_down(address, addresses.remote) for address in lost))
+
+    async def _close_if_down(self, lost: Address, live: Sequence[Address]) -> None:
+        """Close the connections to a dead master if its API server is down and another API server is reachable.
+
+        Gossip alone cannot tell a power cut from a stopped agent, or from this machine losing its own link.
+        """
+        is_used = self._balancer.uses(lost) or (self._closes_all and await asyncio.to_thread(has_connections, lost))
+        if not is_used or await _answers([lost]) or not await _answers(live):
+            return
+        closed = self._balancer.drop(lost)
+        if self._closes_all:
+            closed = max(closed, await asyncio.to_thread(close_connections, lost))
+        if closed:
+            logger.info("closed %d connections to the API server of a lost master, %s", closed, lost)
+
+
+async def _answers(servers: Sequence[Address]) -> bool:
+    found = await connect_first(servers, PROBE_TIMEOUT)
+    if found is not None:
+        found[1][1].close()
+    return found is not None
+
+
+def failover_of(node: Node) -> Failover:
+    """Return the failover for an agent or a bridge. It does nothing until it runs."""
+    return Failover(
+        lambda: (node.reconciler.view, node.reconciler.actions.decision),
+        closes_all=node.kind == "node",
+        find_forward=partial(_find_forward, node),
+        always_listens=node.kind == "operator",
+    )
+
+
+def _find_forward(node: Node, server: ApiServer) -> Forward | None:
+    """Return a port forward to an API server in the VPN. Only `kairos bridge` without a VPN tunnel gets one."""
+    run_client = getattr(node.parts.peer_services.get(FORWARD_SERVICE), "run_client", None)
+    if node.kind != "operator" or node.parts.networks or run_client is None:
+        return None
+    if not any(each.is_in_vpn and each.address == server.endpoint for each in node.job_host.members()):
+        return None
+    return partial(run_client, node.job_host, Address(server.endpoint, server.port))

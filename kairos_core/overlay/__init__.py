@@ -1,5 +1,0 @@
-"""Derives the data that every VPN plugin needs from the ledger: peers, addresses, routes and WireGuard clients.
-
-Nodes with different VPN plugins form one network, so they must read the same entries by the same rules. The modules
-of this package are public: a plugin imports them by their paths.
-"""

@@ -1,0 +1,42 @@
+"""Decides whether the installed Kubernetes can restore a snapshot. No I/O."""
+
+from __future__ import annotations
+
+import re
+
+from kairos_core.errors import EngineError
+from kairos_core.interfaces.datastore import Snapshot
+
+__all__ = ["check_restorable", "version_numbers"]
+
+_VERSION = re.compile(r"v?(\d{1,6})\.(\d{1,6})\.(\d{1,6})(?:\+k[03]s\.?(\d{1,6}))?")
+
+
+def version_numbers(version: str, *, with_build: bool = False) -> tuple[int, ...] | None:
+    """Return (1, 35, 1) for a version such as v1.35.1+k3s1, or None if the text has another form.
+
+    `with_build` adds the number after `+k3s` or `+k0s.`, or 0.
+    """
+    match = _VERSION.match(version)
+    return tuple(map(int, match.groups("0")[: 4 if with_build else 3])) if match else None
+
+
+def check_restorable(snapshot: Snapshot, engine: str, installed: str | None) -> None:
+    """Raise EngineError if this engine cannot restore the snapshot. If the version is None, skip the version check.
+
+    A restore on a newer version is an upgrade, which must not skip a minor version.
+    Source: kubernetes.io, releases/version-skew-policy.
+    """
+    if snapshot.engine != engine:
+        raise EngineError(
+            f"the backup is from a {snapshot.engine} cluster, and this machine runs {engine}. Use another backup, or "
+            f"set p2p.plugins.engine to {snapshot.engine}."
+        )
+    if installed in (None, snapshot.version):
+        return
+    theirs, ours = version_numbers(snapshot.version), version_numbers(installed or "")
+    if theirs is None or ours is None or not theirs <= ours < (theirs[0], theirs[1] + 2):
+        raise EngineError(
+            f"the backup is from {engine} {snapshot.version}, and this machine has {installed}. A restore needs the "
+            f"same version, or a newer one up to the next minor version. Install {snapshot.version} on this machine."
+        )

@@ -1,0 +1,123 @@
+"""Takes and checks snapshots of etcd. A snapshot is etcd's database file, followed by its SHA-256.
+
+All functions block, and raise OSError, or ValueError for damaged data. Source: etcd-io/etcd, server/storage/mvcc.
+"""
+
+from __future__ import annotations
+
+import base64
+import fcntl
+import hashlib
+import http.client
+import json
+import shutil
+import ssl
+import struct
+import time
+from contextlib import closing
+from pathlib import Path
+from typing import BinaryIO
+
+from kairos_sdk.datastore.bolt import BoltFile
+from kairos_sdk.datastore.stored_objects import (
+    MASTER_LEASES,
+    SYSTEM_NAMESPACE,
+    protobuf_field,
+    restored_revision,
+    uid_of,
+)
+
+CLIENT_PORT = 2379
+
+TIMEOUT = 60.0
+"""Seconds that etcd may be silent while it sends a snapshot."""
+
+REVISION = struct.Struct(">QcQ")
+"""The key of a change: the revision, `_`, and the change's index in that revision. A deletion has one more byte."""
+
+_COMPACTED = b"finishedCompactRev"
+_LEASES, _RETIRED_LEASES = MASTER_LEASES.encode(), b"/registry/formermaster/"  # of the same length
+_DIGEST, _CHUNK = 32, 1 << 20
+
+
+def download(context: ssl.SSLContext, target: Path, port: int = CLIENT_PORT) -> None:
+    """Take a snapshot of the etcd on this machine. Source: etcd.io, dev-guide/api_grpc_gateway."""
+    connection = http.client.HTTPSConnection("127.0.0.1", port, timeout=TIMEOUT, context=context)
+    with closing(connection), target.open("wb") as file:
+        try:
+            connection.request("POST", "/v3/maintenance/snapshot", "{}")
+            with connection.getresponse() as response:
+                while line := response.readline(_CHUNK):
+                    if b'"result"' not in line:
+                        raise ValueError(f"etcd answered {line[:200].decode(errors='replace').strip()!r}")
+                    file.write(base64.b64decode(json.loads(line)["result"].get("blob", "")))
+        except (ConnectionError, TimeoutError, ssl.SSLError, http.client.HTTPException) as error:
+            raise ValueError(f"etcd at 127.0.0.1:{port} did not send the snapshot ({error})") from None
+
+
+def copy_stopped(database: Path, target: Path) -> None:
+    """Take a snapshot from the database file of a stopped etcd. This needs no quorum."""
+    with database.open("rb") as source, target.open("w+b") as file:
+        try:
+            fcntl.flock(source, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise ValueError("etcd is still running") from None
+        shutil.copyfileobj(source, file, _CHUNK)
+        file.truncate(BoltFile(source).size)
+        _append_digest(file)
+
+
+def cluster_uid(snapshot: Path) -> str:
+    """Read a whole snapshot, and return the UID of its cluster."""
+    wanted, stored = SYSTEM_NAMESPACE.encode(), None
+    with snapshot.open("rb") as file:
+        size = snapshot.stat().st_size - _DIGEST
+        if _digest(file, size) != file.read():
+            raise ValueError("the etcd snapshot is truncated or altered")
+        for entry in BoltFile(file).entries(b"key"):
+            if protobuf_field(entry.value, 1) == wanted:
+                stored = protobuf_field(entry.value, 5)
+    return uid_of(stored)
+
+
+def version_of(snapshot: Path) -> tuple[int, ...]:
+    """Return the version of the etcd that wrote a snapshot, such as (3, 6, 0)."""
+    with snapshot.open("rb") as file:
+        facts = {entry.key: entry.value for entry in BoltFile(file).entries(b"cluster")}
+    return tuple(map(int, facts.get(b"clusterVersion", b"").split(b".")))
+
+
+def copy_for_restore(snapshot: Path, target: Path) -> None:
+    """Copy a snapshot, and advance its revision (see `restored_revision`). Also clears alarms, such as "no space".
+
+    etcd continues after the last compacted revision. Its own tool for this is missing in k3s, k0s and older images.
+
+    The old masters' leases get a name that Kubernetes does not read. Otherwise the masters would stay endpoints of the
+    Service `kubernetes` until the leases expire, or for ever if a conversion from SQLite has dropped their expiry.
+    Deleting the keys would need a rewrite of the tree.
+    """
+    shutil.copyfile(snapshot, target)
+    with target.open("r+b") as file:
+        database = BoltFile(file)
+        meta = {entry.key: entry.value for entry in database.entries(b"meta")}
+        latest = meta.get(_COMPACTED, b"")
+        for change in database.entries(b"key"):
+            latest = max(latest, change.key)
+            if protobuf_field(change.value, 1).startswith(_LEASES):
+                database.overwrite(change, change.value.replace(_LEASES, _RETIRED_LEASES, 1))
+        revision = restored_revision(REVISION.unpack_from(latest)[0], time.time())
+        database.replace_buckets({b"meta": meta | {_COMPACTED: REVISION.pack(revision, b"_", 0)}, b"alarm": {}})
+        _append_digest(file)
+
+
+def _append_digest(file: BinaryIO) -> None:
+    file.write(_digest(file, file.seek(0, 2)))
+
+
+def _digest(file: BinaryIO, size: int) -> bytes:
+    """Return the SHA-256 of the first `size` bytes, and leave the position after them."""
+    digest = hashlib.sha256()
+    file.seek(0)
+    for start in range(0, size, _CHUNK):
+        digest.update(file.read(min(_CHUNK, size - start)))
+    return digest.digest()

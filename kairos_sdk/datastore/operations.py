@@ -1,0 +1,43 @@
+"""Runs operations on a datastore's files outside the event loop, and reports their failures."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import ParamSpec, TypeVar
+
+from kairos_core.errors import EngineError
+
+__all__ = ["datastore_errors", "finish_in_thread"]
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+async def finish_in_thread(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    """Run a blocking function in a thread, and wait for it to finish even if the caller is cancelled.
+
+    So the function cannot change a file after the caller has ended.
+    """
+    task = asyncio.ensure_future(asyncio.to_thread(work, *args, **kwargs))
+    try:
+        return await asyncio.shield(task)
+    except asyncio.CancelledError:
+        await asyncio.gather(task, return_exceptions=True)
+        raise
+
+
+@contextmanager
+def datastore_errors(action: str) -> Iterator[None]:
+    """Turn OSError and ValueError (damaged data) into an EngineError whose message says "cannot <action>"."""
+    try:
+        yield
+    except OSError as error:
+        is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+        place = f"{error.filename}: " if error.filename else ""
+        reason = "the disk is full. Free some space, and try again" if is_full else f"{place}{error.strerror or error}"
+        raise EngineError(f"cannot {action}: {reason}.") from None
+    except ValueError as error:
+        raise EngineError(f"cannot {action}: {error}.") from None

@@ -1,0 +1,1 @@
+"""Functions that Kubernetes engines share: health checks, draining, upgrades and manifests."""

@@ -1,0 +1,244 @@
+"""Upgrades a Kubernetes engine whose release consists of binaries and an optional archive of container images.
+
+Each version is a directory next to the installed binaries. A switch only creates hard links and renames them, so it
+needs no disk space, and a power cut leaves each binary either old or new.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import re
+import shutil
+from abc import abstractmethod
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+
+from kairos_core.errors import EngineError
+from kairos_core.host.files import sync_to_disk
+from kairos_core.interfaces.upgrade import Upgrader
+from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
+from kairos_sdk.engine.kernel_checks import has_cgroup_v1
+from kairos_sdk.service.definition import File, Home
+from kairos_sdk.service.installed_files import Disk
+
+__all__ = ["BinaryUpgrader"]
+
+BINARIES = "/usr/local/bin"
+"""Where the binaries are installed. Those of a package in /usr/bin stay untouched."""
+
+_NAME = re.compile(r"\w[\w.+-]{0,63}", re.ASCII)
+_IMAGES = "kairos-upgrade-"
+_NEEDS_CGROUP_V2 = re.compile(r"v1\.(3[5-9]|[4-9]\d)\.")
+_CGROUP_V1 = (
+    "it has cgroup v1, on which Kubernetes 1.35 and later do not start. Boot it with "
+    "systemd.unified_cgroup_hierarchy=1, or give its kubelet the flag --fail-cgroupv1=false"
+)
+_ALLOWS_CGROUP_V1 = re.compile(r"^[^#\n]*fail-?cgroupv1\W{1,4}false", re.IGNORECASE | re.MULTILINE)
+_KUBELET_SETTINGS = ("etc/rancher/k3s/config.yaml", "etc/rancher/k3s/config.yaml.d/*", "var/lib/kubelet/config.yaml")
+"""The files, besides those that Kairos writes, in which users configure the kubelet."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Record:
+    """The saved state of upgrades: the installed version and the previous version.
+
+    `programs` lists the binaries to delete when the engine is removed.
+    """
+
+    version: str = ""
+    previous: str = ""
+    programs: tuple[str, ...] = ()
+
+
+class BinaryUpgrader(Upgrader):
+    """Upgrades an engine by replacing the binaries that are listed in `programs`.
+
+    Any other file of a release is treated as an archive of container images.
+    """
+
+    programs: tuple[str, ...]
+    clients: tuple[str, ...] = ()
+    """The `programs` that work with other versions too. If a version has no copy of one, the installed one stays."""
+
+    def __init__(self, disk: Disk, home: Home) -> None:
+        self.disk, self._file = disk, f"{home.state}/upgrade.json"
+        self._binaries = disk.path(f"{BINARIES}/.kairos-{self.engine}")
+        self._images = disk.path(f"{home.state}/images")
+
+    @abstractmethod
+    def find(self, name: str) -> str | None:
+        """Return the path of the binary that the engine uses, or None."""
+
+    @abstractmethod
+    async def version_of(self, name: str, path: str) -> str:
+        """Run a binary to read its version, and return that version. Raises EngineError."""
+
+    @property
+    def ordered(self) -> str:
+        """The version that the last upgrade or rollback installed, or "". It overrides the configured version."""
+        return self._record().version
+
+    def staged(self, version: str, name: str) -> Path:
+        """Return the path at which `stage` stores one binary of the given version."""
+        if not (_NAME.fullmatch(version) and _NAME.fullmatch(name)):
+            raise EngineError(f"{name!a} of {version!a} is not a valid file of a {self.engine} release.")
+        return self._binaries / version / name
+
+    async def installed(self) -> str | None:
+        path = await asyncio.to_thread(self.find, self.programs[0])
+        return await self.version_of(self.programs[0], path) if path else None
+
+    def minor_upgrade_problem(self, installed: str) -> str:
+        with datastore_errors("read the kubelet's settings"):
+            return _CGROUP_V1 if installed.startswith("v1.34.") and self._refuses_cgroups() else ""
+
+    async def stage(self, version: str, files: Mapping[str, Path]) -> None:
+        with datastore_errors(f"store {self.engine} {version}"):
+            await self._check_cgroups(version)
+            await finish_in_thread(self._copy, version, files)
+        for name, path in self._sources(version).items():
+            try:
+                found = await self.version_of(name, str(path))
+            except EngineError as error:
+                raise EngineError(f"the new {name} does not run on this machine: {error}") from None
+            if found != version:
+                raise EngineError(f"the new {name} has the version {found[:40]}, not {version}.")
+
+    async def switch(self, version: str) -> None:
+        with datastore_errors(f"install {self.engine} {version}"):
+            replaced = [old for name in self.programs if (old := await self._keep(name)) not in ("", version)]
+            await finish_in_thread(self._install, version, replaced[0] if replaced else "")
+
+    def provide_images(self, directory: str) -> None:
+        """Copy the container images of the last installed version, if any, to the engine's import directory. Blocks."""
+        version, target = self.ordered, self.disk.path(directory)
+        with datastore_errors("provide the container images"):
+            for archive in (self._images / version).glob("[!.]*") if version else ():
+                path = target / f"{_IMAGES}{version}-{archive.name}"
+                if not path.exists():
+                    _copy_whole(archive, path, 0o600)
+                for other in set(target.glob(f"{_IMAGES}*")) - {path}:
+                    other.unlink()
+
+    def remove(self) -> None:
+        """Delete the versions that upgrades installed, and restore the administrator's own binaries. Blocking call."""
+        for name in self._record().programs:
+            self.disk.remove(f"{BINARIES}/{name}")
+        for directory in (self._binaries, self._images):
+            shutil.rmtree(directory, ignore_errors=True)
+        self.disk.remove(self._file)
+
+    async def _check_cgroups(self, version: str) -> None:
+        """Refuse the step to Kubernetes 1.35 or later on cgroup v1. A worker may skip minor versions."""
+        if not _NEEDS_CGROUP_V2.match(version):
+            return
+        if await asyncio.to_thread(self._refuses_cgroups):
+            installed = await self.installed()
+            if installed and not _NEEDS_CGROUP_V2.match(installed):
+                raise EngineError(f"this machine cannot run {version}: {_CGROUP_V1}.")
+
+    def _refuses_cgroups(self) -> bool:
+        """Return True if a kubelet of 1.35 would not start: this machine has cgroup v1, and no setting allows it."""
+        if not has_cgroup_v1(self.disk.root):
+            return False
+        files = [*map(self.disk.path, self.disk.state().files)]
+        files += [file for pattern in _KUBELET_SETTINGS for file in self.disk.root.glob(pattern)]
+        return not any(_ALLOWS_CGROUP_V1.search(each.read_text(errors="replace")) for each in files if each.is_file())
+
+    def _copy(self, version: str, files: Mapping[str, Path]) -> None:
+        for name in self.programs:
+            self._check_path(name)
+        record = self._record()
+        self._delete_except({version, record.version, record.previous})
+        for name, file in files.items():
+            path = self.staged(version, name)
+            if name in self.programs:
+                _copy_whole(file, path, 0o755)
+            else:
+                _copy_whole(file, self._images / version / name, 0o600)
+
+    def _check_path(self, name: str) -> None:
+        """Refuse an upgrade that would have no effect, because the engine would still find another binary first."""
+        found = self.find(name)
+        if found is None or self.disk.root != Path("/"):
+            return
+        search = [os.path.realpath(each) for each in os.get_exec_path()]
+        ours, theirs = os.path.realpath(BINARIES), os.path.realpath(Path(found).parent)
+        if theirs in (search[: search.index(ours)] if ours in search else search):
+            raise EngineError(
+                f"the program {found} would hide the new {name}. Put {BINARIES} first in the agent's PATH."
+            )
+
+    def _delete_except(self, versions: Collection[str]) -> None:
+        for directory in (*self._binaries.glob("*"), *self._images.glob("*")):
+            if directory.name not in versions:
+                shutil.rmtree(directory)
+
+    async def _keep(self, name: str) -> str:
+        """Back up an installed binary for a rollback, and return its version; "" if no working binary exists."""
+        path = self.find(name)
+        try:
+            version = await self.version_of(name, path) if path else ""
+            copy = self.staged(version, name)
+        except EngineError:
+            return ""
+        if path and not copy.exists():
+            await finish_in_thread(_copy_whole, Path(path), copy, 0o755)
+        return version
+
+    def _sources(self, version: str) -> dict[str, Path]:
+        sources = {name: path for name in self.programs if (path := self.staged(version, name)).exists()}
+        if missing := [name for name in self.programs if name not in (*sources, *self.clients)]:
+            raise EngineError(f"this machine has no copy of {missing[0]} {version}.")
+        return sources
+
+    def _install(self, version: str, replaced: str) -> None:
+        sources, record, own = self._sources(version), self._record(), self.disk.state().program
+        for name in set(sources) - set(record.programs):
+            path = f"{BINARIES}/{name}"
+            if self.disk.path(path).exists() and own not in (path, str(self.disk.path(path))):
+                self.disk.keep_aside(path)
+        installed = dict.fromkeys((*record.programs, *sources))
+        names = tuple(name for name in installed if not own.endswith(f"{BINARIES}/{name}"))
+        record = replace(record, version=version, previous=replaced or record.previous, programs=names)
+        self.disk.write(File(self._file, json.dumps(asdict(record))))
+        for name, source in sources.items():
+            target = self.disk.path(f"{BINARIES}/{name}")
+            if not (target.exists() and target.samefile(source)):
+                self.disk.remember(running="")  # the next apply restarts the service
+                _link_over(source, target)
+
+    def _record(self) -> _Record:
+        try:
+            saved = json.loads(self.disk.read(self._file) or "{}")
+            return _Record(saved.get("version", ""), saved.get("previous", ""), tuple(saved.get("programs", ())))
+        except (ValueError, TypeError, AttributeError):
+            raise EngineError(f"{self._file} is damaged. Remove it, and upgrade Kubernetes again.") from None
+
+
+def _copy_whole(source: Path, path: Path, mode: int) -> None:
+    """Copy a file, so that it appears complete or not at all. Raises OSError."""
+    draft = path.with_name(f".{path.name}.new")
+    path.parent.mkdir(parents=True, exist_ok=True)
+    try:
+        shutil.copyfile(source, draft)
+        draft.chmod(mode)
+        sync_to_disk(draft)
+        draft.replace(path)
+    finally:
+        draft.unlink(missing_ok=True)
+    sync_to_disk(path.parent, path.parent.parent)
+
+
+def _link_over(source: Path, target: Path) -> None:
+    with suppress(OSError):  # k3s' SELinux policy needs the label of the old binary
+        os.setxattr(source, "security.selinux", os.getxattr(target, "security.selinux"))
+    draft = target.with_name(f".{target.name}.new")
+    draft.unlink(missing_ok=True)
+    os.link(source, draft)
+    draft.replace(target)
+    sync_to_disk(target.parent)

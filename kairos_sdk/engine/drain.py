@@ -1,0 +1,188 @@
+"""Drains and deletes a Kubernetes node, using the kubectl that comes with the Kubernetes engine.
+
+Source: kubernetes.io, reference/kubectl/generated/kubectl_drain and kubectl_delete; k8s.io/kubectl, pkg/drain and
+pkg/cmd/drain/drain.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from kairos_core.cluster.node_name import NODE_NAME
+from kairos_core.errors import EngineError
+from kairos_sdk.service.supervisor import complete_program
+
+__all__ = ["ClusterNode", "Kubectl"]
+
+DRAIN_TIMEOUT = 120
+"""Seconds to wait for pods to be evicted. After that, the obstacle is reported and the drain starts again."""
+
+LOOK_FOR_SILENCE = 5.0
+"""Seconds between checks, during a drain, of whether the node has become unreachable. Each check runs kubectl."""
+
+DELETE_TIMEOUT = 60
+"""Seconds to wait until a deleted node is gone, since its finalizers must run first."""
+
+ANSWER_TIMEOUT = 20
+"""Timeout of one API request, in seconds. Also added to the other timeouts, so that kubectl exits by itself."""
+
+MAX_COMPLAINT = 120
+"""Maximum length of kubectl's output in an error. The whole error must fit the 256 characters of a removal status."""
+
+_RETRIED = " (will retry after "
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterNode:
+    """A Kubernetes Node as the API server reports it. `is_silent` is True if its kubelet has stopped reporting."""
+
+    name: str
+    addresses: tuple[str, ...] = ()
+    is_control_plane: bool = False
+    is_silent: bool = False
+    is_cordoned: bool = field(default=False, kw_only=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Kubectl:
+    """Runs kubectl as the cluster administrator. `command` is the command line before the subcommand."""
+
+    command: tuple[str, ...]
+
+    async def node(self, name: str) -> ClusterNode | None:
+        """Return the node of this name, or None if there is none. Raises EngineError.
+
+        The name is converted to lower case, as the kubelet does.
+        """
+        name = name.lower()
+        if not NODE_NAME.fullmatch(name):
+            return None
+        request_timeout = f"--request-timeout={ANSWER_TIMEOUT}s"
+        code, output, errors = await self._run(
+            "get", "node", name, "--ignore-not-found", "--output=json", request_timeout
+        )
+        if code:
+            raise EngineError(f"cannot get the node {name}: {complaint(errors)}")
+        try:
+            return _parse(json.loads(output)) if output.strip() else None
+        except (ValueError, KeyError, TypeError, AttributeError):
+            raise EngineError(f"cannot get the node {name}: the response is not a Node") from None
+
+    async def drain(self, node: ClusterNode) -> None:
+        """Cordon a node, and wait until its pods are gone. Raises EngineError if some remain.
+
+        Evictions respect disruption budgets, also on an unreachable node; its pods are not ready, and so need no budget
+        (kubernetes#94381). But they never finish terminating, because the kubelet must confirm that. So we do not wait
+        for them, and stop waiting if the node becomes unreachable during the drain, as every revoked node does.
+        """
+        draining = asyncio.create_task(self._drain(node))
+        try:
+            while not (await asyncio.wait([draining], timeout=LOOK_FOR_SILENCE))[0]:
+                if not node.is_silent and await self._is_silent(node.name):
+                    break
+            else:
+                return draining.result()
+        finally:
+            draining.cancel()
+            await asyncio.gather(draining, return_exceptions=True)
+        return await self._drain(replace(node, is_silent=True))
+
+    async def _is_silent(self, name: str) -> bool:
+        with suppress(EngineError):  # the drain itself reports cluster errors
+            return (node := await self.node(name)) is not None and node.is_silent
+        return False
+
+    async def drain_labelled(self, name: str, label: str) -> None:
+        """Drain a node for maintenance, and add the given label unless the node was already cordoned.
+
+        Raises EngineError.
+        """
+        node = await self.node(name)
+        if node is None:
+            return
+        if not node.is_cordoned:
+            await self._patch(node.name, {"metadata": {"labels": {label: "true"}}, "spec": {"unschedulable": True}})
+        if reason := await self._evict(node):
+            raise EngineError(f"{node.name} cannot be drained: {reason}. See: kubectl get pdb -A")
+
+    async def labelled_nodes(self, label: str) -> list[str]:
+        """Return the names of the nodes that have the given label. Raises EngineError."""
+        code, output, errors = await self._run("get", "nodes", f"--selector={label}", "--output=name")
+        if code:
+            raise EngineError(f"cannot list the nodes: {complaint(errors)}")
+        return [line.removeprefix("node/") for line in output.split()]
+
+    async def uncordon(self, name: str, label: str) -> None:
+        """Make a node schedulable again, and remove the label that `drain_labelled` has set. Raises EngineError."""
+        await self._patch(name, {"metadata": {"labels": {label: None}}, "spec": {"unschedulable": None}})
+
+    async def _patch(self, name: str, patch: object) -> None:
+        code, _, errors = await self._run("patch", "node", name, "--type=merge", f"--patch={json.dumps(patch)}")
+        if code and "(NotFound)" not in errors:
+            raise EngineError(f"cannot cordon or uncordon the node {name}: {complaint(errors)}")
+
+    async def _drain(self, node: ClusterNode) -> None:
+        if reason := await self._evict(node):
+            raise EngineError(
+                f"{node.name} cannot be drained: {reason}. Fix it (kubectl get pdb -A), or on that "
+                "machine: kairos leave --force"
+            )
+
+    async def _evict(self, node: ClusterNode) -> str:
+        """Run `kubectl drain`. Return the error message, or "" on success."""
+        flags = ["--ignore-daemonsets", "--delete-emptydir-data", "--force", f"--timeout={DRAIN_TIMEOUT}s"]
+        if node.is_silent:
+            # Both are needed: the time to skip counts from the end of the grace period. Source: cluster-api#10706.
+            flags += ["--grace-period=1", "--skip-wait-for-delete-timeout=1"]
+        code, _, errors = await self._run("drain", node.name, *flags, timeout=DRAIN_TIMEOUT + ANSWER_TIMEOUT)
+        return complaint(errors) if code and "(NotFound)" not in errors else ""
+
+    async def delete(self, name: str, *, kind: str = "node") -> None:
+        """Delete an object and wait until it is gone. A missing object or kind is not an error. Raises EngineError."""
+        flags = ("--ignore-not-found", "--wait=true", f"--timeout={DELETE_TIMEOUT}s")
+        code, _, errors = await self._run("delete", kind, name, *flags, timeout=DELETE_TIMEOUT + ANSWER_TIMEOUT)
+        if code and "doesn't have a resource type" not in errors:
+            raise EngineError(
+                f"the {kind} {name} is stuck in deletion: {complaint(errors)}. See finalizers in: "
+                f"kubectl get {kind} {name} -o yaml"
+            )
+
+    async def release(self, name: str, finalizer: str) -> bool:
+        """Remove a finalizer from a node if the node has no other finalizer. Return True if it was removed."""
+        path = "/metadata/finalizers"
+        patch = [{"op": "test", "path": path, "value": [finalizer]}, {"op": "remove", "path": path}]  # RFC 6902
+        code, _, _ = await self._run("patch", "node", name, "--type=json", f"--patch={json.dumps(patch)}")
+        return code == 0
+
+    async def _run(self, *arguments: str, timeout: float = 2 * ANSWER_TIMEOUT) -> tuple[int, str, str]:
+        return await complete_program(*self.command, *arguments, timeout=timeout)
+
+
+def _parse(document: Any) -> ClusterNode:
+    metadata, status = document["metadata"], document["status"]
+    ready = [condition["status"] for condition in status.get("conditions", ()) if condition["type"] == "Ready"]
+    return ClusterNode(
+        name=metadata["name"],
+        addresses=tuple(each["address"] for each in status.get("addresses", ()) if each["type"] == "InternalIP"),
+        is_control_plane="node-role.kubernetes.io/control-plane" in metadata.get("labels", {}),
+        # A live kubelet, which can still stop pods, reports False. The cluster sets Unknown if it is unreachable.
+        is_silent=ready == ["Unknown"],
+        is_cordoned=document.get("spec", {}).get("unschedulable") is True,
+    )
+
+
+def complaint(errors: str) -> str:
+    """Extract the reason for a failure from kubectl's error output.
+
+    The reason lists the errors that made kubectl retry. If there are none, it is the last error.
+    """
+    lines = [line.strip() for line in errors.splitlines() if line.strip()]
+    tried = (line.removeprefix("error when ").partition(_RETRIED) for line in lines)
+    refused = [f"{head}: {tail.partition(': ')[2]}" for head, mark, tail in tried if mark]
+    failed = [line.removeprefix("error: ") for line in lines if line.lower().startswith("error")]
+    reason = "; ".join(dict.fromkeys(refused or failed[-1:] or lines[-1:])).rstrip(".") or "kubectl printed no error"
+    return reason if len(reason) <= MAX_COMPLAINT else f"{reason[:MAX_COMPLAINT]}…"

@@ -1,0 +1,84 @@
+"""Checks the kernel for the features that any kubelet needs, without changing anything.
+
+Source: kubernetes.io, cgroups and container runtimes; `k3s check-config` (k3s-io/k3s, contrib/util/check-config.sh).
+"""
+
+from __future__ import annotations
+
+import platform
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+from kairos_core.model import Finding, Severity
+
+__all__ = ["check_kernel"]
+
+CONTROLLERS = ("cpu", "cpuset", "memory", "pids")
+MODULES = {"overlay": "layered container images", "br_netfilter": "services between pods of one node"}
+
+
+def check_kernel(root: Path, modules: Mapping[str, str]) -> Iterator[Finding]:
+    """Check the kernel and yield the findings. `modules` maps further required kernel modules to their purpose."""
+    yield _cgroups(root)
+    yield _modules(root, {**MODULES, **modules})
+
+
+def has_cgroup_v1(root: Path) -> bool:
+    """Return True if the machine has not booted with the unified hierarchy of cgroup v2."""
+    return (root / "sys/fs/cgroup").exists() and not (root / "sys/fs/cgroup/cgroup.controllers").exists()
+
+
+def _cgroups(root: Path) -> Finding:
+    if (root / "run/openrc").exists() and not any(root.glob("sys/fs/cgroup/*")):
+        remedy = "rc-update add cgroups boot && rc-service cgroups start"
+        return Finding("cgroups", Severity.WRONG, "no cgroups are mounted, and the kubelet needs them", remedy)
+    missing = [name for name in CONTROLLERS if name not in _controllers(root)]
+    if missing:
+        message = f"the kernel has no cgroup controller {', '.join(missing)}, which the kubelet needs"
+        remedy = "add cgroup_memory=1 cgroup_enable=memory to the kernel's command line, and reboot"
+        return Finding("cgroups", Severity.WRONG, message, remedy)
+    return Finding("cgroups", Severity.OK, f"{', '.join(CONTROLLERS)} are available")
+
+
+def _controllers(root: Path) -> set[str]:
+    unified = _lines(root / "sys/fs/cgroup/cgroup.controllers")
+    if unified:
+        return set(unified[0].split())
+    rows = [line.split() for line in _lines(root / "proc/cgroups") if not line.startswith("#")]
+    return {row[0] for row in rows if len(row) == 4 and row[3] == "1"}
+
+
+def _modules(root: Path, modules: Mapping[str, str]) -> Finding:
+    missing = [name for name in modules if _has_module(root, name) is False]
+    if missing:
+        needs = ", ".join(f"{name} ({modules[name]})" for name in missing)
+        message = f"the kernel has no module {needs}"
+        return Finding(
+            "kernel modules", Severity.WRONG, message, "install the full kernel package of your Linux distribution"
+        )
+    if unknown := [name for name in modules if _has_module(root, name) is None]:
+        message = f"cannot tell whether the kernel has {', '.join(unknown)}: /lib/modules has no list for it"
+        return Finding("kernel modules", Severity.NOTE, message)
+    return Finding("kernel modules", Severity.OK, f"all required kernel modules are available: {', '.join(modules)}")
+
+
+def _has_module(root: Path, name: str) -> bool | None:
+    """Return True if a kernel module is loaded, built in or loadable; None if that cannot be determined."""
+    known = _lines(root / "proc/modules")
+    if any(line.split()[0] == name for line in known) or (root / "sys/module" / name).exists():
+        return True
+    directory = root / "lib/modules" / platform.release()
+    if not (directory / "modules.builtin").exists():
+        return None
+    files = [
+        *_lines(directory / "modules.builtin"),
+        *(line.partition(":")[0] for line in _lines(directory / "modules.dep")),
+    ]
+    return any(Path(file).name.partition(".")[0].replace("-", "_") == name for file in files)
+
+
+def _lines(file: Path) -> list[str]:
+    try:
+        return [line for line in file.read_text().splitlines() if line.strip()]
+    except OSError:
+        return []

@@ -1,0 +1,203 @@
+"""Asks the API server whether this node is ready, with the certificate of the node's own kubelet.
+
+Every node has that certificate, workers too, and it may read the node's own object.
+Source: kubernetes.io, reference/access-authn-authz/node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import ssl
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode
+
+from kairos_core.errors import EngineError
+from kairos_core.kubernetes.credentials import Credentials, read_kubeconfig
+from kairos_core.kubernetes.health import ask_server, silence
+from kairos_sdk.engine.services import ServiceCheck
+
+__all__ = ["NodeHealth", "OwnNode"]
+
+TRUSTED = 10.0
+"""Seconds for which a "ready" result is cached. A higher value reduces the load on the masters of a large cluster; a
+lower one detects a deleted node sooner."""
+
+POLL_INTERVAL = 1.0
+"""Seconds between requests about a node that is not ready."""
+
+BACKOFF, MAX_POLL_INTERVAL = 3, 15.0
+"""A slow API server is asked less often: the interval is at least BACKOFF times the last request's duration."""
+
+GRACE = 50.0
+"""Seconds for which a ready node stays ready while no API server is reachable, as in Kubernetes itself."""
+
+REGISTRATION_TIMEOUT = 60.0
+"""Seconds after which a missing node counts as deleted, even if this agent never saw it (the agent may have started
+after the deletion). A kubelet retries its registration at least every 7 s, and never again once it succeeds (kubelet's
+registerWithAPIServer). A lower value could report the node of a slow machine as deleted."""
+
+FIRST_REPORT_TIMEOUT = 15.0
+"""Seconds to wait for the first status report of a restarted kubelet. Until that report, the Node has the old kubelet's
+Ready condition, and the report may be NotReady (kubernetes#124397). Some versions report nothing if nothing changed."""
+
+_DELETE_POD = "kubectl -n kube-system delete pod -l k8s-app=kube-proxy --field-selector spec.nodeName={node}"
+_NODE = b"system:node:"
+_END = "-----END CERTIFICATE-----"
+
+
+@dataclass(frozen=True, slots=True)
+class NodeHealth:
+    """The state of a node in Kubernetes: why it is not ready ("" if it is), and whether it has been deleted.
+
+    `pod_networks` are the prefixes that Kubernetes has assigned to its pods (`spec.podCIDRs`), as last seen.
+    `has_stale_proxy` means that `trouble` is about kube-proxy and ends with the fix, so do not append log lines to it.
+    """
+
+    trouble: str = ""
+    is_deleted: bool = False
+    pod_networks: tuple[str, ...] = field(default=(), kw_only=True)
+    has_stale_proxy: bool = field(default=False, kw_only=True)
+
+
+class OwnNode:
+    """Asks the API server whether this machine's Node is ready, and caches the answer to limit requests.
+
+    The node also counts as not ready while its kube-proxy misses new Services. `restart_proxy` is the command that
+    restarts kube-proxy here; the default suits the usual DaemonSet, and `{node}` is replaced by the node's name.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic, *, restart_proxy: str = _DELETE_POD) -> None:
+        self._clock, self._restart_proxy = clock, restart_proxy
+        self._kubeconfig: Path | None = None
+        self.forget()
+        self._unix_exited = 0.0  # the kubelet may have been running since before this agent started
+
+    def forget(self) -> None:
+        """Clear the cache. Call this after the kubelet has exited or was replaced."""
+        self._health, self._until = NodeHealth(), float("-inf")
+        self._ready_at = float("-inf")
+        self._is_known = False
+        self._services = ServiceCheck(self._clock)
+        self._missing_since: float | None = None
+        self._unix_exited = time.time()
+        self._report_deadline: float | None = None
+
+    async def health(self, kubeconfig: Path) -> NodeHealth:
+        """Return the health of the node; `kubeconfig` is the file of its kubelet."""
+        self._kubeconfig = kubeconfig
+        if self._clock() >= self._until:
+            began = self._clock()
+            self._health = await self._ask(kubeconfig)
+            pause = max(POLL_INTERVAL if self._health.trouble else TRUSTED, BACKOFF * (self._clock() - began))
+            self._until = self._clock() + min(pause, MAX_POLL_INTERVAL)
+        return self._health
+
+    async def describe(self) -> dict[str, Any]:
+        """Return the Node's `conditions`, and the number of its `pods` that have not ended. Raises EngineError.
+
+        This uses the kubeconfig of the last call to `health`. The pod count is None if the kubelet may not list pods.
+        """
+        if self._kubeconfig is None:
+            raise EngineError("the kubelet has not started on this machine")
+        try:
+            credentials = await asyncio.to_thread(read_kubeconfig, self._kubeconfig)
+            name = node_name(credentials)
+            # A kubelet may list only the pods of its own node. Version 0 is served from the API server's cache.
+            selector = f"spec.nodeName={name},status.phase!=Succeeded,status.phase!=Failed"
+            query = urlencode({"fieldSelector": selector, "resourceVersion": 0})
+            _, node = await ask_server(credentials, f"/api/v1/nodes/{name}", accept="application/json")
+            status, pods = await ask_server(credentials, f"/api/v1/pods?{query}")
+            count = len(json.loads(pods)["items"] or ()) if status == 200 else None
+            return {"conditions": json.loads(node)["status"]["conditions"], "pods": count}
+        except (OSError, ValueError, KeyError, TypeError) as error:
+            raise EngineError(f"cannot read this machine's Node from Kubernetes: {error!r}") from None
+
+    async def _ask(self, kubeconfig: Path) -> NodeHealth:
+        missing_since, self._missing_since = self._missing_since, None
+        try:
+            credentials = await asyncio.to_thread(read_kubeconfig, kubeconfig)
+            name = node_name(credentials)
+            status, text = await ask_server(credentials, f"/api/v1/nodes/{name}", accept="application/json")
+        except FileNotFoundError:
+            return NodeHealth("the node has not joined yet")
+        except (OSError, ValueError) as error:
+            is_spared = self._clock() < self._ready_at + GRACE
+            if is_spared and self._health.has_stale_proxy:
+                return self._health
+            return NodeHealth("" if is_spared else silence(error), pod_networks=self._health.pod_networks)
+        if status == 404:
+            self._missing_since = self._clock() if missing_since is None else missing_since
+            return self._missing(name, self._clock() - self._missing_since)
+        trouble = _not_ready_reason(name, status, text)
+        if not trouble and self._is_from_old_kubelet(text):
+            trouble = f"the restarted kubelet has not reported the status of the node {name} yet"
+        self._is_known = self._is_known or status == 200
+        self._ready_at = self._ready_at if trouble else self._clock()
+        pod_networks = _pod_networks(text) if status == 200 else self._health.pod_networks
+        if not trouble and await self._services.is_stale(credentials):
+            trouble = f"kube-proxy does not see new Services. Restart it: {self._restart_proxy.replace('{node}', name)}"
+            return NodeHealth(trouble, pod_networks=pod_networks, has_stale_proxy=True)
+        return NodeHealth(trouble, pod_networks=pod_networks)
+
+    def _is_from_old_kubelet(self, text: str) -> bool:
+        """Return True if the Node's Ready condition was reported before the kubelet restarted.
+
+        If the new kubelet reports nothing within `FIRST_REPORT_TIMEOUT`, the old condition counts, and this is False.
+        """
+        if self._report_deadline is None:
+            self._report_deadline = self._clock() + FIRST_REPORT_TIMEOUT
+        try:  # the kubelet writes this time with this machine's clock, in whole seconds
+            reported = datetime.fromisoformat(_ready_condition(text)["lastHeartbeatTime"]).timestamp()
+        except (ValueError, KeyError, TypeError):
+            return False
+        return reported < int(self._unix_exited) and self._clock() < self._report_deadline
+
+    def _missing(self, name: str, seconds: float) -> NodeHealth:
+        if self._is_known:
+            return NodeHealth(f"the node {name} was deleted from Kubernetes", is_deleted=True)
+        if seconds >= REGISTRATION_TIMEOUT:
+            return NodeHealth(f"the node {name} was deleted from Kubernetes, or never registered", is_deleted=True)
+        return NodeHealth(f"Kubernetes has no node {name}")
+
+
+def node_name(credentials: Credentials) -> str:
+    """Return the node name from a kubelet's client certificate. Raises ValueError.
+
+    The name is read directly from the DER bytes, where a length byte precedes each string, because a certificate parser
+    would add 10 MB to each agent.
+    """
+    certificate = ssl.PEM_cert_to_DER_cert(credentials.client.partition(_END)[0] + _END)
+    start = certificate.find(_NODE)
+    if start < 1:
+        raise ValueError("the client certificate is not a Kubernetes node certificate")
+    return certificate[start + len(_NODE) : start + certificate[start - 1]].decode()
+
+
+def _pod_networks(text: str) -> tuple[str, ...]:
+    try:
+        return tuple(map(str, json.loads(text)["spec"]["podCIDRs"]))
+    except (ValueError, KeyError, TypeError):
+        return ()
+
+
+def _ready_condition(text: str) -> dict[str, str]:
+    return next((each for each in json.loads(text)["status"]["conditions"] if each["type"] == "Ready"), {})
+
+
+def _not_ready_reason(name: str, status: int, text: str) -> str:
+    """Return why a node is not ready, according to the API server's response. Return "" if the node is ready."""
+    try:
+        ready = _ready_condition(text) if status == 200 else {}
+        is_ready, why = ready.get("status") == "True", str(ready.get("message") or "")
+    except (ValueError, KeyError, TypeError):
+        is_ready, why = False, ""
+    if is_ready:
+        return ""
+    reason = why or (f"status {status}" if status != 200 else "its kubelet has not reported Ready")
+    return f"the node {name} is not Ready in Kubernetes: {reason}"

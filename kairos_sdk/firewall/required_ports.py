@@ -1,0 +1,122 @@
+"""Lists the traffic that the local firewall must allow for peers and Kubernetes, with commands to allow it. No I/O.
+
+If Kubernetes uses the VPN, other nodes reach it only through the VPN interface, so all traffic from there is allowed.
+Pods and Services reach this machine from their own networks, with or without a VPN.
+
+Source: docs.k3s.io, installation/requirements.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from ipaddress import ip_network
+
+from kairos_core.host.lan_addresses import LanAddress
+from kairos_core.host.lan_interfaces import is_lan_interface
+from kairos_core.model import API_PORT, Finding, NodePlan, Preview, Severity
+from kairos_sdk.firewall.commands import Allowance, Blocker
+from kairos_sdk.firewall.commands import Ruleset as Ruleset  # noqa: PLC0414 - re-exported
+from kairos_sdk.host.nftables import Packet, Passage, passages
+from kairos_sdk.host.ufw import is_let_in
+
+MDNS = "5353/udp"
+_MDNS_GROUPS = {4: "224.0.0.251", 6: "ff02::fb"}
+
+
+@dataclass(frozen=True, slots=True)
+class RequiredPorts:
+    """The ports to open on the LAN ("6443/tcp", "2379-2380/tcp"), and the interface and networks to trust fully.
+
+    `inside` lists the ports that are used on that interface.
+    """
+
+    ports: tuple[str, ...]
+    interface: str = ""
+    inside: tuple[str, ...] = ()
+    networks: tuple[str, ...] = ()
+    member: str = field(default="", kw_only=True)  # a sample address of another node on that interface
+
+
+def openings_of(peers: Sequence[str], previews: Sequence[tuple[NodePlan, Preview]]) -> RequiredPorts:
+    """Return the ports required for peers, and for Kubernetes in every role that this machine may get.
+
+    The VPN interface is recognized by name. If it is named like a LAN interface, only individual ports are listed.
+    """
+    kubernetes = tuple(dict.fromkeys(port for _, each in previews for port in each.inbound.ports))
+    trusted = tuple(dict.fromkeys(network for _, each in previews for network in each.inbound.networks))
+    interface = next((plan.attachment.interface for plan, _ in previews if plan.attachment.interface), None)
+    if interface is None or is_lan_interface(interface):
+        return RequiredPorts((*peers, *kubernetes), networks=trusted)
+    # An elastic IP is a LAN address, and clients of the API come through the LAN.
+    endpoint = dict.fromkeys(port for plan, each in previews if plan.attachment.endpoint for port in each.inbound.api)
+    return RequiredPorts((*peers, *endpoint), interface, kubernetes, trusted)
+
+
+def examine_firewall(ruleset: Ruleset | None, ufw: str, openings: RequiredPorts, lan: Sequence[LanAddress]) -> Finding:
+    """Return a finding that lists blocked ports, with the commands to open them. `ufw` is the text of ufw's rules."""
+    if ruleset is None:
+        message = "cannot read the firewall rules (this needs nft and root)"
+        listed = ", ".join(openings.ports)
+        return Finding("firewall", Severity.NOTE, message, f"check that these ports are allowed: {listed}")
+    allowed = Allowance(openings.ports, openings.interface, openings.networks, lan[0].interface if lan else "")
+    return examine_packets("firewall", ruleset, list(_packets(openings, lan)), allowed, ufw)
+
+
+def examine_packets(
+    check: str, ruleset: Ruleset, packets: Sequence[tuple[str, Packet]], allowed: Allowance, ufw: str = ""
+) -> Finding:
+    """Check whether the firewall rules accept the sample packets, and return the result as a finding.
+
+    The suggested fix covers every chain that drops a packet.
+    """
+    names: dict[Passage, dict[str, None]] = {each: {} for each in Passage}
+    blockers: list[Blocker] = []
+    for name, packet in packets:
+        for chain, found in passages(ruleset, packet):
+            blocker = Blocker(chain, ruleset)
+            passage = found
+            if found is Passage.UNKNOWN and ufw and chain["hook"] == "input" and blocker.manager == "ufw":
+                is_open = is_let_in(ufw, packet, by_default=chain.get("policy") != "drop")
+                passage = Passage.OPEN if is_open else Passage.SHUT
+            names[passage][name] = None
+            if passage is Passage.SHUT and all(each.chain is not chain for each in blockers):
+                blockers.append(blocker)
+    if blockers:
+        who = list(dict.fromkeys(map(str, blockers)))
+        verb = f"block{'s' * (len(who) == 1)}{' forwarding of' * bool(packets[0][1].out)}"
+        commands = dict.fromkeys("; ".join(each.commands(allowed)) for each in blockers)
+        message = f"{' and '.join(who)} {verb} {', '.join(names[Passage.SHUT])}"
+        return Finding(check, Severity.WRONG, message, "; ".join(filter(None, commands)))
+    if names[Passage.UNKNOWN]:
+        message = f"the rules are too complex to tell whether they allow {', '.join(names[Passage.UNKNOWN])}"
+        return Finding(check, Severity.NOTE, message, "check the firewall rules yourself: docs/how-to/firewall.md")
+    listed = ", ".join(allowed.ports or dict.fromkeys(name for name, _ in packets))
+    if any(packet.out for _, packet in packets):
+        return Finding(check, Severity.OK, f"the loaded firewall rules allow forwarding of {listed}")
+    return Finding(
+        check, Severity.OK, f"the loaded firewall rules allow incoming {listed}; outgoing traffic is not checked"
+    )
+
+
+def _packets(openings: RequiredPorts, lan: Sequence[LanAddress]) -> Iterator[tuple[str, Packet]]:
+    """Yield a label and a sample packet for each kind of traffic that must be allowed."""
+    interface, host = (lan[0].interface, lan[0].host) if lan else ("", "")
+    for port in openings.ports:
+        if port == MDNS:
+            group = _MDNS_GROUPS[6 if ":" in host else 4]
+            yield f"{port} (mDNS)", Packet("udp", 5353, interface, host, destination=group, source_port=5353)
+        else:
+            yield port, Packet(*first_port(port), interface, host, destination=host)
+    for port in openings.inside:
+        packet = Packet(*first_port(port), openings.interface, openings.member, destination=openings.member)
+        yield f"{port} on {openings.interface}", packet
+    for network in openings.networks:
+        first = str(ip_network(network, strict=False)[1])
+        yield f"pods and services ({network})", Packet("tcp", API_PORT, "cni0", first, destination=first)
+
+
+def first_port(port: str) -> tuple[str, int]:
+    """Return the protocol and the first number of a port or range such as "2379-2380/tcp"."""
+    numbers, _, protocol = port.partition("/")
+    return protocol, int(numbers.partition("-")[0])

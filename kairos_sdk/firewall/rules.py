@@ -1,0 +1,177 @@
+"""The nftables rules of `p2p.vpn.firewall`, which close Kubernetes' ports to everything but the VPN. No I/O.
+
+The rules are in a table of their own and only drop packets, so any other firewall applies as well. Source: nft(8).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from typing import Any
+
+from kairos_core.host.lan_addresses import LanAddress
+from kairos_core.model import Finding, Inbound, Severity
+from kairos_sdk.firewall.required_ports import Ruleset, first_port
+from kairos_sdk.host.nftables import Packet, Passage, passage
+
+TABLE_NAME = "kairos_firewall"
+TABLE = f"inet {TABLE_NAME}"
+DELETE_TABLE = f"add table {TABLE}\ndelete table {TABLE}\n"
+"""Commands that succeed whether or not the table exists."""
+
+POD_INTERFACES = ("cni*", "kube-*", "flannel*", "cali*", "cilium*", "lxc*")
+"""The interfaces of common CNI plugins. They are trusted by name, since a plugin may have its own pod range."""
+
+INSTALL_NFT = "install the package nftables (for example: apt install nftables)"
+
+_CHECK = "VPN firewall"
+_OUTSIDE = "203.0.113.1"
+"""The address of sample packets from outside the VPN (RFC 5737). They are evaluated, not sent."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PortFilter:
+    """The ports that the firewall closes, and the exceptions.
+
+    `interface` is the VPN interface, or "" if Kubernetes uses no VPN and so nothing can be closed. `endpoints` are the
+    elastic IPs, where the API stays open.
+    """
+
+    interface: str
+    inbound: Inbound
+    endpoints: tuple[str, ...] = ()
+
+    @property
+    def is_effective(self) -> bool:
+        """Whether the firewall has any effect: there are ports to close, and Kubernetes uses a VPN."""
+        return bool(self.interface and self.inbound.ports)
+
+    def __str__(self) -> str:
+        text = f"{', '.join(self.inbound.ports)} accept only {self.interface}, this machine and its pods"
+        if self.endpoints and self.inbound.api:
+            return f"{text}; {', '.join(self.inbound.api)} stays open at {', '.join(self.endpoints)}"
+        return text
+
+    def script(self, lan: Sequence[LanAddress], default_interface: str | None) -> str:
+        """Return the nft commands that replace the firewall's table in one transaction."""
+        networks = [ip_network(each, strict=False) for each in self.inbound.networks]
+        uplinks = {each.interface for each in lan if _is_outside(each.host, networks)} | {default_interface or "lo"}
+        hook = "type filter hook {} priority filter - 10; policy accept;"
+        chains = {
+            "restrict": self._restrictions(networks, uplinks),
+            "input": (hook.format("input"), *(f"{_match(port)} jump restrict" for port in self.inbound.ports)),
+            "forward": (hook.format("forward"), *self._service_rules(networks)),
+        }
+        body = "".join(f"chain {name} {{\n" + "\n".join(rules) + "\n}\n" for name, rules in chains.items())
+        return f"{DELETE_TABLE}table {TABLE} {{\n{body}}}\n"
+
+    def _restrictions(self, networks: Iterable[IPv4Network | IPv6Network], uplinks: set[str]) -> Iterator[str]:
+        yield "ct direction reply accept"
+        yield from (f'iifname "{name}" accept' for name in ("lo", self.interface, *POD_INTERFACES))
+        # Pods behind any other CNI plugin. On an uplink, a pod's source address is forged.
+        inside = " ".join(f'iifname != "{name}"' for name in sorted(uplinks))
+        yield from (f"{inside} {_family(network)} saddr {network} accept" for network in networks)
+        for endpoint in self.endpoints:
+            yield from (f"{_destination(endpoint)}{_match(port)} accept" for port in self.inbound.api)
+        yield "counter drop"
+
+    def _service_rules(self, networks: Sequence[IPv4Network | IPv6Network]) -> Iterator[str]:
+        """Yield the rules that stop a LAN host from reaching the `kubernetes` Service by routing through this node.
+
+        kube-proxy would forward that to a master over the VPN, from this node's address.
+        """
+        for network in networks:
+            family = _family(network)
+            no_pod = " ".join(f"{family} daddr != {each}" for each in networks if each.version == network.version)
+            yield f'oifname "{self.interface}" {no_pod} ct original {family} daddr {network} jump restrict'
+
+
+def is_own(entry: Mapping[str, Any]) -> bool:
+    """Return whether an entry of `nft -j list ruleset` is the firewall's table or a part of it."""
+    return any(body.get("name" if kind == "table" else "table") == TABLE_NAME for kind, body in entry.items())
+
+
+def is_of_kairos(entry: Mapping[str, Any]) -> bool:
+    """Return whether an entry of `nft -j list ruleset` is any table of Kairos, or a part of one."""
+    return any(
+        str(body.get("name" if kind == "table" else "table")).startswith("kairos_") for kind, body in entry.items()
+    )
+
+
+def examine_closed(wanted: PortFilter, ruleset: Ruleset | None, *, has_nft: bool) -> Finding:
+    """Return a finding on whether the rules are loaded, for a machine with `p2p.vpn.firewall` enabled."""
+    if not has_nft:
+        return Finding(
+            _CHECK,
+            Severity.WRONG,
+            "the firewall is not loaded, so Kubernetes' ports are open: the nft command is missing",
+            INSTALL_NFT,
+        )
+    if ruleset is None:
+        return Finding(
+            _CHECK, Severity.NOTE, "cannot check that Kubernetes' ports are closed", "run as root: kairos doctor"
+        )
+    if any("rule" in entry and is_own(entry) for entry in ruleset):
+        packets = {
+            port: Packet(*first_port(port), "outside", _OUTSIDE, destination=_OUTSIDE) for port in wanted.inbound.ports
+        }
+        kept_open = wanted.inbound.api if wanted.endpoints else ()
+        ports = [
+            port
+            for port, each in packets.items()
+            if port not in kept_open and passage(ruleset, each) is not Passage.SHUT
+        ]
+        if not ports:
+            return Finding(_CHECK, Severity.OK, str(wanted))
+        message = f"the nftables table {TABLE} is loaded, but it leaves {', '.join(ports)} open"
+        return Finding(_CHECK, Severity.NOTE, message, "restart the agent to reload the firewall rules")
+    message = f"p2p.vpn.firewall is on, but the nftables table {TABLE} is not loaded"
+    return Finding(_CHECK, Severity.NOTE, message, "start or restart the agent to load the firewall rules")
+
+
+def examine_open(possible: PortFilter, ruleset: Ruleset | None, lan: Sequence[LanAddress]) -> Iterator[Finding]:
+    """Yield a warning if Kubernetes' ports may be reachable at a public address of this machine."""
+    for address in (each for each in lan if _address(each.host).is_global):
+        packets = {
+            port: Packet(*first_port(port), address.interface, destination=address.host)
+            for port in possible.inbound.ports
+        }
+        ports = [port for port, packet in packets.items() if passage(ruleset or (), packet) is not Passage.SHUT]
+        if ports:
+            remedy = "set p2p.vpn.firewall: true and restart the agent"
+            if not possible.interface:
+                remedy = "allow them only from the other nodes: docs/how-to/firewall.md"
+            message = f"{', '.join(ports)} may be open to the Internet at {address.host}"
+            yield Finding(_CHECK, Severity.NOTE, message, remedy)
+            return
+
+
+def _address(host: str) -> IPv4Address | IPv6Address:
+    return ip_address(host.partition("%")[0])
+
+
+def _is_outside(host: str, networks: Iterable[IPv4Network | IPv6Network]) -> bool:
+    """Return True if an address probably belongs to an external interface.
+
+    Link-local addresses and pod gateways do not.
+    """
+    address = _address(host)
+    return not address.is_link_local and not any(address in network for network in networks)
+
+
+def _match(port: str) -> str:
+    numbers, _, protocol = port.partition("/")
+    return f"{protocol} dport {numbers}"
+
+
+def _family(network: IPv4Network | IPv6Network) -> str:
+    return "ip" if network.version == 4 else "ip6"
+
+
+def _destination(endpoint: str) -> str:
+    """Return the nftables match for packets to an elastic IP. For a host name, match every destination address."""
+    try:
+        return f"{_family(ip_network(endpoint))} daddr {endpoint} "
+    except ValueError:
+        return ""

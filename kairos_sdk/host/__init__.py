@@ -1,0 +1,1 @@
+"""Programs, ports and firewalls on this machine."""

@@ -1,0 +1,146 @@
+"""Finds the processes that listen on ports that Kairos needs. It reads only /proc, so it works without `ss`.
+
+Only root can see the sockets of other users' processes. Sources: proc(5), get_tcp4_sock in linux/net/ipv4/tcp_ipv4.c.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+from pathlib import Path
+
+from kairos_core.model import Finding, Severity
+
+__all__ = ["Port", "check_ports"]
+
+_TABLES = ("tcp", "tcp6", "udp", "udp6")
+_LISTENS = "0A"  # TCP_LISTEN, linux/include/net/tcp_states.h
+_WORDS = 4
+"""How many words of a command line are searched for the executable, which may follow an interpreter and its flags."""
+_ANCESTORS = 16
+"""How many parent processes are followed. The limit matters because the process table changes while it is read."""
+
+
+@dataclass(frozen=True, slots=True)
+class Port:
+    """A port that Kairos needs on this machine. `protocol` is tcp or udp, and `purpose` says what the port is for."""
+
+    protocol: str
+    number: int
+    purpose: str
+    remedy: str = ""  # how to configure another port
+
+    def __str__(self) -> str:
+        return f"{self.protocol.upper()} {self.number}"
+
+
+@dataclass(frozen=True, slots=True)
+class Holder:
+    """A process that has a port open. `programs` holds the names of the process and of its parent processes.
+
+    A Python module (`-m one.two`) is listed by its full name and by its last part.
+    """
+
+    pid: int
+    name: str
+    programs: frozenset[str]
+
+
+def check_ports(
+    check: str, ports: Sequence[Port], ours: Collection[str], root: Path = Path("/"), *, must: bool = True
+) -> Finding:
+    """Return a finding that lists the required ports that other software occupies. `ours` names Kairos' executables.
+
+    Their child processes count as ours too. Without `must`, a port in use is only a note.
+    """
+    taken = [
+        (port, holders) for port, holders in _taken(ports, root) if not any(_is_of(ours, each) for each in holders)
+    ]
+    if not taken:
+        listed = ", ".join(map(str, dict.fromkeys(ports)))
+        return Finding(check, Severity.OK, f"{listed}: free, or in use by Kairos" if listed else "no fixed ports")
+    message = "; ".join(f"{port}, needed for {port.purpose}, is held by {_named(users)}" for port, users in taken)
+    remedies = dict.fromkeys(_stop(users) for _, users in taken)
+    others = dict.fromkeys(port.remedy for port, _ in taken if port.remedy)
+    # Only root sees the sockets of other users' processes, so for other users an unidentified process may be ours.
+    is_sure = must and (os.geteuid() == 0 or all(users for _, users in taken))
+    verdict = Severity.WRONG if is_sure else Severity.NOTE
+    return Finding(check, verdict, message, ", or ".join(filter(None, (*remedies, *others))))
+
+
+def _taken(ports: Sequence[Port], root: Path) -> Iterator[tuple[Port, tuple[Holder, ...]]]:
+    """Yield each required port that is in use, together with the processes that use it, without duplicates."""
+    wanted = {(port.protocol, port.number): port for port in ports}
+    sockets = {inode: key for key, inode in _sockets(root) if key in wanted}
+    holders = _holders(root, sockets) if sockets else {}
+    found = dict.fromkeys((wanted[key], holders.get(inode, ())) for inode, key in sockets.items())
+    yield from sorted(found, key=lambda each: (each[0].number, each[0].protocol))
+
+
+def _sockets(root: Path) -> Iterator[tuple[tuple[str, int], str]]:
+    """Yield protocol, port and inode of each listening or bound socket."""
+    for table in _TABLES:
+        for row in [line.split() for line in _text(root / "proc/net" / table).splitlines()[1:]]:
+            if len(row) > 9 and (table.startswith("udp") or row[3] == _LISTENS):
+                yield (table[:3], int(row[1].rpartition(":")[2], 16)), row[9]
+
+
+def _holders(root: Path, inodes: Collection[str]) -> Mapping[str, tuple[Holder, ...]]:
+    wanted = {f"socket:[{inode}]": inode for inode in inodes}
+    found: dict[str, tuple[Holder, ...]] = {}
+    for process in (root / "proc").iterdir():
+        if process.name.isdecimal():
+            for inode in {wanted[link] for link in _links(process / "fd") if link in wanted}:
+                found[inode] = (*found.get(inode, ()), _holder(root, int(process.name)))
+    return found
+
+
+def _links(directory: Path) -> Iterator[str]:
+    with contextlib.suppress(OSError):  # the process has exited, or belongs to another user
+        for entry in os.scandir(directory):
+            with contextlib.suppress(OSError):
+                yield os.readlink(entry.path)
+
+
+def _holder(root: Path, pid: int) -> Holder:
+    programs: set[str] = set()
+    name, each = "", pid
+    for _ in range(_ANCESTORS):
+        head, _, tail = _text(root / f"proc/{each}/stat").rpartition(")")
+        name = name or head.partition("(")[2]
+        # Some processes rewrite their command line as one argument, so split at spaces too.
+        words = _text(root / f"proc/{each}/cmdline").replace("\0", " ").split()
+        programs.update(Path(word).name for word in words[:_WORDS])
+        programs.update(after.rpartition(".")[2] for word, after in pairwise(words[:_WORDS]) if word == "-m")
+        parent = tail.split()[1:2]
+        if not parent or int(parent[0]) <= 1:  # in a container, the agent may be PID 1 and the parent of everything
+            break
+        each = int(parent[0])
+    return Holder(pid, name or "?", frozenset(programs))
+
+
+def _is_of(ours: Collection[str], holder: Holder) -> bool:
+    return not holder.programs.isdisjoint(ours)
+
+
+def _named(holders: Sequence[Holder]) -> str:
+    """Return the names of the processes, without their arguments, which may contain secrets."""
+    if not holders:
+        return "the kernel, or a process that cannot be seen from here"
+    return " and ".join(f"{each.name} (process {each.pid})" for each in holders)
+
+
+def _stop(holders: Sequence[Holder]) -> str:
+    if not holders:
+        return "check again as root, outside any container"
+    return f"stop {' and '.join(dict.fromkeys(each.name for each in holders))}"
+
+
+def _text(path: Path) -> str:
+    try:
+        return path.read_text(errors="replace")
+    except OSError:
+        return ""

@@ -1,0 +1,1 @@
+"""The Kubernetes API, for jobs and commands."""

@@ -1,0 +1,86 @@
+"""Data classes that define a service: its files, its arguments and its directories. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from kairos_core.settings import SecretStr
+
+__all__ = ["File", "Home", "Service"]
+
+MARK = "# Written by Kairos; changes are overwritten."
+"""The first comment of each unit, script and environment file that Kairos keeps up to date."""
+
+LOG_LIMIT = 32 << 20
+"""The size in bytes at which a log file is rotated to `.1`."""
+
+
+@dataclass(frozen=True, slots=True)
+class File:
+    """A file to write: absolute path, content (hidden in reprs) and mode.
+
+    `restarts` is False for a file that the service itself never reads, so that changing it causes no restart.
+    `is_copy` marks a file that repeats others, and keeps the service as it is if another program replaces those.
+    """
+
+    path: str
+    content: str = field(repr=False)
+    mode: int = 0o600
+    restarts: bool = field(default=True, kw_only=True)
+    is_copy: bool = field(default=False, kw_only=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Service:
+    """A service for a supervisor to run, without the path of its executable.
+
+    `title`, `documentation` (a URL) and `block` (the configuration block that sets the arguments) are written into the
+    service files for readers. A service that `notifies` reports its readiness to systemd (sd_notify(3)).
+
+    The service inherits the agent's HTTP proxy, except for private addresses and for the addresses, networks and
+    domains in `no_proxy`. With `no_proxy=None` it gets `environment` unchanged.
+
+    `guard` has two paths: once the first exists, the init system starts the service only if the second exists too.
+    `backdated` is a file whose modification time is set to 0 before every start, if it exists.
+    """
+
+    name: str
+    arguments: tuple[str, ...]
+    environment: Mapping[str, SecretStr]
+    title: str = "Kubernetes"
+    documentation: str = "https://kubernetes.io"
+    block: str = "engine's"
+    notifies: bool = False
+    no_proxy: tuple[str, ...] | None = field(default=(), kw_only=True)
+    guard: tuple[str, str] | None = field(default=None, kw_only=True)
+    backdated: str = field(default="", kw_only=True)
+
+    @property
+    def guard_command(self) -> tuple[str, ...]:
+        """A command that fails if the service must not start (see `guard`); empty if there is no such condition."""
+        script = 'test ! -e "$1" || test -e "$2" || { echo "not starting: $2 is missing" >&2; exit 1; }'
+        return ("/bin/sh", "-c", script, "sh", *self.guard) if self.guard else ()
+
+    @property
+    def backdate_command(self) -> tuple[str, ...]:
+        """A command that backdates the file (see `backdated`) and never fails; empty if there is no such file."""
+        return ("/bin/sh", "-c", 'touch -c -d @0 "$1" || true', "sh", self.backdated) if self.backdated else ()
+
+    @property
+    def commands_before_start(self) -> tuple[tuple[str, ...], ...]:
+        """The commands that an init system runs before each start. If one fails, the service must not start."""
+        return tuple(filter(None, (self.guard_command, self.backdate_command)))
+
+
+@dataclass(frozen=True, slots=True)
+class Home:
+    """The directories of an engine: `state` for the files of Kairos, `settings` for the service's environment files."""
+
+    state: str
+    settings: str
+
+
+def log_file(service: str) -> str:
+    """Return the path of a service's log on a machine without a journal."""
+    return f"/var/log/{service}.log"

@@ -1,0 +1,94 @@
+"""Implements `kairos engine` for a supervised service: start, stop, and read the log with secrets redacted."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncGenerator, Callable, Collection, Sequence
+
+from kairos_core.errors import EngineError
+from kairos_core.interfaces import EngineService
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.supervisor import Supervisor
+
+__all__ = ["SupervisedService"]
+
+MAX_LINE = 1 << 20
+"""Maximum bytes in a log line. Kubernetes writes far shorter lines; the limit bounds memory on a corrupt log."""
+
+_PLAIN = frozenset(("NO_PROXY", "no_proxy"))
+
+Blot = Callable[[str, Sequence[str]], str]
+"""A function that redacts the given secrets in a line, and any text that looks like a secret of the engine."""
+
+
+class SupervisedService(EngineService):
+    """Controls the Kubernetes service that an engine has installed. The engine's `state.json` names the service.
+
+    `plain` lists the environment variables that may be shown. All others may contain a secret, and are redacted.
+    `keys` is the directory of the cluster's keys, if it is outside the data directory.
+    """
+
+    def __init__(
+        self, supervisor: Supervisor, disk: Disk, blot: Blot, plain: Collection[str] = (), *, keys: str = ""
+    ) -> None:
+        """Read the service name from the engine's `state.json`. Raises EngineError if that file is damaged."""
+        self.name = disk.state().service
+        self._supervisor, self._disk, self._blot = supervisor, disk, blot
+        self._plain = _PLAIN.union(plain)
+        self._keys = keys
+
+    async def is_running(self) -> bool:
+        return await self._supervisor.is_running(self.name)
+
+    async def start(self) -> None:
+        await self._supervisor.start(self.name)
+
+    async def stop(self) -> None:
+        await self._supervisor.stop(self.name)
+
+    async def log(self, lines: int, *, follow: bool = False) -> AsyncGenerator[str, None]:
+        secrets = await asyncio.to_thread(self.secrets)
+        argv = self._supervisor.log_command(self.name, lines, follow=follow)
+        async with contextlib.aclosing(output_lines(argv)) as printed:
+            async for line in printed:
+                yield self._blot(line, secrets)
+
+    def set_aside_data(self) -> Sequence[str]:
+        roots = [self._disk.path(name) for name in (self._disk.state().data_directory, self._keys) if name]
+        found = (
+            each for root in roots for each in (*root.parent.glob(f"{root.name}.until-*"), *root.glob("*.until-*"))
+        )
+        return sorted(map(str, found))  # see `Disk.retire`
+
+    def secrets(self) -> Sequence[str]:
+        return [value for name, value in self._disk.environment().items() if name not in self._plain]
+
+
+async def output_lines(argv: tuple[str, ...]) -> AsyncGenerator[str, None]:
+    """Yield a command's output line by line, and kill it when the caller stops reading. Raises EngineError."""
+    pipe = asyncio.subprocess.PIPE
+    try:
+        process = await asyncio.create_subprocess_exec(*argv, stdout=pipe, stderr=pipe, limit=MAX_LINE)
+    except OSError as error:
+        raise EngineError(f"cannot run '{argv[0]}': {error.strerror}. Is it installed?") from None
+    assert process.stdout is not None
+    assert process.stderr is not None
+    stderr = asyncio.create_task(process.stderr.read())
+    try:
+        while line := await process.stdout.readline():
+            yield line.decode(errors="replace").rstrip("\n")
+        if await process.wait() != 0:
+            errors = (await stderr).decode(errors="replace").strip()
+            raise EngineError(f"the service's log cannot be read: {errors or 'no error output'}. Run as root.")
+    except ValueError:
+        raise EngineError(
+            f"the service's log has a line of more than {MAX_LINE} bytes. Read it with: {' '.join(argv)}"
+        ) from None
+    finally:
+        stderr.cancel()
+        await asyncio.gather(stderr, return_exceptions=True)
+        if process.returncode is None:
+            with contextlib.suppress(ProcessLookupError):
+                process.kill()
+            await process.communicate()  # until its pipes are closed

@@ -1,0 +1,160 @@
+"""Helpers for OpenRC init scripts (paths, quoting, commands), and the supervisor that runs Kubernetes under OpenRC.
+
+An engine's script follows that of k3s' own installer (install.sh of k3s-io/k3s).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+from collections.abc import Container, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from kairos_sdk.host.commands import START_STOP_TIMEOUT, Command
+from kairos_sdk.service.definition import LOG_LIMIT, MARK, File, Home, Service, log_file
+from kairos_sdk.service.installed_files import under_root
+from kairos_sdk.service.supervisor import Supervisor, read_tail, run_program, tail_command
+
+_DAEMON = '''supervisor=supervise-daemon
+name={service}
+command={command}
+command_args={arguments}
+output_log={log}
+error_log={log}
+pidfile="/run/{service}.pid"'''
+
+_SCRIPT = """#!/sbin/openrc-run
+{mark} Arguments: see the {block} block of its configuration.
+
+description="{title}, run by Kairos"
+{daemon}
+respawn_delay=5
+respawn_max=0
+
+depend() {{
+    after network-online
+    want cgroups
+}}
+{guard}
+set -o allexport
+if [ -f /etc/environment ]; then . /etc/environment; fi
+. {environment}
+set +o allexport
+"""
+
+# supervise-daemon keeps the log open, hence copytruncate. Another installer may have left a rule for the same log.
+_ROTATION = """{mark}
+{log} {{
+    size {limit}M
+    rotate 1
+    copytruncate
+    nocompress
+    nodateext
+    missingok
+    ignoreduplicates
+}}
+"""
+
+STARTED, MISSING, STOPPED, UNSUPERVISED, CRASHED = 0, 1, 3, 4, 32
+"""Exit codes of `rc-service NAME status`. Source: openrc-run(8); supervise_status in supervise-daemon.sh."""
+
+
+@dataclass(frozen=True, slots=True)
+class Script:
+    """The paths of a service's init script, and the commands that act on it. No I/O."""
+
+    service: str
+
+    @property
+    def file(self) -> str:
+        return f"/etc/init.d/{self.service}"
+
+    @property
+    def boot_link(self) -> str:
+        """The link that adds the script to the default runlevel, as rc-update(8) creates it."""
+        return f"/etc/runlevels/default/{self.service}"
+
+    def log_rotation(self) -> File:
+        """Return the logrotate(8) rule for the service's log."""
+        rule = _ROTATION.format(mark=MARK, log=log_file(self.service), limit=LOG_LIMIT >> 20)
+        return File(f"/etc/logrotate.d/{self.service}", rule, 0o644, restarts=False)
+
+    def start(self) -> Command:
+        return Command(("rc-service", self.service, "start"))
+
+    def restart(self) -> Command:
+        return Command(("rc-service", self.service, "restart"), timeout=START_STOP_TIMEOUT)
+
+    def stop(self) -> Command:
+        return Command(("rc-service", "--ifexists", self.service, "stop"), timeout=START_STOP_TIMEOUT)
+
+    def status(self, accept: Container[int] = (STARTED, MISSING, STOPPED, UNSUPERVISED, CRASHED)) -> Command:
+        return Command(("rc-service", self.service, "status"), accept)
+
+    def format_daemon(self, command: str, arguments: Sequence[str]) -> str:
+        """Return the lines that make supervise-daemon run `command`, which is shell text, with these arguments.
+
+        OpenRC evaluates `command` and `command_args` in a shell once more, hence two quotings. Source: supervise_start
+        in its supervise-daemon.sh.
+        """
+        return _DAEMON.format(
+            service=self.service,
+            command=shlex.quote(command),
+            arguments=shlex.quote(shlex.join(arguments)),
+            log=log_file(self.service),
+        )
+
+
+class OpenRc(Supervisor):
+    """Supervises services with OpenRC scripts in /etc/init.d, started in the default runlevel."""
+
+    def __init__(self, home: Home, root: Path = Path("/")) -> None:
+        self._home, self._root = home, root
+
+    def files(self, service: Service, program: str) -> tuple[File, ...]:
+        environment = f"{self._home.settings}/{service.name}.env"
+        return (
+            File(Script(service.name).file, format_script(service, program, environment), 0o755),
+            self.environment_file(service, environment),
+            Script(service.name).log_rotation(),
+        )
+
+    async def start(self, service: str) -> None:
+        await run_program("rc-update", "add", service, "default")
+        await Script(service).start().run()
+
+    async def restart(self, service: str) -> None:
+        await run_program("rc-update", "add", service, "default")
+        await Script(service).restart().run()
+
+    async def stop(self, service: str) -> None:
+        await Script(service).stop().run()
+        await run_program("rc-update", "delete", service, "default", accept=(0, 1))
+
+    async def is_running(self, service: str) -> bool:
+        code, _ = await Script(service).status().run()
+        return code == STARTED
+
+    async def is_stopped(self, service: str) -> bool:
+        code, _ = await Script(service).status().run()
+        return code == STOPPED
+
+    async def log(self, service: str) -> str:
+        return await asyncio.to_thread(read_tail, under_root(self._root, log_file(service)))
+
+    def log_command(self, service: str, lines: int, *, follow: bool) -> tuple[str, ...]:
+        return tail_command(under_root(self._root, log_file(service)), lines, follow=follow)
+
+
+def format_script(service: Service, program: str, environment: str) -> str:
+    """Return the text of an engine's init script."""
+    before = " &&\n    ".join(map(shlex.join, service.commands_before_start))
+    return _SCRIPT.format(
+        mark=MARK,
+        title=service.title,
+        block=service.block,
+        daemon=Script(service.name).format_daemon(program, service.arguments),
+        environment=environment,
+        guard=f"\nstart_pre() {{\n    {before}\n}}\n" if before else "",
+    )

@@ -1,0 +1,91 @@
+"""The interface of service supervisors: systemd, OpenRC, or the agent itself on a machine without an init system."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
+from pathlib import Path
+from types import MappingProxyType
+
+from kairos_sdk.host.commands import Command
+from kairos_sdk.service.definition import File, Service
+from kairos_sdk.service.environment import format_environment
+from kairos_sdk.service.proxy import environment_with_proxy
+
+__all__ = ["Supervisor", "complete_program", "run_program"]
+
+LOG_TAIL = 64 * 1024
+"""Bytes at the end of a log that are searched for an error. More finds older causes, but slows each status."""
+
+
+class Supervisor(ABC):
+    """Starts a service, keeps it running across crashes and reboots, and stops it."""
+
+    inherited: Mapping[str, str] = MappingProxyType({})
+    """The environment from which services inherit their HTTP proxy; `detect_supervisor` sets it to os.environ."""
+
+    @abstractmethod
+    def files(self, service: Service, program: str) -> tuple[File, ...]:
+        """Return the files that define the service. The result depends only on the service; no I/O is done."""
+
+    def environment_file(self, service: Service, path: str) -> File:
+        """Return the file with the environment of a service, which includes the proxy variables."""
+        return File(path, format_environment(environment_with_proxy(service, self.inherited)), 0o600)
+
+    @abstractmethod
+    async def start(self, service: str) -> None:
+        """Start the service and enable it at boot. A running service is left unchanged. Raises EngineError."""
+
+    @abstractmethod
+    async def restart(self, service: str) -> None:
+        """Start or restart the service from its current files."""
+
+    @abstractmethod
+    async def stop(self, service: str) -> None:
+        """Stop and disable the service. A missing service is not an error. Raises EngineError."""
+
+    @abstractmethod
+    async def is_running(self, service: str) -> bool:
+        """Return True if the service's process is running, and False while it is waiting for a restart."""
+
+    async def is_stopped(self, service: str) -> bool:
+        """Return True if the service was stopped deliberately, as opposed to having crashed."""
+        return False
+
+    @abstractmethod
+    async def log(self, service: str) -> str:
+        """Return the end of the service's log."""
+
+    @abstractmethod
+    def log_command(self, service: str, lines: int, *, follow: bool) -> tuple[str, ...]:
+        """Return the command that prints the end of the service's log. If `follow` is set, it prints new lines too."""
+
+
+async def run_program(*argv: str, accept: tuple[int, ...] = (0,), timeout: float = 60.0) -> tuple[int, str]:
+    """Run a command to completion; return its exit code and output. Raises EngineError."""
+    return await Command(argv, accept, timeout).run()
+
+
+async def complete_program(*argv: str, timeout: float) -> tuple[int, str, str]:
+    """Run a command to completion; return its exit code, stdout and stderr. Raises EngineError.
+
+    The process is killed after `timeout` seconds, or when the caller is cancelled.
+    """
+    return await Command(argv, timeout=timeout).complete()
+
+
+def tail_command(path: Path, lines: int, *, follow: bool) -> tuple[str, ...]:
+    """Return the command that prints the last lines of a file. `-F` keeps following a recreated or truncated file."""
+    return ("tail", "-n", str(lines), *(["-F"] if follow else []), str(path))
+
+
+def read_tail(path: Path, limit: int = LOG_TAIL) -> str:
+    """Return the last bytes of a file as text, from the start of a line; "" if the file does not exist."""
+    try:
+        with path.open("rb") as file:
+            size = file.seek(0, 2)
+            file.seek(max(0, size - limit))
+            text = file.read().decode(errors="replace")
+    except FileNotFoundError:
+        return ""
+    return text if size <= limit else text.partition("\n")[2]

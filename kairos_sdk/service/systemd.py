@@ -1,0 +1,211 @@
+"""Helpers for systemd units (paths, quoting, commands), and the supervisor that runs Kubernetes under systemd.
+
+An engine's unit follows those of the installers of k3s (install.sh of k3s-io/k3s) and k0s.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from kairos_core.model import Finding, Severity
+from kairos_sdk.host.commands import START_STOP_TIMEOUT, Command
+from kairos_sdk.service.definition import MARK, File, Service
+from kairos_sdk.service.supervisor import Supervisor
+
+_UNIT = """{mark} Arguments: see the {block} block of its configuration.
+[Unit]
+Description={title}, run by Kairos
+Documentation={documentation}
+Wants=network-online.target
+After=network-online.target
+
+[Service]
+{settings}
+[Install]
+WantedBy=multi-user.target
+"""
+
+_DROP_IN = """{mark} It repeats the unit, which an upgrade of the system can replace.
+[Service]
+EnvironmentFile=
+ExecStartPre=
+ExecStart=
+{settings}"""
+
+_OUR_DROP_IN = "00-kairos.conf"
+"""It sorts first, so that other drop-ins override it as they override the unit."""
+
+_SETTINGS = """Type={type}
+EnvironmentFile=-/etc/default/%N
+EnvironmentFile=-/etc/sysconfig/%N
+EnvironmentFile={environment}
+ExecStartPre=-/sbin/modprobe br_netfilter
+ExecStartPre=-/sbin/modprobe overlay
+{guard}ExecStart={command}
+KillMode=process
+Delegate=yes
+# A limit other than infinity would cost accounting in the kernel; cgroups limit containers.
+LimitNOFILE=1048576
+LimitNPROC=infinity
+LimitCORE=infinity
+TasksMax=infinity
+TimeoutStartSec=0
+Restart=always
+RestartSec=5s
+"""
+
+_UNITS = ("etc/systemd/system", "run/systemd/system", "usr/local/lib/systemd/system", "usr/lib/systemd/system")
+"""The directories of units and their drop-ins. Source: systemd.unit(5), table 1."""
+
+_COMMAND = re.compile(r"^\s*ExecStart\s*=", re.MULTILINE)
+
+RELOAD = Command(("systemctl", "daemon-reload"))
+
+
+@dataclass(frozen=True, slots=True)
+class Unit:
+    """The paths of a service's unit, and the commands that act on it. No I/O."""
+
+    service: str
+
+    def __str__(self) -> str:
+        return f"{self.service}.service"
+
+    @property
+    def file(self) -> str:
+        return f"/etc/systemd/system/{self}"
+
+    @property
+    def boot_link(self) -> str:
+        """The link that enables the unit, as `systemctl enable` creates it. Source: systemd.unit(5), [Install]."""
+        return f"/etc/systemd/system/multi-user.target.wants/{self}"
+
+    def command(self, *words: str, accept: tuple[int, ...] = (0,)) -> Command:
+        """Return the systemctl command with these arguments, followed by the unit's name."""
+        return Command(("systemctl", *words, str(self)), accept)
+
+    def show(self, name: str) -> Command:
+        """Return the systemctl command that prints the value of one property of the unit."""
+        return self.command("show", "-p", name, "--value")
+
+    def stop(self) -> Command:
+        """Return the command that stops the unit. Exit code 5: no such unit. Source: systemctl(1)."""
+        return Command(("systemctl", "stop", str(self)), (0, 5), START_STOP_TIMEOUT)
+
+    def reset_failed(self) -> Command:
+        """Return the command that clears the unit's failures, if the unit is loaded."""
+        return self.command("reset-failed", accept=(0, 1))
+
+
+class Systemd(Supervisor):
+    """Supervises services with units in /etc/systemd/system. A start does not wait until the service is ready."""
+
+    def files(self, service: Service, program: str) -> tuple[File, ...]:
+        unit = Unit(service.name).file
+        # An image of the Kairos OS has the first two files too, and replaces ours at boot if its own are newer.
+        # Source: kairos-io/kairos, immucore/internal/utils/mounts.go (SyncState).
+        copy = self.environment_file(service, f"{unit}.d/kairos.env")
+        drop_in = _DROP_IN.format(mark=MARK, settings=_format_settings(service, program, copy.path))
+        return (
+            File(unit, format_unit(service, program), 0o644),
+            self.environment_file(service, f"{unit}.env"),
+            replace(copy, restarts=False, is_copy=True),
+            File(f"{unit}.d/{_OUR_DROP_IN}", drop_in, 0o644, restarts=False, is_copy=True),
+        )
+
+    async def start(self, service: str) -> None:
+        await self._enable(service)
+        await Unit(service).command("start", "--no-block").run()
+
+    async def restart(self, service: str) -> None:
+        await self._enable(service)
+        await Unit(service).reset_failed().run()
+        await Unit(service).command("restart", "--no-block").run()
+
+    async def stop(self, service: str) -> None:
+        await Unit(service).stop().run()
+        await Unit(service).command("disable", accept=(0, 1)).run()
+
+    async def is_running(self, service: str) -> bool:
+        _, output = await Unit(service).show("SubState").run()
+        # A unit that is being stopped has not crashed: this is also the first half of a restart.
+        return output.strip() in ("running", "start", "start-pre", "start-post", "reload", "stop", "stop-sigterm")
+
+    async def is_stopped(self, service: str) -> bool:
+        # A crashed unit is "activating" until Restart= starts it again, or "failed".
+        _, output = await Unit(service).command("show", "-p", "ActiveState,UnitFileState").run()
+        return not {"ActiveState=inactive", "UnitFileState=disabled"}.isdisjoint(output.splitlines())
+
+    async def log(self, service: str) -> str:
+        _, output = await Command(self.log_command(service, 200, follow=False)).run()
+        return output
+
+    def log_command(self, service: str, lines: int, *, follow: bool) -> tuple[str, ...]:
+        flags = ("--follow",) if follow else ("--no-pager",)
+        return ("journalctl", "-u", f"{service}.service", "-o", "cat", "-n", str(lines), *flags)
+
+    async def _enable(self, service: str) -> None:
+        await RELOAD.run()
+        await Unit(service).command("enable").run()
+
+
+def examine_drop_ins(services: Iterable[str], root: Path = Path("/")) -> Finding | None:
+    """Return a finding if drop-ins override the command of these services, otherwise None.
+
+    The provider of upstream Kairos writes such an `override.conf`. Source: kairos-io/kairos-sdk,
+    machine/systemd/unit.go.
+    """
+    effective: dict[tuple[str, str], Path] = {}  # among drop-ins of the same name, the first directory wins
+    for place in (root / units / f"{service}.service.d" for service in services for units in _UNITS):
+        for file in sorted(place.glob("*.conf")):
+            effective.setdefault((place.name, file.name), file)
+    files = [str(file) for file in effective.values() if file.name != _OUR_DROP_IN and _sets_command(file)]
+    if not files:
+        return None
+    message = f"{', '.join(files)}: overrides the Kubernetes command, so the arguments from Kairos are ignored"
+    remedy = f"sed -i '/^ *ExecStart *=/d' {shlex.join(files)}; systemctl daemon-reload; kairos engine restart"
+    return Finding("Kubernetes service", Severity.WRONG, message, remedy)
+
+
+def _sets_command(file: Path) -> bool:
+    try:
+        return _COMMAND.search(file.read_text(errors="replace")) is not None
+    except OSError:  # only root may read it, or a broken link
+        return False
+
+
+def format_unit(service: Service, program: str) -> str:
+    """Return the text of the systemd unit for a service."""
+    return _UNIT.format(
+        mark=MARK,
+        title=service.title,
+        documentation=service.documentation,
+        block=service.block,
+        settings=_format_settings(service, program, f"{Unit(service.name).file}.env"),
+    )
+
+
+def _format_settings(service: Service, program: str, environment: str) -> str:
+    return _SETTINGS.format(
+        type="notify" if service.notifies else "exec",
+        environment=environment,
+        guard="".join(f"ExecStartPre={format_command(command)}\n" for command in service.commands_before_start),
+        command=format_command((program, *service.arguments)),
+    )
+
+
+def format_command(argv: Sequence[str]) -> str:
+    """Quote a command line for ExecStart=, in which a dollar sign begins a variable. Source: systemd.service(5)."""
+    return " \\\n    ".join(quote_word(word.replace("$", "$$")) for word in argv)
+
+
+def quote_word(word: str) -> str:
+    """Quote a word of a unit, in which a percent sign begins a specifier. Source: systemd.syntax(7), "Quoting"."""
+    literal = word.replace("%", "%%")
+    if re.fullmatch(r"[A-Za-z0-9_@%$+=:,./-]+", literal):
+        return literal
+    return '"' + literal.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n") + '"'
