@@ -61,12 +61,14 @@ class Traits(TypedDict, total=False):
 
     `feature` puts the provider under a switch of the configuration (see `Feature`). `services` names the system
     services that the provider may run; their logs go into the support bundle. A job with `needs_root=False` also runs
-    in `kairos bridge` without root.
+    in `kairos bridge` without root. A job with `essential=True` runs in every agent, whatever `p2p.plugins.jobs` and
+    `p2p.plugins.disabled` say.
     """
 
     feature: Feature | None
     services: Sequence[str]
     needs_root: bool
+    essential: bool
 
 
 class Register(Protocol[Provider_contra]):

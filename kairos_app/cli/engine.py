@@ -129,9 +129,7 @@ def configuration(paths: Sequence[str | Path]) -> tuple[Config | None, PluginReg
     except ConfigError as error:
         click.echo(f"Warning: using the default Kubernetes engine, because {error}", err=True)
         config = None
-    if config is not None and config.p2p is not None and config.p2p.plugins.disabled:
-        plugins = load_plugins(config.p2p.plugins.disabled)
-    return config, plugins
+    return config, plugins.without_disabled(config)
 
 
 def _with_service(paths: Sequence[Path], work: Callable[[Engine, EngineService], Awaitable[_T]]) -> _T:

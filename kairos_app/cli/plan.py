@@ -35,7 +35,7 @@ def plan(files: tuple[Path, ...], role: str | None, as_json: bool) -> None:
     from kairos_core.agent.plan_preview import possible_roles, preview_roles
     from kairos_core.registry.builtin_names import wants_firewall
     from kairos_core.registry.registry import load_plugins
-    from kairos_sdk.firewall.job import port_filter_of
+    from kairos_sdk.firewall.port_filter import port_filter_of
 
     plugins = load_plugins()
     config = _read(files, plugins)

@@ -41,8 +41,7 @@ def list_plugins(paths: tuple[Path, ...], as_json: bool) -> None:
 
     installed = load_plugins()
     config = _config(paths, installed)
-    if config.p2p and config.p2p.plugins.disabled:
-        installed = load_plugins(config.p2p.plugins.disabled)
+    installed = installed.without_disabled(config)
     rows, warnings = _rows(installed, config)
     for warning in (*installed.warnings, *warnings):
         click.echo(f"Warning: {warning}", err=True)

@@ -48,17 +48,15 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
     from kairos_app.api.sessions import sudo_or_own_uid
     from kairos_app.control.agent_control import AgentControl
     from kairos_app.install.this_agent import RESTART_SIGNAL, run_command_again
-    from kairos_core.agent.agent import Node
     from kairos_sdk.service.sd_notify import Notifier
 
-    plugins = _without_disabled(plugins, config)
+    plugins = plugins.without_disabled(config)
     set_up_logging(config.p2p.loglevel if config.p2p else "info")
     notifier = Notifier()
     _wait_for_rejoin(state, notifier)
     _warn(*config.warnings)
     routes = route_table(plugins, config.settings)
-    _enter_network(config, plugins, state, kind)
-    node = Node(config, plugins, state, kind, operator_keys(config) if kind == "operator" else ())
+    node = _make_node(config, plugins, state, kind)
     show_names_in_logs(node.driver.replica.names.insert)
     tcp = (listening.tcp.host, listening.tcp.port) if listening.tcp else None
     listen = Listen(listening.run_dir / "api.sock", tcp, listening.run_dir / "api.token")
@@ -100,10 +98,13 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
         _wait_for_rejoin(state, notifier)
 
 
-def _without_disabled(plugins: PluginRegistry, config: Config) -> PluginRegistry:
-    from kairos_core.registry.registry import load_plugins
+def _make_node(config: Config, plugins: PluginRegistry, state: Path, kind: str) -> Node:
+    from kairos_app.install.trial import Trial
+    from kairos_core.agent.agent import Node
 
-    return load_plugins(config.p2p.plugins.disabled) if config.p2p and config.p2p.plugins.disabled else plugins
+    _enter_network(config, plugins, state, kind)
+    keys = operator_keys(config) if kind == "operator" else ()
+    return Node(config, plugins, state, kind, keys, is_in_rollout=lambda: Trial(state).is_open)
 
 
 def _warn(*messages: str) -> None:

@@ -114,7 +114,7 @@ def _remove_jobs(agent: AgentService | None, state: Path) -> list[str]:
     """Undo the changes of the firewall and of plugin jobs; return the steps done. Raises KairosError."""
     from kairos_app.cli.engine import configuration
     from kairos_core.agent.assembly import remove_jobs
-    from kairos_sdk.firewall.job import remove_port_filter
+    from kairos_sdk.firewall.port_filter import remove_port_filter
 
     return asyncio.run(remove_port_filter(state)) + remove_jobs(*configuration(agent.configs if agent else ()))
 

@@ -34,7 +34,7 @@ from kairos_core.registry.registry import PluginRegistry
 from kairos_core.registry.selection import selected_names
 from kairos_core.runtime.node_ip import saved_node_ip
 from kairos_sdk.firewall.iptables import read_all_rules
-from kairos_sdk.firewall.job import port_filter_of
+from kairos_sdk.firewall.port_filter import port_filter_of
 from kairos_sdk.firewall.required_ports import MDNS, examine_firewall, openings_of
 from kairos_sdk.firewall.rules import examine_closed, examine_open, is_of_kairos
 from kairos_sdk.host.listening_ports import Port, check_ports

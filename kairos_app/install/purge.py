@@ -13,7 +13,7 @@ from kairos_core.agent.state_directory import DEFAULT_STATE, StateDirectory
 from kairos_core.errors import ServiceError
 from kairos_core.interfaces import Engine, Network
 from kairos_core.registry.builtin_names import STATE_FILES
-from kairos_sdk.firewall.job import MARKER, remove_port_filter
+from kairos_sdk.firewall.port_filter import MARKER, remove_port_filter
 
 _NETWORK = "[0-9a-f]" * 8
 _WRITTEN_WHOLE = (

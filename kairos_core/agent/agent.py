@@ -22,7 +22,7 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from kairos_core.agent import assembly
+from kairos_core.agent import assembly, plan_preview
 from kairos_core.agent.clone_detection import CloneDetection
 from kairos_core.agent.standalone import with_network
 from kairos_core.agent.state_directory import StateDirectory
@@ -39,10 +39,12 @@ from kairos_core.host.fingerprint import FingerprintFile
 from kairos_core.host.lan_addresses import LanAddress, lan_addresses
 from kairos_core.host.memory import keep_small
 from kairos_core.interfaces import Discovery, NetworkHost, Stream
+from kairos_core.interfaces.job import ClosedPorts
 from kairos_core.ledger.ledger import Ledger
-from kairos_core.model import Address, PeerId, PodNetworks
+from kairos_core.model import Address, PeerId, PodNetworks, Role
 from kairos_core.node.reconciler import Sources
 from kairos_core.node.state_machine import DEPARTURE_TIME, LOOK_AT_ADDRESSES, PureNode
+from kairos_core.registry.builtin_names import wants_firewall
 from kairos_core.registry.registry import PluginRegistry
 from kairos_core.runtime.belongings import inherited_address, publish_set_aside_data
 from kairos_core.runtime.clock import SystemClock
@@ -61,7 +63,6 @@ from kairos_core.runtime.remote_leave import obey_leave_requests
 from kairos_core.runtime.restarts import SafeRestarts
 from kairos_core.runtime.sessions import Sessions
 from kairos_core.version import __version__
-from kairos_sdk.firewall.job import PortFilterJob
 
 if TYPE_CHECKING:
     from kairos_core.crypto.identity import Identity
@@ -80,12 +81,20 @@ DISCOVER_AGAIN = 5.0
 class Node:
     """One running member of the Kairos network. The method `run` starts and runs all of its parts."""
 
-    def __init__(
-        self, config: Config, plugins: PluginRegistry, state: Path, kind: str = "node", keys: Sequence[Identity] = ()
+    def __init__(  # noqa: PLR0913 - the keyword argument is optional
+        self,
+        config: Config,
+        plugins: PluginRegistry,
+        state: Path,
+        kind: str = "node",
+        keys: Sequence[Identity] = (),
+        *,
+        is_in_rollout: Callable[[], bool] = lambda: False,
     ) -> None:
         """Open the state directory and build the node. `kind` is "operator" for `kairos bridge`. Raises KairosError.
 
         `keys` are the operator keys on a bridge: with the right one it can decrypt every secret of the network.
+        `is_in_rollout` is passed to `SafeRestarts`.
         """
         assembly.network_block(with_network(config, plugins))  # validate before anything is written to disk
         self._state = StateDirectory(state)
@@ -100,8 +109,6 @@ class Node:
         election = self._state.election(keyring.network, p2p.network_id)
         durable = election.load()
         self.parts = assembly.make_parts(config, plugins, self._state.ledger_directory(), kind)
-        if self.parts.engine is not None:
-            self.parts.jobs["p2p.vpn.firewall"] = PortFilterJob(config, plugins)
         self.meter = Meter(time.monotonic)
         self.parts.transport = MeteredTransport(self.parts.transport, self.meter)
         self._keyring = keyring
@@ -132,13 +139,15 @@ class Node:
         self.job_host.config_paths, self.job_host.is_bridge = config.paths, kind == "operator"
         self._services = PeerServices(self.parts.peer_services, self.job_host)
         self.jobs = JobRunner(self.parts.jobs, self.job_host)
-        self._connect_jobs_to_engine()
+        self._connect_jobs_to_engine(is_in_rollout)
 
-    def _connect_jobs_to_engine(self) -> None:
+    def _connect_jobs_to_engine(self, is_in_rollout: Callable[[], bool]) -> None:
         runner, engine, jobs = self.reconciler.engine, self.parts.engine, list(self.parts.jobs.values())
         if runner is not None and engine is not None:
             runner.preparations = [job.before_kubernetes for job in jobs]
-            runner.restarts = SafeRestarts(engine, self._state.path, jobs, runner.apply_again)
+            runner.restarts = SafeRestarts(
+                engine, self._state.path, jobs, runner.apply_again, is_in_rollout=is_in_rollout
+            )
 
     def _make_driver(self, identity: Identity) -> GossipDriver:
         def find_relayed_address(peer: PeerId) -> Address | None:
@@ -181,7 +190,14 @@ class Node:
             jobs=self.parts.jobs,
         )
         host.introduce, host.secrets = self._introduce, cache(self._secrets)
+        host.wants_firewall, host.preview_ports = wants_firewall(self.config), self._closed_ports
         return host
+
+    def _closed_ports(self, role: Role | None) -> ClosedPorts:
+        """Return the ports of all roles that this node may get, and of its current role, which may be set manually."""
+        possible = dict.fromkeys((*plan_preview.possible_roles(self.config, self.plugins), role or Role.NONE))
+        previews = plan_preview.preview_roles(self.config, self.plugins, possible)
+        return plan_preview.closed_ports_of(self.config, self.plugins, previews)
 
     def _secrets(self) -> set[str]:
         from kairos_core.agent.known_secrets import known_secrets  # noqa: PLC0415 - few agents need it

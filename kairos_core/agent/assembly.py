@@ -28,10 +28,13 @@ from kairos_core.interfaces.service_settings import ServiceSettings
 from kairos_core.model import PeerId, Role
 from kairos_core.registry.builtin_names import (
     DEFAULT_OFFERS,
+    FIREWALL_JOB,
+    FIREWALL_PLUGIN,
     feature_of,
     is_used_by_kubernetes,
     switches,
     wants_approved_routes,
+    wants_firewall,
 )
 from kairos_core.registry.providers import Kind, Provider
 from kairos_core.registry.registry import PluginRegistry
@@ -62,6 +65,8 @@ class Parts:
 def make_parts(config: Config, plugins: PluginRegistry, ledger_directory: Path, kind: str) -> Parts:
     """Create the providers that the configuration selects. Raises PluginError, ConfigError."""
     p2p = network_block(config)
+    if kind == "node" and wants_firewall(config):
+        _require_firewall(plugins)
     names = _names(config, plugins, kind)
 
     def one(of: Kind, **extra: object) -> Any:
@@ -95,6 +100,19 @@ def make_parts(config: Config, plugins: PluginRegistry, ledger_directory: Path, 
     lacking = _lacking_features(config, offers, kind)
     parts.warnings = [*config.warnings, *lacking, *_warnings(config, parts, kind), *unused, *skipped]
     return parts
+
+
+def _require_firewall(plugins: PluginRegistry) -> None:
+    """Raise PluginError unless the built-in plugin provides the firewall's job."""
+    job = plugins.offers(Kind.JOB).get(FIREWALL_JOB)
+    if job is not None and job.distribution == "kairos-core":
+        return
+    own = (each for each in plugins.records if (each.distribution, each.plugin) == ("kairos-core", FIREWALL_PLUGIN))
+    problem = next((f"has the state {each.state}: {each.reason.rstrip('.')}" for each in own), "is not installed")
+    raise PluginError(
+        f"p2p.vpn.firewall is on, but the built-in plugin {FIREWALL_PLUGIN!r} {problem}. The agent does not start, "
+        "because Kubernetes' ports would be open. Reinstall Kairos, or remove a conflicting plugin: kairos plugins list"
+    )
 
 
 def make_networks(config: Config | None, plugins: PluginRegistry) -> tuple[Network, ...]:
@@ -163,7 +181,8 @@ def _names(config: Config, plugins: PluginRegistry, kind: str) -> dict[Kind, tup
     names = {each: selected_names(each, config, p2p, plugins) for each in kinds}
     networks = plugins.select(Kind.NETWORK, names[Kind.NETWORK])
     attached = tuple(offer.name for offer in networks if feature_of(offer) != "elastic-ip")
-    return {**names, Kind.NETWORK: attached, Kind.ENGINE: ()}
+    jobs = tuple(offer.name for offer in plugins.select(Kind.JOB, p2p.plugins.jobs))  # essential only to an agent
+    return {**names, Kind.NETWORK: attached, Kind.JOB: jobs, Kind.ENGINE: ()}
 
 
 def _lacking_features(config: Config, offers: Sequence[Provider], kind: str) -> Iterator[str]:

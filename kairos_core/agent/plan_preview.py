@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
+from itertools import chain
 
 from kairos_core.agent.assembly import engine_offer, forced_role, host_name, network_block
 from kairos_core.cluster.node_name import kubernetes_name
 from kairos_core.config import Config
 from kairos_core.errors import PluginError
 from kairos_core.host.lan_addresses import attachment_of, lan_attachment
-from kairos_core.model import API_PORT, Attachment, Join, NodePlan, Preview, Role
-from kairos_core.registry.builtin_names import is_used_by_kubernetes
+from kairos_core.interfaces.job import ClosedPorts
+from kairos_core.model import API_PORT, Attachment, Inbound, Join, NodePlan, Preview, Role
+from kairos_core.registry.builtin_names import elastic_ips, feature_of, is_used_by_kubernetes
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import PluginRegistry
 from kairos_core.registry.selection import selected_names
@@ -79,6 +81,30 @@ def plan_of(config: Config, role: Role, attachment: Attachment) -> NodePlan:
         tls_names=_lan_names(config) if role.is_master else (),
         worker_token=_SECRET if role.is_master and p2p.auto.enabled else None,
     )
+
+
+def closed_ports_of(
+    config: Config, plugins: PluginRegistry, previews: Iterable[tuple[NodePlan, Preview]]
+) -> ClosedPorts:
+    """Return the ports that `p2p.vpn.firewall` would close for these roles. Raises KairosError."""
+    p2p, listed = network_block(config), list(previews)
+    offers = plugins.select(Kind.NETWORK, selected_names(Kind.NETWORK, config, p2p, plugins))
+    overlays = (offer for offer in offers if feature_of(offer) == "overlay" and is_used_by_kubernetes(offer, p2p))
+    interfaces = (offer.create(config.settings).preview().interface for offer in overlays)
+    inbounds = [preview.inbound for _, preview in listed]
+    return ClosedPorts(
+        interface=next(filter(None, interfaces), ""),
+        inbound=Inbound(
+            _union(each.ports for each in inbounds),
+            _union(each.networks for each in inbounds),
+            _union(each.api for each in inbounds),
+        ),
+        endpoints=_union((elastic_ips(config), filter(None, (plan.attachment.endpoint for plan, _ in listed)))),
+    )
+
+
+def _union(groups: Iterable[Iterable[str]]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(chain.from_iterable(groups)))
 
 
 def _lan(config: Config) -> Attachment:

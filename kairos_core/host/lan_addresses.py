@@ -14,6 +14,8 @@ from kairos_core.host.lan_interfaces import has_lan_name, is_lan_interface
 from kairos_core.host.netlink import interface_addresses
 from kairos_core.model import Address, Attachment
 
+__all__ = ["default_interface", "lan_addresses"]
+
 
 @dataclass(frozen=True, slots=True)
 class LanAddress:

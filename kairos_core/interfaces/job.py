@@ -11,13 +11,15 @@ from typing import TYPE_CHECKING, Any
 
 from kairos_core.errors import PluginError, TransportError
 from kairos_core.interfaces.transport import Stream
-from kairos_core.model import Attachment, EngineState, Finding, NodePlan, PeerId, Role
+from kairos_core.model import Attachment, EngineState, Finding, Inbound, NodePlan, PeerId, Role
 from kairos_core.settings import SecretStr
 
 if TYPE_CHECKING:
     from kairos_core.crypto.identity import Identity
     from kairos_core.interfaces import Engine
     from kairos_core.interfaces.datastore import Snapshot
+
+__all__ = ["ClosedPorts"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +70,19 @@ class Metric:
     value: float
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClosedPorts:
+    """The ports that the firewall closes, and the exceptions.
+
+    `interface` is the VPN interface, or "" if Kubernetes uses no VPN and so nothing can be closed. `endpoints` are the
+    elastic IPs, where the API stays open.
+    """
+
+    interface: str
+    inbound: Inbound
+    endpoints: tuple[str, ...] = ()
+
+
 class JobHost(ABC):
     """A job's access to the node: the members, the ledger and, on a master, the Kubernetes API."""
 
@@ -80,6 +95,9 @@ class JobHost(ABC):
 
     is_bridge: bool = False
     """True if the job runs in `kairos bridge` on an administrator's computer, not on a node."""
+
+    wants_firewall: bool = False
+    """True if `p2p.vpn.firewall` is on, and Kubernetes uses the VPN."""
 
     @property
     @abstractmethod
@@ -162,6 +180,10 @@ class JobHost(ABC):
     async def prepare_growth(self) -> None:
         """Prepare this master's datastore for more masters; see `Datastore.prepare_growth`. Raises KairosError."""
         raise PluginError("the agent that runs this job cannot prepare the datastore for more masters")
+
+    async def closed_ports(self) -> ClosedPorts:
+        """Return the ports to close outside the VPN, for this node's role and all it may get. Raises KairosError."""
+        raise PluginError("the agent that runs this job cannot list the ports of Kubernetes")
 
     def redact(self, text: str) -> str:
         """Return a text without the secrets of this node's configuration, and without anything that looks like one."""

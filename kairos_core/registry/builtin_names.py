@@ -36,6 +36,9 @@ RESERVED: Mapping[tuple[Kind, str], Feature] = {
 Among the networks of one feature these names are preferred, for the reason given at DEFAULT_OFFERS.
 """
 
+FIREWALL_PLUGIN, FIREWALL_JOB = "firewall", "p2p.vpn.firewall"
+"""The plugin of kairos-core that closes Kubernetes' ports, and its job. A missing plugin cannot say it is essential."""
+
 IMAGE_SERVICES = ("k3s", "k3s-agent", "k0scontroller", "k0sworker", "kubelet")
 """The Kubernetes services of the built-in engines. Their logs matter even if the plugin cannot be loaded."""
 

@@ -51,14 +51,15 @@ class Loader:
         self.records: list[Record] = []
         self.offers: list[Provider] = []
 
-    def load(self, point: EntryPoint) -> None:
+    def load(self, point: EntryPoint, *, is_essential: bool = False) -> None:
         """Load one plugin. Any exception, even SystemExit, is caught and recorded as the reason for its failure."""
         distribution, version, name = origin(point)
         record = Record("", name, name, distribution, version, "loaded")
         if self._disabled & {plain(name), plain(distribution)}:
-            reason = "named in p2p.plugins.disabled"
-            self.records.append(replace(record, state="disabled", reason=reason))
-            return
+            if not is_essential:
+                self.records.append(replace(record, state="disabled", reason="named in p2p.plugins.disabled"))
+                return
+            record = replace(record, reason="essential, so p2p.plugins.disabled does not apply")
         kinds: list[Kind] = []
         try:
             plugin = point.load()

@@ -26,6 +26,7 @@ Model: TypeAlias = "type[Settings] | type[BaseModel]"
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,39}")
 _COMMAND_NAME = re.compile(rf"(cluster\.)?{_NAME.pattern}|doctor\.nodes|get-kubeconfig\.user")
+_JOB_NAME = re.compile(rf"{_NAME.pattern}|p2p\.vpn\.firewall")
 _SERVICE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]*")
 _SECTION = re.compile(r"[a-z0-9][a-z0-9_-]*(\.[a-z0-9][a-z0-9_-]*)*")
 
@@ -95,6 +96,7 @@ class Provider:
     feature: Feature | None = None
     services: tuple[str, ...] = ()
     needs_root: bool = field(default=True, kw_only=True)
+    essential: bool = field(default=False, kw_only=True)
 
     def create(self, settings: Mapping[str, object] | None = None, **extra: Any) -> Any:
         """Create the provider by calling its factory with its settings and `extra` arguments, such as a directory.
@@ -182,15 +184,13 @@ class Registrar:
             self._check(kind, name, factory)
             feature, services = _checked_traits(kind, traits)
             sections = _sections(settings, section)
-            needs_root = traits.get("needs_root", True)
-            self.offers.append(
-                Provider(kind, name, factory, sections, *self._origin, feature, services, needs_root=needs_root)
-            )
+            flags = {"needs_root": traits.get("needs_root", True), "essential": traits.get("essential", False)}
+            self.offers.append(Provider(kind, name, factory, sections, *self._origin, feature, services, **flags))
 
         return register
 
     def _check(self, kind: Kind, name: str, factory: object) -> None:
-        pattern = _COMMAND_NAME if kind is Kind.COMMANDS else _NAME
+        pattern = {Kind.COMMANDS: _COMMAND_NAME, Kind.JOB: _JOB_NAME}.get(kind, _NAME)
         if not (isinstance(name, str) and pattern.fullmatch(name)):
             raise Misuse(f"{kind.hook} offers the name {name!r}; a name has lower-case letters, digits, - and _")
         if not callable(factory):
@@ -206,6 +206,8 @@ class Misuse(Exception):
 def _checked_traits(kind: Kind, traits: Traits) -> tuple[Feature | None, tuple[str, ...]]:
     if unknown := traits.keys() - Traits.__optional_keys__:
         raise Misuse(f"register has no keyword {min(unknown)!r}; the plugin may need a newer kairos-core")
+    if traits.get("essential") and kind is not Kind.JOB:
+        raise Misuse(f"{kind.hook} declares essential=True, but only a job can be essential")
     feature, names = traits.get("feature"), traits.get("services", ())
     known = _FEATURES.get(kind, ())
     if feature is not None and feature not in known:

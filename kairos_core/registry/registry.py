@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import replace
 from importlib.metadata import EntryPoint, entry_points
 from typing import TYPE_CHECKING
@@ -12,6 +12,7 @@ from kairos_core.registry.loader import GROUP, Loader, Record, origin, plain
 from kairos_core.registry.providers import Kind, Model, Provider, joined_model
 
 if TYPE_CHECKING:
+    from kairos_core.config import Config
     from kairos_core.interfaces import Engine
 
 __all__ = ["GROUP", "Kind", "PluginRegistry", "Provider", "Record", "load_engine", "load_plugins"]
@@ -85,6 +86,14 @@ class PluginRegistry:
             return tuple(self.offers(kind).values())
         return tuple(self.get(kind, name) for name in dict.fromkeys(wanted))
 
+    def without_disabled(self, config: Config | None) -> PluginRegistry:
+        """Load the plugins again, without those in `p2p.plugins.disabled`. A plugin with an essential job stays."""
+        if config is None or config.p2p is None or not config.p2p.plugins.disabled:
+            return self
+        jobs = {(job.kind.value, job.name) for job in self.offers(Kind.JOB).values() if job.essential}
+        essential = {(each.distribution, each.plugin) for each in self.records if (each.kind, each.name) in jobs}
+        return load_plugins(config.p2p.plugins.disabled, essential=essential)
+
     def _with_conflict(self, record: Record) -> Record:
         offers = self._offers.get((record.kind, record.name), [])
         if record.state != "loaded" or len(offers) < 2:
@@ -100,16 +109,22 @@ class PluginRegistry:
         return ""
 
 
-def load_plugins(disabled: Sequence[str] = (), found: Iterable[EntryPoint] | None = None) -> PluginRegistry:
+def load_plugins(
+    disabled: Sequence[str] = (),
+    found: Iterable[EntryPoint] | None = None,
+    *,
+    essential: Container[tuple[str, str]] = (),
+) -> PluginRegistry:
     """Load all installed plugins except the disabled ones. A plugin that fails is recorded; no error is raised.
 
     `disabled` has names of plugins (as in their entry points) or of distributions. `found` narrows what is
-    loaded; by default it is every entry point of the group `kairos.plugins`.
+    loaded; by default it is every entry point of the group `kairos.plugins`. `essential` has the distribution and
+    name of each plugin that cannot be disabled.
     """
     points = sorted(entry_points(group=GROUP) if found is None else found, key=origin)
     loader = Loader(disabled)
     for point in points:
-        loader.load(point)
+        loader.load(point, is_essential=(origin(point)[0], point.name) in essential)
     known = {plain(name) for point in points for name in (point.name, origin(point)[0])}
     installed = ", ".join(sorted({point.name for point in points})) or "none"
     warnings = [

@@ -22,7 +22,8 @@ def selected_names(kind: Kind, config: Config, p2p: P2P, plugins: PluginRegistry
     if kind is Kind.NETWORK:
         return _networks(config, p2p, plugins)
     if kind is Kind.JOB:
-        return tuple(offer.name for offer in plugins.select(kind, p2p.plugins.jobs))
+        essential = (offer for offer in plugins.offers(kind).values() if offer.essential)
+        return tuple(dict.fromkeys(offer.name for offer in (*plugins.select(kind, p2p.plugins.jobs), *essential)))
     if kind in (Kind.PEER_SERVICE, Kind.ROUTES, Kind.COMMANDS, Kind.ACTIONS):
         return tuple(plugins.offers(kind))
     named = {

@@ -33,18 +33,21 @@ class SafeRestarts:
     """Applies Kubernetes configurations so that masters restart one at a time, and failing arguments are rolled back.
 
     It works for `EngineRunner`, and calls `apply_again` when the configuration must be applied once more.
+    `is_in_rollout` returns True while a rollout is testing a change on this node, and so handles any rollback itself.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the keyword argument is optional
         self,
         engine: Engine,
         state: Path,
         jobs: Sequence[Job],
         apply_again: Callable[[], None],
         clock: Callable[[], float] = time.monotonic,
+        *,
+        is_in_rollout: Callable[[], bool] = lambda: False,
     ) -> None:
         self._engine, self._jobs, self._apply_again, self._clock = engine, jobs, apply_again, clock
-        self._record, self._trial = ArgumentsRecord(state), state / "trial"
+        self._record, self._is_in_rollout = ArgumentsRecord(state), is_in_rollout
         self._configured = self._in_use = _NO_ARGUMENTS
         self._setup, self._is_master = "", False
         self._gate, self._startup = RestartGate(), Startup()
@@ -190,7 +193,3 @@ class SafeRestarts:
             self._apply_again()
             return
         await self.end_turn()
-
-    def _is_in_rollout(self) -> bool:
-        """Return True while a rollout is testing a change on this node. The rollout handles any rollback itself."""
-        return self._trial.is_dir()

@@ -11,9 +11,12 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 from typing import Any
 
 from kairos_core.host.lan_addresses import LanAddress
-from kairos_core.model import Finding, Inbound, Severity
+from kairos_core.interfaces.job import ClosedPorts
+from kairos_core.model import Finding, Severity
 from kairos_sdk.firewall.required_ports import Ruleset, first_port
 from kairos_sdk.host.nftables import Packet, Passage, passage
+
+__all__ = ["INSTALL_NFT", "TABLE", "PortFilter"]
 
 TABLE_NAME = "kairos_firewall"
 TABLE = f"inet {TABLE_NAME}"
@@ -31,16 +34,12 @@ _OUTSIDE = "203.0.113.1"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PortFilter:
-    """The ports that the firewall closes, and the exceptions.
+class PortFilter(ClosedPorts):
+    """The nftables rules that close some ports."""
 
-    `interface` is the VPN interface, or "" if Kubernetes uses no VPN and so nothing can be closed. `endpoints` are the
-    elastic IPs, where the API stays open.
-    """
-
-    interface: str
-    inbound: Inbound
-    endpoints: tuple[str, ...] = ()
+    @classmethod
+    def of(cls, ports: ClosedPorts) -> PortFilter:
+        return cls(interface=ports.interface, inbound=ports.inbound, endpoints=ports.endpoints)
 
     @property
     def is_effective(self) -> bool:

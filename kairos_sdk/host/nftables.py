@@ -16,6 +16,8 @@ from enum import Enum
 from ipaddress import ip_address, ip_network
 from typing import Any
 
+__all__ = ["find_nft"]
+
 NFT_TIMEOUT = 5.0
 """Timeout in seconds for running nft."""
 

@@ -28,7 +28,7 @@ class Node(FakeEngine, Job):
         super().__init__()
         self.root, self.disk, self.supervisor = root, Disk(Home("/state", "/etc"), root), FakeSupervisor()
         self.now, self.is_broken, self.has_turn, self.granted = 0.0, False, False, asyncio.Event()
-        self.stale_until = 0.0
+        self.stale_until, self.is_in_rollout = 0.0, False
         self.started: list[str] = []
         self.restarts: SafeRestarts | None = None
 
@@ -73,7 +73,9 @@ class Node(FakeEngine, Job):
         self.settings = ServiceSettings(args=(flag,), env={"PASSWORD": SecretStr("secret")})
         self.plan, self.must_apply = plan, asyncio.Event()
         self.must_apply.set()
-        self.restarts = SafeRestarts(self, self.root, [self], self.must_apply.set, lambda: self.now)
+        self.restarts = SafeRestarts(
+            self, self.root, [self], self.must_apply.set, lambda: self.now, is_in_rollout=lambda: self.is_in_rollout
+        )
         await self.pass_time(seconds)
 
     async def pass_time(self, seconds: float) -> None:
@@ -120,7 +122,7 @@ async def test_a_master_restarts_without_waiting_if_a_restart_is_unavoidable(nod
     elif reason == "upgrade":
         node.disk.remember(running="")
     elif reason == "rollout":
-        (node.root / "trial").mkdir()
+        node.is_in_rollout = True
     await node.start_agent("--new", replace(PLAN, role=Role.HA) if reason == "new role" else PLAN, seconds=5)
     assert node.started == ["--old", "--new"]
 
@@ -157,7 +159,7 @@ async def test_new_arguments_are_not_marked_as_faulty_if_the_previous_ones_fail_
 
 
 async def test_failing_arguments_are_not_reverted_locally_during_a_rollout(node):
-    (node.root / "trial").mkdir()
+    node.is_in_rollout = True
     await node.start_agent("--bad")
     assert node.started == ["--old", "--bad"]
 
