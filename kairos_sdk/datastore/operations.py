@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from typing import ParamSpec, TypeVar
 
 from kairos_core.errors import EngineError
+from kairos_sdk.host.processes import uninterrupted
 
 __all__ = ["datastore_errors", "finish_in_thread"]
 
@@ -21,12 +22,7 @@ async def finish_in_thread(work: Callable[P, T], *args: P.args, **kwargs: P.kwar
 
     So the function cannot change a file after the caller has ended.
     """
-    task = asyncio.ensure_future(asyncio.to_thread(work, *args, **kwargs))
-    try:
-        return await asyncio.shield(task)
-    except asyncio.CancelledError:
-        await asyncio.gather(task, return_exceptions=True)
-        raise
+    return await uninterrupted(asyncio.to_thread(work, *args, **kwargs))
 
 
 @contextmanager

@@ -9,8 +9,10 @@ import subprocess
 from collections.abc import Container, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from subprocess import DEVNULL, PIPE
 
 from kairos_core.errors import EngineError, ServiceError
+from kairos_sdk.host.processes import child_process
 from kairos_sdk.host.proxy import proxy_variables
 
 __all__ = ["locate_program"]
@@ -43,21 +45,14 @@ class Command:
         The process is killed if the caller is cancelled. It reaches private addresses without the agent's HTTP proxy.
         """
         environment = {**os.environ, **proxy_variables({}, os.environ, ())}
+        child = child_process(*self.argv, stdin=DEVNULL, stdout=PIPE, stderr=PIPE, env=environment)
         try:
-            process = await asyncio.create_subprocess_exec(
-                *self.argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment
-            )
-        except OSError as error:
-            raise EngineError(self._not_started(error)) from None
-        try:
-            async with asyncio.timeout(self.timeout):
+            async with child as process, asyncio.timeout(self.timeout):
                 output, errors = await process.communicate()
         except TimeoutError:
             raise EngineError(self._timeout_message()) from None
-        finally:
-            if process.returncode is None:
-                process.kill()
-                await process.wait()
+        except OSError as error:
+            raise EngineError(self._not_started(error)) from None
         return process.returncode or 0, output.decode(errors="replace"), errors.decode(errors="replace")
 
     def run_blocking(self, see: str = "") -> tuple[int, str]:

@@ -7,6 +7,7 @@ from subprocess import PIPE
 
 from kairos_core.errors import NetworkError
 from kairos_sdk.host.nftables import find_nft
+from kairos_sdk.host.processes import child_process
 
 __all__ = ["delete_table", "run_nft"]
 
@@ -29,18 +30,13 @@ async def run_nft(commands: str) -> str:
     if (nft := find_nft()) is None:
         raise NetworkError("nft is missing")
     try:
-        process = await asyncio.create_subprocess_exec(nft, "-f", "-", stdin=PIPE, stdout=PIPE, stderr=PIPE)
-    except OSError as error:
-        raise NetworkError(f"cannot run nft ({error.strerror})") from None
-    try:
-        async with asyncio.timeout(NFT_TIMEOUT):
+        child = child_process(nft, "-f", "-", stdin=PIPE, stdout=PIPE, stderr=PIPE)
+        async with child as process, asyncio.timeout(NFT_TIMEOUT):
             output, errors = await process.communicate(f"{commands}\n".encode())
     except TimeoutError:
         raise NetworkError(f"nft did not exit within {NFT_TIMEOUT:.0f} s") from None
-    finally:
-        if process.returncode is None:
-            process.kill()
-            await process.wait()
+    except OSError as error:
+        raise NetworkError(f"cannot run nft ({error.strerror})") from None
     if process.returncode:
         reason = errors.decode(errors="replace").strip().partition("\n")[0].rpartition("Error: ")[2]
         raise NetworkError(f"nft failed ({reason})")

@@ -8,6 +8,7 @@ from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 
 from kairos_core.errors import EngineError
 from kairos_core.interfaces import EngineService
+from kairos_sdk.host.processes import child_process
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import Supervisor
 
@@ -69,26 +70,18 @@ async def output_lines(argv: tuple[str, ...]) -> AsyncGenerator[str, None]:
     """Yield a command's output line by line, and kill it when the caller stops reading. Raises EngineError."""
     pipe = asyncio.subprocess.PIPE
     try:
-        process = await asyncio.create_subprocess_exec(*argv, stdout=pipe, stderr=pipe, limit=MAX_LINE)
+        async with child_process(*argv, stdout=pipe, stderr=pipe, limit=MAX_LINE) as process:
+            assert process.stdout is not None
+            assert process.stderr is not None
+            stderr = asyncio.create_task(process.stderr.read())  # it ends when the pipe is closed
+            while line := await process.stdout.readline():
+                yield line.decode(errors="replace").rstrip("\n")
+            errors = (await stderr).decode(errors="replace").strip()
+            if await process.wait() != 0:
+                raise EngineError(f"the service's log cannot be read: {errors or 'no error output'}. Run as root.")
     except OSError as error:
         raise EngineError(f"cannot run '{argv[0]}': {error.strerror}. Is it installed?") from None
-    assert process.stdout is not None
-    assert process.stderr is not None
-    stderr = asyncio.create_task(process.stderr.read())
-    try:
-        while line := await process.stdout.readline():
-            yield line.decode(errors="replace").rstrip("\n")
-        if await process.wait() != 0:
-            errors = (await stderr).decode(errors="replace").strip()
-            raise EngineError(f"the service's log cannot be read: {errors or 'no error output'}. Run as root.")
     except ValueError:
         raise EngineError(
             f"the service's log has a line of more than {MAX_LINE} bytes. Read it with: {' '.join(argv)}"
         ) from None
-    finally:
-        stderr.cancel()
-        await asyncio.gather(stderr, return_exceptions=True)
-        if process.returncode is None:
-            with contextlib.suppress(ProcessLookupError):
-                process.kill()
-            await process.communicate()  # until its pipes are closed

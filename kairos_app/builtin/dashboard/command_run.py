@@ -11,12 +11,12 @@ import signal
 import sys
 from asyncio.subprocess import PIPE, STDOUT, Process
 from collections.abc import AsyncIterator, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from kairos_app.api.sse import encode_event
 from kairos_app.cli.output import printable
+from kairos_sdk.host.processes import child_process
 
 logger = logging.getLogger(__name__)
 
@@ -78,19 +78,18 @@ class CommandRun:
 
     async def _complete(self) -> int:
         # In a new session, the command has no terminal on which ssh or sudo could ask for a password.
-        process = await asyncio.create_subprocess_exec(
+        async with child_process(
             *(sys.executable, "-P", "-u", "-m", "kairos_core.cli", *self._arguments),
+            group=True,
+            grace=STOP_TIMEOUT,
+            stop=signal.SIGINT,  # as Ctrl-C does, so that the command can clean up
             stdin=PIPE,
             stdout=PIPE,
             stderr=STDOUT,
             env={**os.environ, "KAIROS_API": f"unix://{self._socket}"},
-            start_new_session=True,
-        )
-        try:
+        ) as process:
             await self._read(process)
             return await process.wait()
-        finally:
-            await _stop(process)
 
     async def _read(self, process: Process) -> None:
         assert process.stdin is not None
@@ -126,26 +125,6 @@ class CommandRun:
     async def _emit(self, event: dict[str, Any]) -> None:
         if self._has_reader:
             await self._events.put(event)
-
-
-async def _stop(process: Process) -> None:
-    """Interrupt a command as Ctrl-C does, so that it can clean up. Kill the command if it does not exit."""
-
-    async def finish() -> None:
-        while process.stdout and await process.stdout.read(1 << 16):  # a full pipe would block the command
-            pass
-        await process.wait()
-
-    finished = asyncio.create_task(finish())
-    try:
-        for number in (signal.SIGINT, signal.SIGKILL):
-            if process.returncode is None:
-                with suppress(ProcessLookupError):
-                    os.killpg(process.pid, number)
-            # Before Python 3.11.3, `asyncio.timeout` raises no TimeoutError in a task that was cancelled.
-            await asyncio.wait([finished], timeout=STOP_TIMEOUT)
-    finally:
-        finished.cancel()
 
 
 def _event(event: dict[str, Any]) -> bytes:

@@ -8,12 +8,13 @@ import signal
 import sys
 from asyncio.subprocess import PIPE, Process
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 
 from kairos_app.cli.output import printable
 from kairos_app.cli.sudo import runnable
 from kairos_core import KairosError
+from kairos_sdk.host.processes import child_process
 
 KAIROS = (sys.executable, "-P", "-m", "kairos_core.cli")
 """The command line of this installation of Kairos."""
@@ -50,23 +51,13 @@ async def started(command: Sequence[str], *, may_prompt: bool = False) -> AsyncI
 
     The program can use the terminal only if `may_prompt` is set. Raises DeployError.
     """
-    try:
-        process = await asyncio.create_subprocess_exec(
-            *command, stdin=PIPE, stdout=PIPE, stderr=PIPE, start_new_session=not may_prompt
-        )
-    except OSError as error:
-        raise DeployError(f"cannot run {command[0]}: {error.strerror}. Install it on this machine.") from None
-    try:
+    child = child_process(*command, group=not may_prompt, stdin=PIPE, stdout=PIPE, stderr=PIPE)
+    async with AsyncExitStack() as stack:
+        try:
+            process = await stack.enter_async_context(child)
+        except OSError as error:
+            raise DeployError(f"cannot run {command[0]}: {error.strerror}. Install it on this machine.") from None
         yield process
-    finally:
-        if process.returncode is None:
-            with suppress(ProcessLookupError):
-                (os.kill if may_prompt else os.killpg)(process.pid, signal.SIGKILL)
-        # wait() would block while a surviving child holds one of the pipes. Closing the transport any earlier could
-        # reap the process before asyncio does, which then logs a warning.
-        while process.returncode is None:  # noqa: ASYNC110
-            await asyncio.sleep(0.005)
-        process._transport.close()  # type: ignore[attr-defined]
 
 
 async def run(command: Sequence[str], stdin: Iterable[bytes] = (), timeout: float | None = None) -> Output:

@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import signal
-import subprocess
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -14,6 +12,7 @@ from pathlib import Path
 
 from kairos_core import EngineError, server_health
 from kairos_engine_k3s.log_patterns import JOURNAL
+from kairos_sdk.host.processes import child_process
 
 STOP_TIMEOUT = 30.0
 """Seconds that k3s has to exit after SIGTERM before it is killed."""
@@ -85,16 +84,16 @@ class IsolatedServer:
         with contextlib.ExitStack() as stack:
             for descriptor in (output, reader, writer):
                 stack.callback(os.close, descriptor)
-            process = await asyncio.create_subprocess_exec(
-                *command, stdin=reader, stdout=output, stderr=subprocess.STDOUT, env=environment, start_new_session=True
-            )
-            try:
+            async with child_process(
+                *command,
+                grace=STOP_TIMEOUT,
+                env=environment,
+                start_new_session=True,
+                stdin=reader,
+                stdout=output,
+                stderr=output,
+            ) as process:
                 yield process
-            finally:
-                for number in (signal.SIGTERM, signal.SIGKILL):
-                    with contextlib.suppress(ProcessLookupError, TimeoutError):
-                        process.send_signal(number)
-                        await asyncio.wait_for(process.wait(), STOP_TIMEOUT)
 
     def _tail(self) -> str:
         with self.log.open("rb") as file:

@@ -6,14 +6,15 @@ import asyncio
 import fcntl
 import os
 import re
-import subprocess
 from pathlib import Path
+from subprocess import DEVNULL, PIPE, STDOUT
 from typing import IO
 
 from kairos_core import EngineError
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.kubelet import JOURNAL
 from kairos_sdk.host.commands import locate_program
+from kairos_sdk.host.processes import child_process
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 
@@ -93,20 +94,10 @@ async def _run(command: tuple[str, ...], environment: dict[str, str], lock: IO[s
     async with asyncio.timeout(KUBEADM_TIMEOUT):
         while not _try_lock(lock):  # noqa: ASYNC110 - another process holds it
             await asyncio.sleep(0.5)
-        process = await asyncio.create_subprocess_exec(
-            *command,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            env=environment,
-            pass_fds=[lock.fileno()],
-        )
-        try:
+        async with child_process(
+            *command, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT, env=environment, pass_fds=[lock.fileno()]
+        ) as process:
             output, _ = await process.communicate()
-        finally:
-            if process.returncode is None:
-                process.kill()
-                await process.wait()
     return process.returncode or 0, output.decode(errors="replace")
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import select
 from pathlib import Path
 
 import pytest
@@ -16,7 +17,7 @@ async def test_the_error_of_the_child_reaches_the_rollout(tmp_path):
 
 async def test_a_cancelled_step_kills_a_self_test_that_hangs_and_ignores_sigterm(tmp_path, monkeypatch):
     python, pipe = tmp_path / "python", tmp_path / "pipe"
-    python.write_text(f"#!/bin/sh\n(trap '' TERM; exec sleep 600 >{pipe}) &\nwait\n")
+    python.write_text(f"#!/bin/sh\n(trap '' TERM; exec sleep 100 >{pipe}) &\nwait\n")
     python.chmod(0o755)
     os.mkfifo(pipe)
     monkeypatch.setattr("sys.executable", str(python))
@@ -24,4 +25,5 @@ async def test_a_cancelled_step_kills_a_self_test_that_hangs_and_ignores_sigterm
     with await asyncio.to_thread(pipe.open) as output:
         step.cancel()
         await asyncio.wait([step])
-        assert await asyncio.to_thread(output.read) == ""  # the pipe ends when its writer does
+        assert select.select([output], [], [], 30)[0], "the self-test is still running"
+        assert output.read() == ""  # the pipe ends when its writer does

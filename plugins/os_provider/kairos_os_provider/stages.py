@@ -5,17 +5,20 @@ Source: kairos-io/provider-kairos, internal/role/p2p/master.go and worker.go.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import os
 import shutil
-import subprocess
 from collections.abc import Sequence
+from subprocess import DEVNULL
 
 from kairos_core import EngineState, Finding, Job, JobHost, NodePlan, Severity
 from kairos_os_provider import paths
+from kairos_sdk.host.processes import child_process
 
 logger = logging.getLogger(__name__)
+
+STOP_TIMEOUT = 5.0
+"""Seconds that a stage has to exit after SIGTERM, when the agent stops, before it is killed."""
 
 
 async def run_logged(*command: str) -> str:
@@ -26,14 +29,10 @@ async def run_logged(*command: str) -> str:
     try:
         paths.STAGE_LOG.parent.mkdir(parents=True, exist_ok=True)
         with open(os.open(paths.STAGE_LOG, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "wb") as log:  # noqa: ASYNC230
-            process = await asyncio.create_subprocess_exec(*command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            async with child_process(*command, grace=STOP_TIMEOUT, stdin=DEVNULL, stdout=log, stderr=log) as process:
+                code = await process.wait()
     except OSError as error:
         return f"cannot run {' '.join(command)}: {error.strerror}"
-    try:
-        code = await process.wait()
-    finally:
-        if process.returncode is None:
-            process.terminate()
     return f"{' '.join(command)} failed with exit code {code}; see {paths.STAGE_LOG}" if code else ""
 
 

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
-import os
 import signal
 import sys
-from contextlib import suppress
 from pathlib import Path
+from subprocess import DEVNULL, PIPE
 
 from kairos_app.install.upgrades import AgentVersions
 from kairos_core import KairosError
 from kairos_fleet.errors import FleetError, disk_errors
+from kairos_sdk.host.processes import child_process
 
 CLEAN_UP = 3.0
 """Seconds in which a stopped child may delete its temporary files."""
@@ -21,17 +20,8 @@ async def unpack(archive: Path, build: str) -> None:
     """Run `AgentVersions.unpack`. No process outlives this call, also if it is cancelled. Raises FleetError."""
     command = (sys.executable, "-P", "-m", __name__, str(archive), build)
     with disk_errors("start Python"):
-        child = await asyncio.create_subprocess_exec(
-            *command, stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, start_new_session=True
-        )
-    try:
-        output, _ = await child.communicate()
-    finally:
-        for number in (signal.SIGTERM, signal.SIGKILL):
-            with suppress(ProcessLookupError):
-                os.killpg(child.pid, number)
-            with suppress(TimeoutError):
-                await asyncio.wait_for(child.wait(), CLEAN_UP)
+        async with child_process(*command, group=True, grace=CLEAN_UP, stdin=DEVNULL, stdout=PIPE) as child:
+            output, _ = await child.communicate()
     if child.returncode:
         reason = output.decode(errors="replace").strip()
         raise FleetError(reason or f"the process that unpacks the archive exited with {child.returncode}")

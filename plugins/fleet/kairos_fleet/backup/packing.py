@@ -6,7 +6,6 @@ import asyncio
 import json
 import sys
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +13,7 @@ from kairos_core import PeerId, Snapshot
 from kairos_fleet.blobs.store import Blob
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.text import clean
+from kairos_sdk.host.processes import child_process
 
 
 async def pack(
@@ -38,17 +38,10 @@ async def unpack(path: Path, key: str, directory: Path, *, room: int | None = No
 
 async def _run(path: Path, directory: Path, **arguments: object) -> Mapping[str, Any]:
     pipe, request = asyncio.subprocess.PIPE, {"path": str(path), "directory": str(directory), **arguments}
+    command = sys.executable, "-P", "-m", "kairos_fleet.backup.archive"
     with disk_errors("start Python"):
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, "-P", "-m", "kairos_fleet.backup.archive", stdin=pipe, stdout=pipe, stderr=pipe
-        )
-    try:
-        output, errors = await process.communicate(json.dumps(request).encode())
-    finally:
-        if process.returncode is None:
-            with suppress(ProcessLookupError):
-                process.kill()
-            await process.communicate()
+        async with child_process(*command, stdin=pipe, stdout=pipe, stderr=pipe) as process:
+            output, errors = await process.communicate(json.dumps(request).encode())
     if process.returncode:
         reason = clean(errors.decode(errors="replace").strip().rpartition("\n")[2], 200) or "it was killed"
         raise FleetError(f"the process that reads and writes backups exited with {process.returncode}: {reason}")

@@ -1,0 +1,99 @@
+"""Runs child processes that do not outlive their caller, even if the caller is cancelled."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+from asyncio.subprocess import Process
+from collections.abc import AsyncIterator, Awaitable
+from contextlib import asynccontextmanager, suppress
+from typing import Any, TypeVar
+
+__all__ = ["child_process", "uninterrupted"]
+
+KILL_TIMEOUT = 30.0
+"""Seconds to wait for a killed process. One that takes longer is blocked in the kernel."""
+
+T = TypeVar("T")
+
+
+@asynccontextmanager
+async def child_process(
+    *command: str | os.PathLike[str],
+    group: bool = False,
+    grace: float = 0.0,
+    stop: int = signal.SIGTERM,
+    **options: Any,
+) -> AsyncIterator[Process]:
+    """Start a program. When the block ends, for any reason, end the program, reap it, and close its pipes.
+
+    With `grace`, the program first gets the signal `stop`, and that many seconds to exit before SIGKILL. With `group`,
+    it runs in a new session without a terminal, and the signals reach its whole process group. `options` are those of
+    `asyncio.create_subprocess_exec`. Raises OSError if the program cannot be started.
+    """
+    options.setdefault("start_new_session", group)
+    # If the start itself is cancelled, asyncio kills only the direct child, and does not tell us its pid.
+    starting = asyncio.create_task(asyncio.create_subprocess_exec(*command, **options))
+    try:
+        yield await asyncio.shield(starting)
+    finally:
+        await uninterrupted(_end(starting, group, grace, stop))
+
+
+async def uninterrupted(work: Awaitable[T]) -> T:
+    """Await `work` to its end, however often the caller is cancelled. A cancellation is raised afterwards."""
+    task, cancellation = asyncio.ensure_future(work), None
+    outcome = asyncio.gather(task, return_exceptions=True)
+    while not outcome.done():
+        try:
+            await asyncio.shield(outcome)
+        except asyncio.CancelledError as error:
+            cancellation = error
+    if cancellation is not None:
+        raise cancellation
+    return task.result()
+
+
+async def _end(starting: Awaitable[Process], group: bool, grace: float, stop: int) -> None:
+    try:
+        process = await starting
+    except Exception:
+        return  # nothing was started, and the caller has the error
+    try:
+        if grace:
+            _send(process, stop, group)
+            await _wait_for_exit(process, grace)
+    finally:
+        _send(process, signal.SIGKILL, group)
+        await _wait_for_exit(process, KILL_TIMEOUT)
+        # Closing the transport any earlier could reap the process before asyncio does, which then logs a warning.
+        process._transport.close()  # type: ignore[attr-defined]
+
+
+def _send(process: Process, number: int, group: bool) -> None:
+    with suppress(ProcessLookupError, PermissionError):  # macOS refuses to signal a group of zombies
+        if group:
+            os.killpg(process.pid, number)
+        elif process.returncode is None:
+            os.kill(process.pid, number)
+
+
+async def _wait_for_exit(process: Process, timeout: float) -> None:
+    """Wait for a process to exit, and discard its output meanwhile, because a full pipe would block it."""
+    if process.returncode is not None:
+        return
+    readers = [asyncio.create_task(_discard(pipe)) for pipe in (process.stdout, process.stderr) if pipe]
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout):
+            while process.returncode is None:  # noqa: ASYNC110 - wait() blocks while a grandchild holds a pipe
+                await asyncio.sleep(0.01)
+    for reader in readers:
+        reader.cancel()
+    await asyncio.gather(*readers, return_exceptions=True)
+
+
+async def _discard(pipe: asyncio.StreamReader) -> None:
+    with suppress(RuntimeError):  # a task of the caller still reads it
+        while await pipe.read(1 << 16):
+            pass

@@ -1,0 +1,88 @@
+"""A child process ends with its block, whenever and however often the caller is cancelled."""
+
+import asyncio
+import os
+import select
+import signal
+from subprocess import PIPE
+
+import pytest
+
+from kairos_sdk.host.processes import child_process, uninterrupted
+
+DEADLINE = 30
+STUBBORN = "trap '' TERM; echo ready; exec sleep 100"
+
+
+async def test_cancelling_the_start_kills_the_grandchildren_too(monkeypatch):
+    create, is_running, may_return = asyncio.create_subprocess_exec, asyncio.Event(), asyncio.Event()
+    reader, writer = os.pipe()
+
+    async def slow_start(*command, **options):
+        process = await create(*command, **options)
+        os.close(writer)
+        await process.stdout.readline()
+        is_running.set()
+        await may_return.wait()
+        return process
+
+    async def run():
+        script = f"({STUBBORN}) & wait"
+        async with child_process("sh", "-c", script, group=True, grace=DEADLINE, stdout=PIPE, pass_fds=[writer]):
+            pytest.fail("the block of a cancelled caller ran")
+
+    monkeypatch.setattr(asyncio, "create_subprocess_exec", slow_start)
+    task = asyncio.create_task(run())
+    await is_running.wait()
+    for _ in range(3):
+        task.cancel()
+        await asyncio.sleep(0)
+    may_return.set()
+    await asyncio.wait([task])
+    with open(reader, "rb") as pipe:
+        assert select.select([pipe], [], [], DEADLINE)[0], "the grandchild still holds the pipe"
+    assert task.cancelled()
+
+
+@pytest.mark.parametrize("group", [False, True])
+async def test_a_child_that_ignores_sigterm_is_killed_and_reaped_under_repeated_cancellation(group):
+    started = asyncio.Future()
+
+    async def run():
+        async with child_process("sh", "-c", STUBBORN, group=group, grace=0.05, stdout=PIPE) as process:
+            await process.stdout.readline()
+            started.set_result(process)
+            await process.wait()
+
+    task = asyncio.create_task(run())
+    process = await started
+    while task.cancel():  # noqa: ASYNC110
+        await asyncio.sleep(0)
+    assert task.cancelled()
+    assert process.returncode == -signal.SIGKILL
+
+
+async def test_a_child_may_write_more_than_a_pipe_holds_while_it_cleans_up():
+    script = "trap 'head -c 1000000 /dev/zero; exit 7' USR1; echo ready; while :; do sleep 0.05; done"
+    async with child_process("sh", "-c", script, grace=DEADLINE, stop=signal.SIGUSR1, stdout=PIPE) as process:
+        await process.stdout.readline()
+    assert process.returncode == 7
+
+
+async def test_a_grandchild_that_holds_a_pipe_does_not_delay_the_end():
+    script = "exec 3<&0; cat <&3 & echo ready; wait"
+    async with asyncio.timeout(DEADLINE), child_process("sh", "-c", script, stdin=PIPE, stdout=PIPE) as process:
+        await process.stdout.readline()
+    assert process.returncode == -signal.SIGKILL
+
+
+async def test_a_missing_program_raises_oserror(tmp_path):
+    with pytest.raises(FileNotFoundError):
+        async with child_process(tmp_path / "missing"):
+            pytest.fail("the block ran")
+
+
+async def test_uninterrupted_work_returns_its_result_or_raises_its_error():
+    assert await uninterrupted(asyncio.to_thread(int, "7")) == 7
+    with pytest.raises(ValueError, match="seven"):
+        await uninterrupted(asyncio.to_thread(int, "seven"))
