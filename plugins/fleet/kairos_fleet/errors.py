@@ -1,19 +1,7 @@
-"""The exception of this plugin."""
+"""The exception of this plugin. It is the one that the libraries for files and peers raise."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from kairos_sdk.errors import OperationError, disk_errors
 
-from kairos_core import ControlError
+__all__ = ["FleetError", "disk_errors"]
 
-
-class FleetError(ControlError):
-    """A file or a backup cannot be created, stored, fetched or opened."""
-
-
-@contextmanager
-def disk_errors(action: str) -> Iterator[None]:
-    """Turn an OSError into a FleetError that says "cannot ACTION"."""
-    try:
-        yield
-    except OSError as error:
-        raise FleetError(f"cannot {action}: {error.strerror or error}") from None
+FleetError = OperationError

@@ -2,48 +2,19 @@
 
 from __future__ import annotations
 
-import hashlib
 import os
 from contextlib import suppress
 from pathlib import Path
 
+from kairos_core import sync_to_disk
+from kairos_sdk.host.files import commit, file_digest, make_directory, private, write_file
 
-def make_directory(path: Path) -> None:
-    """Create a directory and its missing parents, with mode 0700."""
-    if not path.is_dir():
-        make_directory(path.parent)
-        path.mkdir(0o700, exist_ok=True)
-        sync(path.parent)
-
-
-def private(path: str, flags: int) -> int:
-    """Open a file; a new file gets mode 0600. Pass this function as `opener` to the built-in `open`."""
-    return os.open(path, flags, 0o600)
+__all__ = ["commit", "file_digest", "make_directory", "private", "sync", "write_file", "write_padded"]
 
 
 def sync(path: Path) -> None:
     """Wait until a file, or the list of a directory's entries, is on the disk."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
-def commit(draft: Path, path: Path) -> None:
-    """Rename a completely written file or directory to its final name."""
-    sync(draft)
-    draft.replace(path)
-    sync(path.parent)
-
-
-def write_file(path: Path, data: bytes) -> None:
-    """Replace a file atomically."""
-    make_directory(path.parent)
-    draft = path.with_name(f".{path.name}.draft")
-    with open(draft, "wb", opener=private) as file:
-        file.write(data)
-    commit(draft, path)
+    sync_to_disk(path)
 
 
 def write_padded(path: Path, text: bytes, size: int) -> None:
@@ -62,9 +33,3 @@ def write_padded(path: Path, text: bytes, size: int) -> None:
     commit(spare, path)
     with suppress(FileNotFoundError):
         replaced.rename(spare)
-
-
-def file_digest(path: Path) -> str:
-    """Return the SHA-256 of a file, in hexadecimal."""
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()

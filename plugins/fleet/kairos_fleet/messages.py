@@ -1,98 +1,23 @@
-"""Requests between peers. A stream carries one request and its answer, each a JSON object; a file may follow.
-
-{"request": NAME, …}    the caller
-{…} or {"error": TEXT}  the peer
-"""
+"""Requests to the fleet plugin on other nodes."""
 
 from __future__ import annotations
 
-import asyncio
-import json
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager, suppress
-from typing import Any, TypeAlias
+from contextlib import AbstractAsyncContextManager
 
-from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError, Stream, TransportError
-from kairos_fleet.errors import FleetError
+from kairos_core import JobHost, PeerId, Stream
 from kairos_fleet.settings import NAME
-from kairos_fleet.text import clean
+from kairos_sdk.peers.messages import TIMEOUT, Message, ServiceClient, answer, number, receive, receive_bytes, send
 
-Message: TypeAlias = Mapping[str, Any]
-
-TIMEOUT = 30.0
-"""Seconds that a peer may take to send or accept one message. A higher value lets a slow peer delay us longer."""
-
-MAX_JSON = 1 << 18
-"""Bytes of a JSON message. The largest one lists a node's backups."""
+__all__ = ["TIMEOUT", "Message", "answer", "ask", "exchange", "number", "receive", "receive_bytes", "send"]
 
 
-async def send(stream: Stream, data: bytes | Message) -> None:
-    """Send bytes or a JSON object. Raises TransportError."""
-    try:
-        async with asyncio.timeout(TIMEOUT):
-            await stream.send(data if isinstance(data, bytes) else json.dumps(data).encode())
-    except TimeoutError:
-        raise TransportError(f"the peer accepted no data for {TIMEOUT:.0f} s") from None
-
-
-async def receive_bytes(stream: Stream, timeout: float | None = None) -> bytes:
-    """Receive one message. Raises TransportError or ProtocolError."""
-    try:
-        async with asyncio.timeout(timeout or TIMEOUT):
-            return await stream.receive()
-    except TimeoutError:
-        raise TransportError(f"the peer sent nothing for {timeout or TIMEOUT:.0f} s") from None
-
-
-async def receive(stream: Stream, timeout: float | None = None) -> Message:
-    """Receive a JSON object. Raises TransportError or ProtocolError."""
-    data = await receive_bytes(stream, timeout)
-    with suppress(ValueError, RecursionError):
-        if len(data) <= MAX_JSON and isinstance(message := json.loads(data), dict):
-            return message
-    raise ProtocolError(Drop.MALFORMED, "message")
-
-
-def number(message: Message, name: str) -> int:
-    """Return a non-negative integer field of a peer's message. Raises ProtocolError for any other value."""
-    value = message.get(name)
-    if type(value) is not int or not 0 <= value < 1 << 53:
-        raise ProtocolError(Drop.MALFORMED, name)
-    return value
-
-
-@asynccontextmanager
-async def exchange(
+def exchange(
     host: JobHost, peer: PeerId, request: Message, timeout: float | None = None
-) -> AsyncIterator[tuple[Message, Stream]]:
+) -> AbstractAsyncContextManager[tuple[Message, Stream]]:
     """Send a request, and provide the answer with the open stream. Raises KairosError, also for the peer's error."""
-    stream = await host.open_stream(peer, NAME)
-    try:
-        await send(stream, request)
-        reply = await receive(stream, timeout)
-        if "error" in reply:
-            raise FleetError(clean(reply["error"], 500))
-        yield reply, stream
-    finally:
-        await stream.close()
+    return ServiceClient(host, NAME).exchange(peer, request, timeout)
 
 
 async def ask(host: JobHost, peer: PeerId, request: Message, timeout: float | None = None) -> Message:
     """Send a request, and return the answer. Raises KairosError."""
-    async with exchange(host, peer, request, timeout) as (reply, _):
-        return reply
-
-
-async def answer(stream: Stream, handle: Callable[[Message], Awaitable[Message | None]]) -> None:
-    """Answer the request on an incoming stream. `handle` returns None if it has sent the answer itself."""
-    request = await receive(stream)
-    try:
-        reply = await handle(request)
-    except ProtocolError:
-        raise
-    except KairosError as error:
-        reply = {"error": str(error)}
-    if reply is not None:
-        await send(stream, reply)
-    with suppress(TransportError):
-        await receive_bytes(stream)  # the caller closes first, so that no data is lost on the way
+    return await ServiceClient(host, NAME).ask(peer, request, timeout)

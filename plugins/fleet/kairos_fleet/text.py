@@ -2,18 +2,10 @@
 
 from __future__ import annotations
 
-from kairos_core import safe_name as safe_name  # noqa: PLC0414 - re-exported
+from kairos_core import safe_name
+from kairos_sdk.text import clean, format_size
 
-
-def clean(value: object, limit: int = 80) -> str:
-    """Return a peer's text, shortened and without control characters; "" if the value is not text."""
-    return "".join(each if each.isprintable() else "?" for each in value[:limit]) if isinstance(value, str) else ""
-
-
-def format_size(size: int) -> str:
-    """Format a number of bytes, such as "2.5 MB"."""
-    unit, name = (1e9, "GB") if size >= 1e9 else (1e6, "MB") if size >= 1e6 else (1e3, "kB")
-    return f"{size / unit:.1f} {name}"
+__all__ = ["clean", "format_age", "format_size", "safe_name"]
 
 
 def format_age(seconds: float) -> str:

@@ -11,13 +11,14 @@ import tracemalloc
 from contextlib import suppress
 
 import pytest
-from kairos_fleet import messages
-from kairos_fleet.blobs import transfer
-from kairos_fleet.blobs.store import KEEP_UNPINNED
-from kairos_fleet.blobs.transfer import CHUNK
 from kairos_fleet.errors import FleetError
+from kairos_fleet.messages import ask
 
 from kairos_core import KairosError, TransportError
+from kairos_sdk.blobs import transfer
+from kairos_sdk.blobs.store import KEEP_UNPINNED
+from kairos_sdk.blobs.transfer import CHUNK
+from kairos_sdk.peers import messages
 
 DATA = os.urandom(8 * CHUNK + 5)
 
@@ -114,7 +115,7 @@ async def test_concurrent_transfers_stay_within_the_quota(network) -> None:
 
 
 async def test_a_background_transfer_is_rate_limited(network, monkeypatch) -> None:
-    monkeypatch.setattr(transfer, "BACKGROUND_SPEED", 4 * len(DATA))
+    monkeypatch.setattr("kairos_fleet.blobs.transfer.BACKGROUND_SPEED", 4 * len(DATA))
     source, target = await network.add("source"), await network.add("target")
     began = time.monotonic()
     await target.blobs.fetch(source.put(DATA), [source.peer], is_temporary=False)
@@ -198,7 +199,7 @@ async def test_an_invalid_request_gets_no_data(network, change) -> None:
     blob = source.put(DATA)
     request = {"request": "blob", "digest": blob.digest, "size": blob.size, "offset": 0, "length": 1, **change}
     with pytest.raises(KairosError):
-        await messages.ask(caller, source.peer, request)
+        await ask(caller, source.peer, request)
     with suppress(KairosError):
         await asyncio.gather(*network.streams)  # raises any other exception of the service
 

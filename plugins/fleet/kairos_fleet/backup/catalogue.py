@@ -10,13 +10,12 @@ import asyncio
 import json
 import logging
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 
 from kairos_core import PeerId, ProtocolError
 from kairos_fleet.backup.policy import retained, without_readable
 from kairos_fleet.backup.record import Record
-from kairos_fleet.blobs.store import BACKUPS, BlobStore, spare_space
+from kairos_fleet.blobs.store import BlobStore, spare_space
 from kairos_fleet.errors import disk_errors
 from kairos_fleet.files import write_file
 
@@ -39,7 +38,7 @@ class Catalogue:
             except (OSError, ValueError, ProtocolError):
                 logger.warning("ignoring the damaged backup metadata file %s", file)
         store.pins.append(self._records.keys)
-        store.budgets[BACKUPS] = replace(store.budgets[BACKUPS], files=self._records.keys)
+        store.backups = self._records.keys()
 
     def __bool__(self) -> bool:
         return bool(self._records)

@@ -1,1 +1,1 @@
-"""Stores files under their SHA-256 hash ("blobs"), and transfers them between peers."""
+"""The files of this plugin, on top of `kairos_sdk.blobs`."""

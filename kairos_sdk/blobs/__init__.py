@@ -1,0 +1,1 @@
+"""Stores files under their SHA-256 hash ("blobs"), and transfers them between peers."""

@@ -1,0 +1,278 @@
+"""Downloads files from peers by their hash, and serves files to peers. No peer can push a file to this node.
+
+{"request": "blob", digest, size, offset, length}
+{"state": "complete"}, then the bytes in messages of CHUNK; or {"state": "arriving", received}; or "missing"
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import math
+import os
+import secrets
+import time
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from weakref import WeakValueDictionary
+
+from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError, Stream, TransportError
+from kairos_core.cluster.machine_names import safe_name
+from kairos_sdk.blobs.store import Blob, BlobStore
+from kairos_sdk.errors import OperationError, disk_errors
+from kairos_sdk.peers.messages import Message, ServiceClient, number, receive_bytes, send
+
+__all__ = ["CHUNK", "Blobs", "Download", "LocalError", "MismatchError", "MissingError"]
+
+CHUNK = 1 << 17
+"""Bytes per message. Each must arrive within `messages.TIMEOUT`, so a larger value needs a faster link."""
+
+SITE_PATIENCE, SITE_POLL = 30.0, 0.5
+"""Seconds to wait for progress of the node that fetches for this site, and between two requests to that node."""
+
+SOURCE_TURN, GOOD_SPEED = 30.0, 500_000
+"""After this many seconds below this many bytes per second, the next source continues a transfer."""
+
+READ_SIZE, WRITE_SIZE, WRITE_DELAY = 4 * CHUNK, 8 * CHUNK, 0.5
+"""Bytes per disk operation, and seconds before fewer are written. Lower values cost CPU time, higher ones memory."""
+
+SWEEP_INTERVAL = 3600.0
+"""Seconds between two searches for unused files."""
+
+MISMATCH = "its copy does not match the hash"
+
+
+class MissingError(OperationError):
+    """A peer does not have the complete file. `received` is how many bytes it has fetched so far."""
+
+    def __init__(self, received: int) -> None:
+        super().__init__("it does not have the file")
+        self.received = received
+
+
+class MismatchError(OperationError):
+    """The complete download did not match its hash, and was deleted."""
+
+
+class LocalError(OperationError):
+    """This machine cannot store the file, so another source would not help."""
+
+
+@dataclass(frozen=True, slots=True)
+class Download:
+    """A file to fetch from peers. `pace` is the minimum time in seconds between two of its chunks."""
+
+    blob: Blob
+    pace: float
+
+
+class Blobs:
+    """Transfers files between a store and the stores that the same plugin has on other members.
+
+    `service` names the plugin's peer service, which must pass each request named "blob" to `serve`. `may_read` decides
+    whether a peer may fetch a file.
+    """
+
+    def __init__(
+        self, host: JobHost, store: BlobStore, *, service: str, may_read: Callable[[PeerId, Blob], bool]
+    ) -> None:
+        self.store, self._host = store, host
+        self._client, self._may_read = ServiceClient(host, service), may_read
+        self._paced_until = 0.0
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    async def run(self) -> None:
+        """Delete unused files regularly, until cancelled."""
+        while True:
+            self.store.sweep()
+            await asyncio.sleep(SWEEP_INTERVAL)
+
+    async def fetch(
+        self,
+        blob: Blob,
+        sources: Iterable[PeerId],
+        *,
+        others: Iterable[PeerId] = (),
+        is_temporary: bool = False,
+        speed: float = math.inf,
+    ) -> Path:
+        """Return the path of a verified file. Download it from peers first if needed. Raises OperationError.
+
+        `sources` are the members that should have it; those at this site are asked first. `others` are members that
+        fetch it at the same time: only one of them per site fetches from another site, and the rest fetch from that
+        one. `speed` is in bytes per second, and simultaneous downloads share it. Pin the file, or it is deleted later.
+        A file that is here already is read and verified again; `store.has` is cheaper.
+        """
+        await self.store.count()
+        async with self._lock(blob):
+            if not await self.store.is_intact(blob):
+                with self.store.reserve(blob, is_temporary=is_temporary):
+                    await self._fetch(Download(blob, CHUNK / speed), sources, others)
+        return self.store.path(blob)
+
+    async def upload(self, blob: Blob, offset: int, data: bytes, *, is_temporary: bool = False) -> int:
+        """Store a piece of a file from a local client, and return the next offset to send. Raises OperationError."""
+        await self.store.count()
+        async with self._lock(blob):
+            if await self.store.is_intact(blob):
+                return blob.size
+            with self.store.reserve(blob, is_temporary=is_temporary):
+                if offset == self.store.received(blob):
+                    await self.store.append(blob, data)
+                received = self.store.received(blob)
+                if received >= blob.size and not await self.store.finish(blob):
+                    raise OperationError("the uploaded file does not match its hash. Try again")
+                return min(received, blob.size)
+
+    async def check_copy(self, blob: Blob, peer: PeerId) -> None:
+        """Read a peer's whole copy without storing it. Raises KairosError unless it matches the hash."""
+        digest = hashlib.sha256()
+
+        async def consume(data: bytes) -> None:
+            digest.update(data)
+
+        await self._read(blob, peer, range(blob.size), consume)
+        if digest.hexdigest() != blob.digest:
+            raise OperationError(MISMATCH)
+
+    async def check_sample(self, blob: Blob, peer: PeerId) -> None:
+        """Compare a random part of a peer's copy of a file with the local copy. Raises KairosError."""
+        length = min(blob.size, CHUNK)
+        offset = secrets.randbelow(blob.size - length + 1)
+
+        async def consume(data: bytes) -> None:
+            async with self._opened(blob) as read:
+                if [data] != await read(offset, offset + length):
+                    raise OperationError(MISMATCH)
+
+        await self._read(blob, peer, range(offset, offset + length), consume)
+
+    async def serve(self, stream: Stream, request: Message) -> Message | None:
+        """Send the requested part of a stored file to a peer. Raises KairosError."""
+        blob = Blob(request.get("digest", ""), number(request, "size"))
+        start = number(request, "offset")
+        end = start + number(request, "length")
+        if end > blob.size:
+            raise ProtocolError(Drop.MALFORMED, "range")
+        if not self._may_read(stream.peer, blob):
+            return {"state": "missing"}  # the peer must not learn which files are here
+        if not self.store.has(blob):
+            is_arriving = self.store.is_arriving(blob)
+            return {"state": "arriving", "received": self.store.received(blob)} if is_arriving else {"state": "missing"}
+        async with self._opened(blob) as read:
+            await send(stream, {"state": "complete"})
+            for offset in range(start, end, READ_SIZE):
+                for chunk in await read(offset, min(offset + READ_SIZE, end)):
+                    await send(stream, chunk)
+        return None
+
+    def _lock(self, blob: Blob) -> asyncio.Lock:
+        return self._locks.setdefault(blob.digest, asyncio.Lock())
+
+    @asynccontextmanager
+    async def _opened(self, blob: Blob) -> AsyncIterator[Callable[[int, int], Awaitable[list[bytes]]]]:
+        def read(start: int, end: int) -> list[bytes]:
+            return [os.pread(file.fileno(), min(CHUNK, end - offset), offset) for offset in range(start, end, CHUNK)]
+
+        with disk_errors("read the file"), self.store.path(blob).open("rb") as file:
+            yield lambda start, end: asyncio.to_thread(read, start, end)
+
+    async def _fetch(self, download: Download, sources: Iterable[PeerId], others: Iterable[PeerId]) -> None:
+        blob = download.blob
+        me, members = self._host.me, {each.peer: each for each in self._host.members()}
+        near = {peer for peer, each in members.items() if each.site == me.site and each.alive}
+        known = [peer for peer in dict.fromkeys(sources) if peer in members and peer != me.peer]
+        if near.isdisjoint(known):
+            first = min(
+                near.intersection(others) | {me.peer},
+                key=lambda peer: hashlib.sha256(f"{blob.digest}{peer}".encode()).digest(),
+            )
+            if first != me.peer and await self._fetch_through(download, first):
+                return
+        problems, queue = [], deque(sorted(known, key=lambda peer: (not members[peer].alive, peer not in near)))
+        turn, only_sender = SOURCE_TURN, None
+        while queue:
+            peer, before = queue.popleft(), self.store.received(blob)
+            only_sender = peer if before == 0 or only_sender == peer else None
+            try:
+                if await self._fetch_from(download, peer, time.monotonic() + turn if queue else math.inf):
+                    return
+                # A source that keeps a good speed continues, so a large file does not cross to another site.
+                is_fast = self.store.received(blob) - before >= GOOD_SPEED * turn
+                queue.insert(0 if is_fast else len(queue), peer)
+            except LocalError:
+                raise
+            except KairosError as error:
+                if isinstance(error, MismatchError) and only_sender is None:
+                    # The wrong bytes may be another source's, so this one starts again. All turns become longer, until
+                    # an honest source can send the whole file alone.
+                    turn *= 2
+                    queue.appendleft(peer)
+                else:
+                    problems.append(f"{safe_name(members[peer].name, peer)}: {error}")
+        raise OperationError(f"cannot fetch the file {blob.digest[:8]}: {'; '.join(problems) or 'no member has it'}")
+
+    async def _fetch_through(self, download: Download, peer: PeerId) -> bool:
+        """Wait until a nearby peer has downloaded a file, then fetch it from that peer. Return False on failure."""
+        progress, deadline = 0, time.monotonic() + SITE_PATIENCE
+        with suppress(KairosError):
+            while time.monotonic() < deadline:
+                try:
+                    return await self._fetch_from(download, peer, math.inf)
+                except MissingError as missing:
+                    if progress + CHUNK <= missing.received <= download.blob.size:
+                        progress, deadline = missing.received, time.monotonic() + SITE_PATIENCE
+                await asyncio.sleep(SITE_POLL)
+        return False
+
+    async def _fetch_from(self, download: Download, peer: PeerId, deadline: float) -> bool:
+        """Fetch the rest of a file from one peer. Return False if the file is still incomplete at the deadline."""
+        blob, pending, written_at = download.blob, list[bytes](), time.monotonic()
+        start = position = self.store.received(blob)
+
+        async def write() -> None:
+            nonlocal written_at
+            data, written_at = b"".join(pending), time.monotonic()
+            pending.clear()
+            try:
+                await self.store.append(blob, data)
+            except OperationError as error:
+                raise LocalError(str(error)) from None
+
+        async def consume(data: bytes) -> None:
+            nonlocal position
+            now, position = time.monotonic(), position + len(data)
+            pending.append(data)
+            if len(pending) * CHUNK >= WRITE_SIZE or now - written_at >= WRITE_DELAY:
+                await write()
+            if download.pace:
+                self._paced_until = max(self._paced_until, now) + download.pace * len(data) / CHUNK
+                await asyncio.sleep(self._paced_until - time.monotonic())
+            if time.monotonic() > deadline and position < blob.size:
+                raise TimeoutError
+
+        try:
+            if start < blob.size:
+                await self._read(blob, peer, range(start, blob.size), consume)
+        except TimeoutError:
+            return False
+        finally:
+            if pending:
+                await write()
+        if not await self.store.finish(blob):
+            raise MismatchError(MISMATCH)
+        return True
+
+    async def _read(self, blob: Blob, peer: PeerId, part: range, consume: Callable[[bytes], Awaitable[None]]) -> None:
+        request = {"digest": blob.digest, "size": blob.size, "offset": part.start, "length": len(part)}
+        async with self._client.exchange(peer, {"request": "blob", **request}) as (reply, stream):
+            if reply.get("state") != "complete":
+                raise MissingError(number(reply, "received") if "received" in reply else 0)
+            for offset in part[::CHUNK]:
+                data = await receive_bytes(stream)
+                if len(data) != min(CHUNK, part.stop - offset):  # so a peer cannot keep us waiting with single bytes
+                    raise TransportError("the peer sent a piece of the file with the wrong size")
+                await consume(data)

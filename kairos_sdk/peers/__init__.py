@@ -1,0 +1,1 @@
+"""Libraries for a plugin's own peer service."""

@@ -1,0 +1,14 @@
+"""Formats sizes and peers' text for messages."""
+
+__all__ = ["clean", "format_size"]
+
+
+def clean(value: object, limit: int = 80) -> str:
+    """Return a peer's text, shortened and without control characters; "" if the value is not text."""
+    return "".join(each if each.isprintable() else "?" for each in value[:limit]) if isinstance(value, str) else ""
+
+
+def format_size(size: int) -> str:
+    """Format a number of bytes, such as "2.5 MB"."""
+    unit, name = (1e9, "GB") if size >= 1e9 else (1e6, "MB") if size >= 1e6 else (1e3, "kB")
+    return f"{size / unit:.1f} {name}"
