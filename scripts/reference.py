@@ -1,6 +1,9 @@
 """An MkDocs hook that fills the reference pages with text from the code, so that each fact is written only once.
 
 A line such as `<!-- generated: classes Engine Datastore -->` calls one of the `GENERATORS` with these arguments.
+
+Run as a program, it writes docs/reference/public-modules.md. That page is checked in, so that a review shows each
+new public name.
 """
 
 from __future__ import annotations
@@ -12,13 +15,26 @@ import typing
 from collections.abc import Callable, Iterator
 from importlib import import_module
 from itertools import pairwise
+from pathlib import Path
 from types import ModuleType
 
 import click
 
+import kairos_core
 from kairos_app.api.app import route_table
 from kairos_app.cli import kairos
 from kairos_core.registry.registry import load_plugins
+
+ROOT = Path(__file__).parents[1]
+PUBLIC_MODULES = ROOT / "docs/reference/public-modules.md"
+
+PUBLIC_MODULES_INTRODUCTION = """\
+# Public modules
+
+This page lists every [public name](plugins.md#public-names), and the module to import it from.
+`python -m pydoc MODULE.NAME` shows a name's signature and docstring.
+Do not edit this page: `./run python scripts/reference.py` writes it.
+"""
 
 
 def inline(text: str) -> str:
@@ -145,3 +161,46 @@ def on_page_markdown(markdown: str, **_: object) -> str:
         return "\n".join(GENERATORS[name](*arguments))
 
     return re.sub(r"^<!-- generated: (.+?) -->$", generate, markdown, flags=re.MULTILINE | re.DOTALL)
+
+
+def summary(docstring: str | None) -> str:
+    """Return the first sentence of a docstring as Markdown."""
+    return re.split(r"(?<=\.) ", inline((docstring or "").partition("\n\n")[0]))[0]
+
+
+def quoted(names: list[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def flat_exports() -> Iterator[str]:
+    """Yield a table of the names that `kairos_core` exports and defines, grouped by the module that defines them."""
+    yield "| subject | names |\n|---|---|"
+    for module, names in kairos_core._EXPORTS.items():
+        if module.startswith("kairos_core."):
+            yield f"| {module.removeprefix('kairos_core.')} | {quoted(names.split())} |"
+
+
+def modules(package: str) -> Iterator[str]:
+    """Yield a table of the modules below a package that have an `__all__`, except those of built-in plugins."""
+    yield "| module | names | subject |\n|---|---|---|"
+    for path in sorted((ROOT / package).rglob("*.py")):
+        name = ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
+        if name != package and not name.startswith("kairos_app.builtin.") and "\n__all__" in path.read_text():
+            module = import_module(name)
+            yield f"| `{name}` | {quoted(module.__all__)} | {summary(module.__doc__)} |"
+
+
+def public_modules() -> str:
+    """Return the text of the page `PUBLIC_MODULES`."""
+    sections = {
+        "Import from kairos_core": flat_exports(),
+        "Modules of kairos_core": modules("kairos_core"),
+        "Modules of kairos_sdk": modules("kairos_sdk"),
+        "Modules of kairos_app": modules("kairos_app"),
+    }
+    parts = [f"## {title}\n\n" + "\n".join(lines) + "\n" for title, lines in sections.items()]
+    return "\n".join([PUBLIC_MODULES_INTRODUCTION, *parts])
+
+
+if __name__ == "__main__":
+    PUBLIC_MODULES.write_text(public_modules())

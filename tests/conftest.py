@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+import os
 import random
+import subprocess
 import sys
+import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
@@ -70,6 +73,25 @@ def install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Install
     yield add
     for name in modules:
         sys.modules.pop(name, None)
+
+
+@pytest.fixture
+def run_project_tests() -> Callable[[Path], str]:
+    """Return a function that runs pytest in a generated plugin project, as if installed, and returns the output."""
+
+    def run(project: Path) -> str:
+        [package] = (path.parent.name for path in project.glob("*/__init__.py"))
+        meta = project / f"{package}-1.dist-info"
+        meta.mkdir()
+        (meta / "METADATA").write_text(f"Name: {package}\nVersion: 1\n")
+        (meta / "entry_points.txt").write_text(f"[kairos.plugins]\n{package} = {package}\n")
+        argv = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-c", "pyproject.toml"]
+        with tempfile.TemporaryDirectory() as temporary:  # shorter than tmp_path, for the paths of sockets
+            environment = {**os.environ, "TMPDIR": temporary}
+            done = subprocess.run(argv, cwd=project, env=environment, capture_output=True, text=True, check=False)
+        return done.stdout
+
+    return run
 
 
 STEP = 5.0

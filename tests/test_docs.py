@@ -22,9 +22,11 @@ from kairos_discovery_relay.drops import RelayDrop
 from kairos_net_vpn.records.drops import VpnDrop
 from kairos_transport_tls.drops import TlsDrop
 
+import kairos_core
+from kairos_app.api.route import Call, Route
 from kairos_app.cli import kairos
 from kairos_app.cli.command_table import ALIASES, COMMANDS
-from kairos_core import Drop, hookspecs, interfaces
+from kairos_core import Drop, Finding, Job, JobHost, Member, Metric, PeerService, Stream, hookspecs, interfaces
 from kairos_core.config import parse_config
 from kairos_core.config.introspection import Model, fields, models
 from kairos_core.crypto.token import format_token, new_token
@@ -218,11 +220,17 @@ def test_every_documented_subcommand_of_the_run_script_exists(fence: Fence) -> N
 
 
 @pytest.mark.parametrize("fence", [f for f in ALL_FENCES if f.language == "python"], ids=str)
-def test_every_python_example_compiles_and_its_imports_exist(fence: Fence) -> None:
+def test_every_python_example_compiles_and_imports_public_names_from_their_own_package(fence: Fence) -> None:
     for node in ast.walk(ast.parse(fence.text, str(fence))):
-        if isinstance(node, ast.ImportFrom) and node.module and node.module.startswith("kairos_"):
-            module = import_module(node.module)
-            assert [alias.name for alias in node.names if not hasattr(module, alias.name)] == []
+        if not isinstance(node, ast.ImportFrom) or not node.module or node.module == "kairos_job_space":  # the how-to's
+            continue
+        names = {alias.name for alias in node.names}
+        if node.module.startswith("kairos_"):
+            assert names - set(dir(import_module(node.module))) == set()
+        if node.module.startswith(("kairos_core", "kairos_sdk", "kairos_app")):
+            assert names - set(import_module(node.module).__all__) == set()
+        if node.module == "kairos_core":
+            assert [name for name in names if not kairos_core._MODULES[name].startswith("kairos_core.")] == []
 
 
 # -- configuration ----------------------------------------------------------------------------------------------
@@ -266,7 +274,7 @@ def _documented_keys() -> set[str]:
     old |= {".".join((*path, "enabled")) for path in words.ENABLE} | {
         ".".join((*path, "enable")) for path in words.ENABLED
     }
-    of_examples = {"p2p.directory_discovery"}
+    of_examples = {"p2p.directory_discovery", "p2p.space"}
     return paths | environment | old | of_examples
 
 
@@ -281,7 +289,7 @@ def rendered(page: Path) -> str:
 def rows(page: Path) -> dict[str, list[str]]:
     """Return the cells of each table row that begins with one name in backquotes."""
     found = {}
-    for line in re.sub(r"\[(`\w+`)\]\(#[\w-]+\)", r"\1", rendered(page)).splitlines():  # a name may be a link
+    for line in re.sub(r"\[(`\w+`)\]\([\w.#-]+\)", r"\1", rendered(page)).splitlines():  # a name may be a link
         cells = [cell.strip() for cell in line.strip("|").split(" | ")]
         if line.startswith("| `") and re.fullmatch(r"`[\w.()-]+`", cells[0]):
             found[cells[0].strip("`")] = [cell.rstrip("| ") for cell in cells[1:]]
@@ -316,6 +324,22 @@ def test_every_method_of_the_interfaces_is_in_the_reference(name: str) -> None:
     expected = interface.__abstractmethods__ | inspect.get_annotations(interface).keys()
     assert expected <= set(re.findall(r"^- `(?:async )?(\w+)", section, flags=re.MULTILINE))
     assert set(re.findall(r"- `(?:async )?(\w+).*` \(abstract\)", section)) == interface.__abstractmethods__
+
+
+@pytest.mark.parametrize("interface", [Job, JobHost, Member, Finding, Metric, PeerService, Stream, Route, Call])
+def test_the_page_for_plugin_authors_explains_every_member_without_generated_text(interface: type) -> None:
+    page = (DOCS / "reference" / "jobs-and-routes.md").read_text()
+    section = page.split(f"# {interface.__name__}\n")[1].split("\n#")[0]
+    members = {name for name in (*vars(interface), *inspect.get_annotations(interface)) if not name.startswith("_")}
+    for_the_server = {"takes_body", "needs_token"}
+    missing = members - for_the_server - set(re.findall(r"`(?:async )?(\w+)", section))
+    assert missing == set(), "add these to docs/reference/jobs-and-routes.md"
+
+
+def test_the_list_of_public_modules_is_current() -> None:
+    script = runpy.run_path(str(ROOT / "scripts/reference.py"))
+    is_current = script["PUBLIC_MODULES"].read_text() == script["public_modules"]()
+    assert is_current, "run: ./run python scripts/reference.py"
 
 
 def test_the_reference_names_the_conformance_check_of_every_plugin_kind() -> None:

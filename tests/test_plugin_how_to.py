@@ -1,41 +1,73 @@
-"""The examples of the plugin how-to work as printed, and the plugin API's help shows no environment variables."""
+"""The example plugins of the manual work as printed, and the plugin API's help shows no environment variables."""
 
+import asyncio
 import inspect
 import os
+import platform
 import pydoc
 import re
 import shlex
-import subprocess
-import sys
 from pathlib import Path
 
 from click.testing import CliRunner
 
 import kairos_core
 from kairos_app.cli import kairos
+from kairos_core import PeerId
 from kairos_sdk.service.sd_notify import Notifier
+from kairos_testing.jobs import FakeJobHost, running
 from kairos_testing.served import served_node
 
-PAGE = (Path(__file__).parents[1] / "docs/how-to/write-a-plugin.md").read_text()
-DISCOVERY, COMMAND = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
+ROOT = Path(__file__).parents[1]
+README = (ROOT / "README.md").read_text()
+PLUGIN = (ROOT / "docs/how-to/write-a-plugin.md").read_text()
+BACKEND = (ROOT / "docs/how-to/write-a-backend.md").read_text()
 
 
-def test_the_discovery_example_passes_the_generated_test_when_pasted_into_the_scaffold(tmp_path, monkeypatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    words = shlex.split(re.findall(r"^kairos (plugins new .*)", PAGE, re.MULTILINE)[0])
-    assert CliRunner().invoke(kairos, words).exit_code == 0
-    project = tmp_path / words[-1]
+def examples(page: str) -> list[str]:
+    return re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+
+
+def create_project(page: str, directory: Path) -> Path:
+    """Run the page's `kairos plugins new` in a directory, and paste the page's first example into the project."""
+    *words, name = shlex.split(re.findall(r"^kairos (plugins new .*)", page, re.MULTILINE)[0], comments=True)
+    project = directory / name
+    assert CliRunner().invoke(kairos, [*words, str(project)]).exit_code == 0
     [source] = project.glob("*/__init__.py")
-    source.write_text(DISCOVERY)
-    argv = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--rootdir", ".", "-c", "pyproject.toml"]
-    environment = {"PYTHONPATH": ".", "TMPDIR": str(tmp_path)}
-    done = subprocess.run(argv, cwd=project, env=environment, capture_output=True, text=True, check=False)
-    assert "1 passed" in done.stdout, done.stdout
+    source.write_text(examples(page)[0])
+    return project
+
+
+def test_the_complete_example_passes_the_tests_that_are_printed_with_it(tmp_path, run_project_tests) -> None:
+    project = create_project(PLUGIN, tmp_path)
+    [test] = project.glob("tests/test_*.py")
+    test.write_text(examples(PLUGIN)[1])
+    assert "4 passed" in run_project_tests(project)
+
+
+def test_the_discovery_example_passes_the_generated_test(tmp_path, run_project_tests) -> None:
+    assert "1 passed" in run_project_tests(create_project(BACKEND, tmp_path))
+
+
+def test_the_example_in_the_readme_passes_the_generated_test(tmp_path, run_project_tests) -> None:
+    project = create_project(README, tmp_path)
+    assert (tmp_path / re.findall(r"save the code as (\S+)", README)[0]).read_text() == examples(README)[0]
+    assert "1 passed" in run_project_tests(project)
+
+
+async def test_the_example_in_the_readme_lists_the_kernels_of_all_machines(tmp_path) -> None:
+    module: dict = {}
+    exec(examples(README)[0], module)
+    job, host = module["KernelsJob"](), FakeJobHost(tmp_path)
+    host.topics["kernels"] = {PeerId(b"\1" * 32): {"release": "0.99"}}
+    async with running(job, host):
+        await asyncio.sleep(0)
+    assert job.facts() == {"kernels": f"0.99, {platform.release()}"}
 
 
 def test_the_command_example_prints_the_names_of_the_machines(tmp_path) -> None:
     module: dict = {}
-    exec(COMMAND, module)
+    exec(examples(PLUGIN)[2], module)
     with served_node(tmp_path) as node:
         result = CliRunner().invoke(module["names"], ["--api", node.unix])
         assert result.stdout.split() == [machine.name for machine in node.control.status().machines] != []

@@ -1,7 +1,7 @@
-"""Generates a new plugin project that is ready to publish. The code is based on the plugin kind's abstract class.
+"""Generates a new plugin project that is ready to install.
 
-The class, its methods and their docstrings are copied from the abstract class, so a new plugin always matches the
-installed version of Kairos.
+A backend, such as a transport, gets the methods and docstrings of its abstract class, so it always matches the
+installed version of Kairos. The other kinds get a small example that works.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import inspect
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from importlib.resources import files
 from pathlib import Path
 from string import Template
@@ -42,6 +42,7 @@ class Pattern:
     check: str  # module.function in kairos_testing
     needs_directory: bool = False
     is_async: bool = True
+    template: str = field(default="provider", kw_only=True)
 
 
 PATTERNS = {
@@ -52,8 +53,8 @@ PATTERNS = {
     ),
     "network": Pattern("net", interfaces.Network, "networks.check_network"),
     "engine": Pattern("engine", interfaces.Engine, "engine_conformance.check_engine_on_machine"),
-    "job": Pattern("job", Job, "jobs.check_job"),
-    "peer_service": Pattern("service", PeerService, "peer_services.check_peer_service"),
+    "job": Pattern("job", Job, "jobs.check_job", template="job"),
+    "peer_service": Pattern("service", PeerService, "peer_services.check_peer_service", template="peer_service"),
 }
 
 _WITHOUT_CLASS = {"commands": "command", "routes": "routes", "actions": "actions"}
@@ -85,7 +86,7 @@ def _project(kind: str, name: str) -> Iterator[tuple[str, str]]:
     test = "engine_test" if kind == "engine" else f"{source}_test"  # an engine changes the machine, so it runs in a lab
     yield "pyproject.toml", _filled("pyproject", words)
     yield "README.md", _filled("readme", words)
-    yield f"{words['package']}/__init__.py", _filled(source, words)
+    yield f"{words['package']}/__init__.py", _filled(pattern.template if pattern else source, words)
     yield f"{words['package']}/py.typed", ""
     yield f"tests/test_{name}.py", _filled(test, words)
 
@@ -118,9 +119,9 @@ def _class_words(name: str, pattern: Pattern) -> dict[str, str]:
     interface = pattern.interface.__name__
     body = "\n\n".join(_method(method) for method in _abstract_methods(pattern.interface))
     module, _, check = pattern.check.partition(".")
-    words = set(re.findall(r"\w+", body)) & set(vars(kairos_core)["__all__"])  # the type stub has no __all__
-    ours = {word for word in words if not word.endswith("Error")}  # errors appear only in docstrings
-    standard = {(home, word) for word, home in _STANDARD.items() if re.search(rf"\b{word}\b", body)}
+    signatures = re.sub(r'""".*?"""', "", body, flags=re.DOTALL)
+    ours = set(re.findall(r"\w+", signatures)) & set(vars(kairos_core)["__all__"])  # the type stub has no __all__
+    standard = {(home, word) for word, home in _STANDARD.items() if re.search(rf"\b{word}\b", signatures)}
     made = f"{''.join(part.title() for part in name.split('_'))}{interface}"
     lines = [f"from {home} import {word}" for home, word in sorted(standard)]
     lines += ["from pathlib import Path"] if pattern.needs_directory else []

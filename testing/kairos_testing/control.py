@@ -11,6 +11,8 @@ from kairos_app.control.interface import Control, MachineStatus, NodeStatus
 from kairos_app.health.summary import MachineState
 from kairos_core.agent.traffic import Traffic
 from kairos_core.errors import ControlError
+from kairos_core.interfaces.job import Job
+from kairos_core.interfaces.transport import Stream
 from kairos_core.model import Finding, PeerId, Role, Severity
 
 
@@ -65,6 +67,8 @@ class FakeControl(Control):
         self.states: dict[str, Mapping[str, Any]] = {"vpn": {"peers": 2, "interface": "kairos0"}}
         self.orders: list[tuple[str, dict[str, Any]]] = []
         self.answer: Mapping[str, Any] = {}
+        self.jobs: dict[str, Job] = {}
+        self.streams: dict[tuple[PeerId, str], Stream] = {}
         self._watchers: set[asyncio.Queue[tuple[str, str, Any]]] = set()
 
     @property
@@ -133,6 +137,14 @@ class FakeControl(Control):
         self._check()
         self.left.append(at_once)
         self.change(phase="left")
+
+    def job(self, name: str) -> Job | None:
+        """Return a job from the attribute `jobs`, or None. The fake does not run it."""
+        return self.jobs.get(name)
+
+    async def open_stream(self, peer: PeerId, service: str) -> Stream:
+        """Return the stream that the attribute `streams` has for the peer and service. Raises ControlError if none."""
+        return self.streams.get((peer, service)) or await super().open_stream(peer, service)
 
     def doctor(self) -> tuple[Finding, ...]:
         """Return the doctor findings stored in the attribute `findings`."""

@@ -3,10 +3,12 @@
 import json
 import os
 import random
+import re
 import subprocess
 import sys
 import time
 from contextlib import ExitStack, closing, suppress
+from pathlib import Path
 
 import pytest
 
@@ -45,6 +47,10 @@ PLUGIN = """
         register("greeter", lambda: [Route("POST", "/api/v1/greet/{peer}", greet, "Greet a peer", str)])
 """
 
+HOW_TO = (Path(__file__).parents[2] / "docs/how-to/write-a-plugin.md").read_text()
+SPACE = re.findall(r"```python\n(.*?)```", HOW_TO, re.DOTALL)[0]
+"""The manual's example of a job, a peer service and a route."""
+
 
 def ask(endpoint, method, path):
     with closing(Endpoint.parse(endpoint).connection(30)) as connection:
@@ -55,8 +61,8 @@ def ask(endpoint, method, path):
 
 
 def start(stack, directory, name, p2p, api):
-    """Start a bridge without discovery, networks or jobs, and return the endpoint of its API."""
-    plugins = {"discovery": [], "networks": [], "jobs": [], **p2p.pop("plugins", {})}
+    """Start a bridge without discovery or networks, with only the job `space`, and return the endpoint of its API."""
+    plugins = {"discovery": [], "networks": [], "jobs": ["space"], **p2p.pop("plugins", {})}
     p2p = {"network_token": TOKEN, "role": "none", "plugins": plugins, **p2p}
     (directory / f"{name}.yaml").write_text("#cloud-config\n" + json.dumps({"hostname": name, "p2p": p2p}))
     argv = [sys.executable, "-m", "kairos_core.cli", "bridge", "-c", f"{name}.yaml", "--run-dir", str(directory / name)]
@@ -76,6 +82,7 @@ def start(stack, directory, name, p2p, api):
 @pytest.mark.system
 def test_an_agent_runs_a_third_party_plugin_with_built_in_plugins_disabled(install, tmp_path):
     install("acme-greeter", PLUGIN)
+    install("acme-space", SPACE)
     port, api = free_port(), f"127.0.0.1:{free_port()}"
     with ExitStack() as stack:
         off = {"plugins": {"disabled": ["dashboard", "edgevpn_api", "forward"]}, "transport": {"port": port}}
@@ -101,6 +108,11 @@ def test_an_agent_runs_a_third_party_plugin_with_built_in_plugins_disabled(insta
         # The last byte of the RESET frame is the reason: 6 is DISABLED, and 3 is NO_VPN, which only the plugin sends.
         assert ask(full, "POST", greet + "forward") == (200, "050000000000000006")
         assert ask(bare, "POST", f"/api/v1/greet/{full_id}?service=forward") == (200, "050000000000000003")
+
+        while None in (space := ask(full, "GET", "/api/v1/space/bare")[1]).values():  # until both jobs have measured
+            time.sleep(0.05)
+        assert {key: type(value) for key, value in space.items()} == {"here": int, "there": int}
+        assert b"\nkairos_space_free_bytes " in ask(full, "GET", "/metrics")[1]
 
 
 @pytest.mark.parametrize(("name", "path"), [("dashboard", "/"), ("edgevpn_api", "/api/summary")])

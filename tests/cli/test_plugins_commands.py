@@ -5,9 +5,11 @@ from __future__ import annotations
 import compileall
 import inspect
 import json
+import re
 import subprocess
 import sys
 import tomllib
+from collections.abc import Callable
 from importlib import import_module
 from importlib.metadata import EntryPoint
 from pathlib import Path
@@ -16,6 +18,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
+import kairos_core
 from kairos_app.cli import kairos
 from kairos_app.cli.plugins import KINDS
 from kairos_app.cli.scaffold import PATTERNS
@@ -136,15 +139,23 @@ def test_each_plugin_template_calls_an_existing_conformance_check_correctly(kind
     assert inspect.iscoroutinefunction(check) is PATTERNS[kind].is_async
 
 
-def test_the_generated_test_of_a_routes_plugin_passes(tmp_path: Path) -> None:
-    run("plugins", "new", "routes", "hello", str(tmp_path))
-    installed = tmp_path / "kairos_routes_hello-1.dist-info"
-    installed.mkdir()
-    (installed / "METADATA").write_text("Name: kairos-routes-hello\nVersion: 1\n")
-    (installed / "entry_points.txt").write_text("[kairos.plugins]\nhello = kairos_routes_hello\n")
-    argv = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-c", "pyproject.toml"]
-    done = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert "1 passed" in done.stdout, done.stdout
+@pytest.mark.parametrize("kind", ["job", "peer_service", "routes", "commands", "actions"])
+def test_the_generated_test_passes_for_every_kind_that_is_not_a_backend(
+    kind: str, tmp_path: Path, run_project_tests: Callable[[Path], str]
+) -> None:
+    run("plugins", "new", kind, "hello", str(tmp_path / "new"))
+    output = run_project_tests(tmp_path / "new")
+    assert re.search(r"^\d passed", output, re.MULTILINE), output
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_generated_plugin_imports_each_name_from_the_package_that_defines_it(kind: str, tmp_path: Path) -> None:
+    run("plugins", "new", kind, "hello", str(tmp_path))
+    [source] = tmp_path.glob("*/__init__.py")
+    for module, names in re.findall(r"^from (kairos_\S+) import (.+)", source.read_text(), re.MULTILINE):
+        for name in names.split(", "):
+            assert name in import_module(module).__all__
+            assert module != "kairos_core" or kairos_core._MODULES[name].startswith("kairos_core."), name
 
 
 @pytest.mark.system
