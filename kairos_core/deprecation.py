@@ -11,6 +11,7 @@ import warnings
 from functools import cache, partial
 from importlib import import_module
 from importlib.machinery import ModuleSpec
+from operator import attrgetter
 from types import ModuleType
 from typing import Any
 
@@ -37,6 +38,11 @@ class MovedModuleFinder:
 def keep_old_names(module: str) -> None:
     """Keep the old names of a module's renamed functions and classes working. The module passes its `__name__`."""
     vars(sys.modules[module])["__getattr__"] = partial(_forward, module)
+
+
+def attribute_alias(new: str) -> Any:
+    """Return a property that keeps the released name of an attribute working. It gives no warning."""
+    return property(attrgetter(new), lambda self, value: setattr(self, new, value))
 
 
 def _forward(module: str, name: str) -> Any:

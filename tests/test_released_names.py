@@ -152,3 +152,23 @@ def test_importing_an_old_module_path_warns_and_names_the_replacement():
 
 def test_an_old_plugin_module_path_works_as_the_first_import():
     assert "use kairos_net_vpn.host.prefixes" in run_python("import kairos_net_vpn.machine.prefixes")
+
+
+@pytest.mark.parametrize(
+    ("owner", "old", "new"),
+    [
+        ("kairos_core.agent.agent:Node", "twins", "clone_detection"),
+        ("kairos_core.agent.agent:Node", "doorkeeper", "enrollment"),
+        ("kairos_core.agent.agent:Node", "detours", "nat_traversal"),
+        ("kairos_core.node.state_machine:PureNode", "steering", "reconciler"),
+        ("kairos_core.node.state_machine:PureNode", "governance", "signed_orders"),
+        ("kairos_core.runtime.reconciler_driver:ReconcilerDriver", "steering", "reconciler"),
+        ("kairos_testing.simulator.node:SimulatedNode", "steering", "reconciler"),
+    ],
+)
+def test_the_released_name_of_an_attribute_can_be_read_and_set(owner, old, new):
+    module, name = owner.split(":")
+    instance = object.__new__(getattr(import_module(module), name))
+    setattr(instance, old, value := object())
+    assert vars(instance) == {new: value}
+    assert getattr(instance, old) is value

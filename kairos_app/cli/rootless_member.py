@@ -82,7 +82,7 @@ class RootlessMember:
             try:
                 await work(node.job_host)
             except KairosError as error:  # raised after leaving; otherwise the other nodes would still list this one
-                is_pending = node.doorkeeper and node.doorkeeper.waiting
+                is_pending = node.enrollment and node.enrollment.waiting
                 error.args = (node.driver.replica.names.insert(str(error)),)
                 failures.append(TransportError(_NEEDS_APPROVAL) if is_pending else error)
 

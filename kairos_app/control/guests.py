@@ -34,7 +34,7 @@ def guests_of(driver: GossipDriver, peer: PeerId) -> dict[str, guests.Guest]:
 
 async def await_inheritance(node: Node) -> None:
     """Wait until this node has replaced a dead machine, then take over that machine's guests."""
-    await node.twins.is_certain.wait()
+    await node.clone_detection.is_certain.wait()
     async for _ in node.driver.changes():
         view, actions = node.reconciler.view, node.reconciler.actions
         mine = succession.inherited(view, actions.decision).get(view.me)

@@ -20,7 +20,7 @@ _VIA_RELAY_SERVER = "relay p2p.relays"
 def find_paths(node: Node, states: Iterable[Mapping[str, Any]]) -> dict[PeerId, PeerPath]:
     """Return how this node reaches each live peer. `states` holds the state of each network plugin."""
     tunnels, entries, lan = dict(_tunnels(states)), node.reconciler.look().nodes, lan_addresses()
-    ours, paths = node.detours.reachability(node.port) or "", {}
+    ours, paths = node.nat_traversal.reachability(node.port) or "", {}
     for member in node.driver.gossip.membership.alive():
         if member.peer in entries:
             endpoint, relay = _next_hop(node, member, tunnels.get(str(member.peer), {}))
@@ -50,7 +50,7 @@ def _next_hop(node: Node, member: MemberState, tunnel: Mapping[str, Any]) -> tup
     if path.startswith("relay ") and path != _VIA_RELAY_SERVER:
         return None, path.removeprefix("relay ")
     if path == _VIA_RELAY_SERVER or (address is not None and address.is_detour):
-        return None, node.detours.relay_to(member.peer) or "a disconnected relay"
+        return None, node.nat_traversal.relay_to(member.peer) or "a disconnected relay"
     if member.witness is not None and (witness := node.reconciler.look().nodes.get(member.witness.peer)):
         return None, witness.name
     return address if member.direct_at > 0 else None, ""  # an address that has never answered is only a candidate

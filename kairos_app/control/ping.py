@@ -28,7 +28,7 @@ async def ping(node: Node, peer: PeerId) -> dict[str, Any] | None:
     if reply.helper is not None:
         relay = Situation(node.reconciler.look()).name_of(reply.helper)
     elif reply.source.is_detour:
-        relay = node.detours.relay_to(peer) or "a relay server"
+        relay = node.nat_traversal.relay_to(peer) or "a relay server"
     return {
         "milliseconds": round(1000 * reply.seconds, 2),
         "path": RELAYED if relay else DIRECT,

@@ -11,9 +11,9 @@ from kairos_core.host import netlink
 from kairos_core.model import Finding, NodePlan, Preview, Severity
 from kairos_core.net.prefixes import Prefix, is_within
 from kairos_core.net.vpn_settings import VpnSettings
-from kairos_sdk.firewall.commands import Allowance, Ruleset
+from kairos_sdk.firewall.commands import Allowance
 from kairos_sdk.firewall.required_ports import examine_packets
-from kairos_sdk.host.nftables import Packet
+from kairos_sdk.host.nftables import Packet, Ruleset
 
 _CHECK = "forwarding"
 _INTERNET = {4: ip_network("203.0.113.0/24"), 6: ip_network("2001:db8::/64")}

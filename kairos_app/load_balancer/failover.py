@@ -17,9 +17,9 @@ from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, TypeAlias
 
+from kairos_app.kubeconfig.api_servers import api_addresses, balancer_port, is_ready, needs_balancer, ranked_servers
 from kairos_app.load_balancer.tcp_proxy import Balancer, connect_first
 from kairos_core.agent.agent import Node
-from kairos_core.cluster.api_servers import api_addresses, balancer_port, is_ready, needs_balancer, ranked_servers
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import ApiServer, View
 from kairos_core.model import Address

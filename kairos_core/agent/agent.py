@@ -31,6 +31,7 @@ from kairos_core.cluster import leave_requests, roles
 from kairos_core.config import Config
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import Terms, parse_token
+from kairos_core.deprecation import attribute_alias
 from kairos_core.errors import KairosError
 from kairos_core.gossip.membership import MAX_CANDIDATES
 from kairos_core.gossip.state_machine import Gossip
@@ -81,6 +82,10 @@ DISCOVER_AGAIN = 5.0
 class Node:
     """One running member of the Kairos network. The method `run` starts and runs all of its parts."""
 
+    twins = attribute_alias("clone_detection")
+    doorkeeper = attribute_alias("enrollment")
+    detours = attribute_alias("nat_traversal")
+
     def __init__(  # noqa: PLR0913 - the keyword argument is optional
         self,
         config: Config,
@@ -112,7 +117,7 @@ class Node:
         self.meter = Meter(time.monotonic)
         self.parts.transport = MeteredTransport(self.parts.transport, self.meter)
         self._keyring = keyring
-        self.port, self.detours = 0, NatTraversal(self.parts.discoveries)
+        self.port, self.nat_traversal = 0, NatTraversal(self.parts.discoveries)
         self.discovery_errors: dict[str, str] = {}
         self._outside: Address | None = None
         engine = assembly.engine_offer(config, plugins) if kind == "node" else None
@@ -127,14 +132,14 @@ class Node:
         self._flush: asyncio.Handle | None = None
         self.sessions = Sessions(self.driver, self.parts.transport, self._serve_stream)
         self._host = NodeTransportHost(self.driver, keyring, self._receive, self.sessions.accept)
-        self.trust, self.doorkeeper = self._make_trust_drivers(orders, guards_routes=guards_routes)
+        self.trust, self.enrollment = self._make_trust_drivers(orders, guards_routes=guards_routes)
         self.leases = self._make_leases()
         self._callbacks = self._make_callbacks()
         self._networks = NetworkRunner(self.driver, keyring, self.parts.networks, self._state.path, self._callbacks)
         self.reconciler: ReconcilerDriver = ReconcilerDriver(
-            self.driver, self._pure.steering, election.save, self._networks.attachments, self.parts.engine
+            self.driver, self._pure.reconciler, election.save, self._networks.attachments, self.parts.engine
         )
-        self.twins = CloneDetection(self.driver, FingerprintFile(state), self._introduce)
+        self.clone_detection = CloneDetection(self.driver, FingerprintFile(state), self._introduce)
         self.job_host = self._make_job_host()
         self.job_host.config_paths, self.job_host.is_bridge = config.paths, kind == "operator"
         self._services = PeerServices(self.parts.peer_services, self.job_host)
@@ -151,7 +156,7 @@ class Node:
 
     def _make_driver(self, identity: Identity) -> GossipDriver:
         def find_relayed_address(peer: PeerId) -> Address | None:
-            return self.detours.find(GOSSIP, self.port, peer)
+            return self.nat_traversal.find(GOSSIP, self.port, peer)
 
         gossip = Gossip(
             identity, self._keyring, Ledger(self._keyring.network), random.SystemRandom(), find_relayed_address
@@ -167,13 +172,13 @@ class Node:
     def _make_trust_drivers(
         self, orders: OrderFile | None, *, guards_routes: bool
     ) -> tuple[SignedOrdersDriver | None, EnrollmentDriver | None]:
-        governance, gate = self._pure.governance, self._pure.gate
-        if orders is None or governance is None or gate is None:
+        signed_orders, gate = self._pure.signed_orders, self._pure.gate
+        if orders is None or signed_orders is None or gate is None:
             return None, None
         from kairos_core.runtime.enrollment_driver import EnrollmentDriver  # noqa: PLC0415 - needs an operator key
         from kairos_core.runtime.signed_orders_driver import SignedOrdersDriver  # noqa: PLC0415
 
-        trust = SignedOrdersDriver(governance, orders, self.driver, guards_routes=guards_routes)
+        trust = SignedOrdersDriver(signed_orders, orders, self.driver, guards_routes=guards_routes)
         return trust, EnrollmentDriver(gate, self.driver, self._state.path)
 
     def _make_job_host(self) -> NodeJobHost:
@@ -231,8 +236,8 @@ class Node:
             waits=lambda: self.reconciler.is_waiting,
             goes_on=self._kubernetes_keeps_running,
             pods=lambda: engine.pods if (engine := self.reconciler.engine) else PodNetworks(),
-            detour=self.detours.find,
-            mapped=self.detours.mapped,
+            detour=self.nat_traversal.find,
+            mapped=self.nat_traversal.mapped,
             discoveries=self.parts.discoveries.values(),
             approvals=self.trust.approvals if self.trust else None,
             wanted_addresses=wanted_addresses(self.config),
@@ -247,7 +252,7 @@ class Node:
         try:
             await self.driver.restore()
             await self.reconciler.recall()
-            self.twins.begin()
+            self.clone_detection.begin()
             self.driver.tick()
             self._pure.start()
             self.driver.flush()
@@ -268,7 +273,9 @@ class Node:
             async with asyncio.TaskGroup() as tasks:
                 background = [tasks.create_task(work) for work in self._background_tasks(sessions)]
                 server = tasks.create_task(serve(self))
-                ends = [tasks.create_task(event.wait()) for event in (self.reconciler.left, self.twins.is_copy)]
+                ends = [
+                    tasks.create_task(event.wait()) for event in (self.reconciler.left, self.clone_detection.is_copy)
+                ]
                 await asyncio.wait({server, *ends, driver}, return_when=asyncio.FIRST_COMPLETED)
                 for task in (*background, *ends):
                     task.cancel()
@@ -292,7 +299,7 @@ class Node:
             self._run_if_not_clone(self._networks.run),
             self._follow_addresses(),
         ]
-        works += [self.twins.run(self._has_kubernetes), keep_small(), self._run_if_not_clone(self.jobs.run)]
+        works += [self.clone_detection.run(self._has_kubernetes), keep_small(), self._run_if_not_clone(self.jobs.run)]
         works.append(self._run_if_not_clone(self.leases.run))
         if self.trust is not None:
             works.append(self.trust.run())
@@ -301,8 +308,8 @@ class Node:
             works.append(self._run_if_not_clone(self._sync_nodes))
         if self.parts.engine is not None:
             works.append(publish_set_aside_data(self.driver, self.reconciler, self.parts.engine))
-        if self.doorkeeper is not None:
-            works.append(self.doorkeeper.run())
+        if self.enrollment is not None:
+            works.append(self.enrollment.run())
         if self.kind == "node":
             works.append(publish_reach(self.driver, [each for each, _ in self.parts.networks], self.reconciler.look))
             works.append(publish_master_report(self.driver, self.reconciler))
@@ -331,7 +338,7 @@ class Node:
 
     async def _run_if_not_clone(self, work: Callable[[], Work]) -> None:
         """Run a task only after confirming that this machine is not a disk clone with another node's identity."""
-        await self.twins.is_certain.wait()
+        await self.clone_detection.is_certain.wait()
         await work()
 
     def _receive(self, data: bytes, source: Address) -> None:
@@ -407,7 +414,7 @@ class Node:
 
     def _introduce(self) -> None:
         self.driver.tick()
-        self._pure.steering.introduce()
+        self._pure.reconciler.introduce()
         self.driver.flush()
 
     def _metadata(self) -> dict[str, Any]:
@@ -415,7 +422,7 @@ class Node:
 
         Peers in the same LAN must not try the router's address first: all their traffic would then cross the router.
         """
-        known = dict.fromkeys((self.detours.mapped(self.port), self._outside))
+        known = dict.fromkeys((self.nat_traversal.mapped(self.port), self._outside))
         outside = [address for address in known if address is not None]
         within = [Address(each.host, self.port) for each in self._lan_addresses()][: MAX_CANDIDATES - len(outside)]
         addresses = [str(address) for address in dict.fromkeys((*within, *outside))]
@@ -425,11 +432,11 @@ class Node:
             "arch": platform.machine(),
             "version": __version__,
         }
-        if nat := self.detours.reachability(self.port):
+        if nat := self.nat_traversal.reachability(self.port):
             value |= {"nat": str(nat)}
         if self.job_host.is_in_maintenance:
             value |= {"maintenance": "planned"}
-        return value | self.twins.marks
+        return value | self.clone_detection.marks
 
     def _kubernetes_keeps_running(self) -> bool:
         """Return True if Kubernetes keeps running on this machine after the agent exits."""
@@ -444,7 +451,7 @@ class Node:
     @property
     def is_copy(self) -> bool:
         """Whether this machine is a disk clone of another machine. If so, the agent gets a new identity on restart."""
-        return self.twins.is_copy.is_set()
+        return self.clone_detection.is_copy.is_set()
 
     def started_at(self) -> float:
         """Return when the node was started (unix seconds)."""

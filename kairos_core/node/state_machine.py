@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from kairos_core.cluster.actions import Spec
 from kairos_core.cluster.durable_state import DurableState
+from kairos_core.deprecation import attribute_alias
 from kairos_core.model import Address
 from kairos_core.node.reconciler import Reconciler, Sources
 from kairos_core.node.replica import Replica
@@ -34,22 +35,25 @@ LOOK_AT_ADDRESSES = 10.0
 class PureNode:
     """The state machine of one node. It combines `Replica`, `Reconciler`, `SignedOrders` and `Enrollment`."""
 
+    steering = attribute_alias("reconciler")
+    governance = attribute_alias("signed_orders")
+
     def __init__(
         self, replica: Replica, spec: Spec, durable: DurableState, sources: Sources, charter: TrustState | None = None
     ) -> None:
         """Create the node's components from saved state. `TrustState` exists only if there is an operator key."""
         self.replica = replica
-        self.governance: SignedOrders | None = None
+        self.signed_orders: SignedOrders | None = None
         self.gate: Enrollment | None = None
         self._is_started = False
         if charter is not None:
             sources = self._add_signed_orders(charter, spec, sources)
-        self.steering = Reconciler(replica, spec, durable, sources)
+        self.reconciler = Reconciler(replica, spec, durable, sources)
 
     def start(self) -> None:
         """Publish the `peers` entry, enable enrollment, and dial the saved peers, so a restart needs no discovery."""
         self._is_started = True
-        self.steering.introduce()
+        self.reconciler.introduce()
         for member in self.replica.gossip.membership.members.values():
             if member.address is not None:
                 self.replica.dialler.reconcile(member.address)
@@ -68,11 +72,11 @@ class PureNode:
         from kairos_core.node.enrollment import Enrollment  # noqa: PLC0415
         from kairos_core.node.signed_orders import SignedOrders  # noqa: PLC0415
 
-        self.governance = SignedOrders(self.replica, trust.holder.book, self._follow_orders)
-        self.gate = enrollment = Enrollment(self.replica, trust, spec.name, sources.random, self.governance.take)
+        self.signed_orders = SignedOrders(self.replica, trust.holder.book, self._follow_orders)
+        self.gate = enrollment = Enrollment(self.replica, trust, spec.name, sources.random, self.signed_orders.take)
         reader = OrderedStateReader(trust.holder.book, spec.rules.network_id)
         return replace(sources, marks=lambda: {**sources.marks(), **enrollment.marks}, mandate=reader.read)
 
     def _follow_orders(self) -> None:
         assert self.gate is not None
-        self.gate.follow_orders(self.steering.introduce)
+        self.gate.follow_orders(self.reconciler.introduce)

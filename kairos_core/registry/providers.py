@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, TypeAlias, Unpack, cast
 
@@ -184,8 +184,9 @@ class Registrar:
             self._check(kind, name, factory)
             feature, services = _checked_traits(kind, traits)
             sections = _sections(settings, section)
-            flags = {"needs_root": traits.get("needs_root", True), "essential": traits.get("essential", False)}
-            self.offers.append(Provider(kind, name, factory, sections, *self._origin, feature, services, **flags))
+            needs_root, essential = traits.get("needs_root", True), traits.get("essential", False)
+            offer = Provider(kind, name, factory, sections, *self._origin, feature, services)
+            self.offers.append(replace(offer, needs_root=needs_root, essential=essential))
 
         return register
 

@@ -30,7 +30,7 @@ async def request_generation(driver: GossipDriver, reconciler: ReconcilerDriver,
     generation = view.generation + 1
     try:
         driver.tick()
-        reconciler.steering.ask_for_generation(generation)
+        reconciler.reconciler.ask_for_generation(generation)
         driver.flush()
         await driver.saved()
     except (ValueError, OverflowError) as error:

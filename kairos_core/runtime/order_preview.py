@@ -73,7 +73,7 @@ class OrderPreview:
         following = continuation.draft(view, decision, change, int(self._driver.clock.now() * 1000))
         if view.mandate is None and not dry_run:
             try:
-                self._reconciler.steering.continue_as(following)
+                self._reconciler.reconciler.continue_as(following)
             except ValueError as error:
                 raise ControlError(
                     f"the new cluster generation {following.generation} cannot begin: {error}"

@@ -16,6 +16,7 @@ from kairos_core.cluster.join_target import live_servers
 from kairos_core.cluster.node_removal import NodeRemoval
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import RemovalStatus, Report, View
+from kairos_core.deprecation import attribute_alias
 from kairos_core.errors import StoreError
 from kairos_core.health.events import History
 from kairos_core.health.situation import Situation
@@ -33,6 +34,8 @@ logger = logging.getLogger(__name__)
 class ReconcilerDriver:
     """Runs a node's controller after every change, and at the times that the controller requests."""
 
+    steering = attribute_alias("reconciler")
+
     def __init__(
         self,
         driver: GossipDriver,
@@ -41,7 +44,7 @@ class ReconcilerDriver:
         attachments: Attachments,
         engine: Engine | None,
     ) -> None:
-        self.steering, self.vault, self.attachments = steering, steering.vault, attachments
+        self.reconciler, self.vault, self.attachments = steering, steering.vault, attachments
         self.engine = EngineRunner(engine, driver.wake) if engine is not None else None
         self.expeller = NodeRemovalDriver(engine, self._publish_removal_status) if engine is not None else None
         self.left = asyncio.Event()  # set once this machine is removed from the cluster and may leave
@@ -56,27 +59,27 @@ class ReconcilerDriver:
     @property
     def spec(self) -> Spec:
         """The role and the rules that this node is configured for."""
-        return self.steering.spec
+        return self.reconciler.spec
 
     @property
     def actions(self) -> Actions:
         """The controller's most recent actions that have taken effect."""
-        return self.steering.actions
+        return self.reconciler.actions
 
     @property
     def view(self) -> View:
         """The snapshot of the cluster that the controller used in its last run."""
-        return self.steering.view
+        return self.reconciler.view
 
     @property
     def report(self) -> Report:
         """This node's status report, with the message not shortened."""
-        return self.steering.report
+        return self.reconciler.report
 
     @property
     def refusal(self) -> str | None:
         """The reason why this node could not write one of its ledger entries."""
-        return self.steering.refusal
+        return self.reconciler.refusal
 
     async def run(self) -> None:
         took = 0.0
@@ -106,7 +109,7 @@ class ReconcilerDriver:
     def look(self) -> View:
         """Return a snapshot of the cluster's current state."""
         self._driver.tick()
-        return self.steering.look()
+        return self.reconciler.look()
 
     async def recall(self) -> None:
         """Check whether this node's old ledger entries show that its disk was replaced. Raises StoreError.
@@ -115,28 +118,28 @@ class ReconcilerDriver:
         """
         async with self._lock:
             self._driver.tick()
-            self.steering.recall()
+            self.reconciler.recall()
             await self._flush()
 
     async def adopt(self, decision: Decision) -> None:
         """Make this node abandon its cluster and join the given one, and save that decision. Raises StoreError."""
         async with self._lock:
             self._driver.tick()
-            self.steering.adopt(decision)
+            self.reconciler.adopt(decision)
             await self._flush()
 
     async def leave(self, how: Leaving) -> None:
         """Make this machine leave the network permanently. The decision is saved on return. Raises StoreError."""
         async with self._lock:
             self._driver.tick()
-            self.steering.leave(how)
+            self.reconciler.leave(how)
             await self._flush()
 
     async def _once(self) -> None:
         async with self._lock:
-            if self.steering.may_step:
+            if self.reconciler.may_step:
                 self._driver.tick()
-                self.steering.step(self._observe())
+                self.reconciler.step(self._observe())
                 if (actions := (await self._flush()).actions) is not None:
                     self._carry_out(actions)
 
@@ -157,10 +160,10 @@ class ReconcilerDriver:
                 return ready
             await asyncio.get_running_loop().run_in_executor(None, self._save, ready.durable)
         except BaseException:  # including cancellation: the reconciler must not wait forever
-            self.steering.save_failed()
+            self.reconciler.save_failed()
             raise
         self._driver.tick()
-        self.steering.saved()
+        self.reconciler.saved()
         return self._driver.flush()
 
     def _carry_out(self, actions: Actions) -> None:
@@ -198,7 +201,7 @@ class ReconcilerDriver:
 
     def _publish_removal_status(self, removal: NodeRemoval, status: RemovalStatus) -> None:
         self._driver.tick()
-        self.steering.bid_farewell(removal, status)
+        self.reconciler.bid_farewell(removal, status)
         self._driver.flush()
 
     def _note_milestones(self, actions: Actions) -> None:

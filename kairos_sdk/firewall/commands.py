@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-Ruleset = Sequence[Mapping[str, Any]]
+from kairos_sdk.host.nftables import Ruleset
 
 
 @dataclass(frozen=True, slots=True)

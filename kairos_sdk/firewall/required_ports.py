@@ -16,8 +16,7 @@ from kairos_core.host.lan_addresses import LanAddress
 from kairos_core.host.lan_interfaces import is_lan_interface
 from kairos_core.model import API_PORT, Finding, NodePlan, Preview, Severity
 from kairos_sdk.firewall.commands import Allowance, Blocker
-from kairos_sdk.firewall.commands import Ruleset as Ruleset  # noqa: PLC0414 - re-exported
-from kairos_sdk.host.nftables import Packet, Passage, passages
+from kairos_sdk.host.nftables import Packet, Passage, Ruleset, first_port, passages
 from kairos_sdk.host.ufw import is_let_in
 
 MDNS = "5353/udp"
@@ -114,9 +113,3 @@ def _packets(openings: RequiredPorts, lan: Sequence[LanAddress]) -> Iterator[tup
     for network in openings.networks:
         first = str(ip_network(network, strict=False)[1])
         yield f"pods and services ({network})", Packet("tcp", API_PORT, "cni0", first, destination=first)
-
-
-def first_port(port: str) -> tuple[str, int]:
-    """Return the protocol and the first number of a port or range such as "2379-2380/tcp"."""
-    numbers, _, protocol = port.partition("/")
-    return protocol, int(numbers.partition("-")[0])

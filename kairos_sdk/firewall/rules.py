@@ -13,8 +13,7 @@ from typing import Any
 from kairos_core.host.lan_addresses import LanAddress
 from kairos_core.interfaces.job import ClosedPorts
 from kairos_core.model import Finding, Severity
-from kairos_sdk.firewall.required_ports import Ruleset, first_port
-from kairos_sdk.host.nftables import Packet, Passage, passage
+from kairos_sdk.host.nftables import Packet, Passage, Ruleset, first_port, passage
 
 __all__ = ["INSTALL_NFT", "TABLE", "PortFilter"]
 

@@ -24,6 +24,8 @@ NFT_TIMEOUT = 5.0
 _DEPTH = 16
 """Maximum depth of jumps between chains, the same as the kernel's NFT_JUMP_STACK_SIZE."""
 
+Ruleset = Sequence[Mapping[str, Any]]
+
 Chain = tuple[str, str, str]
 """Family, table and name."""
 
@@ -55,6 +57,12 @@ class Passage(Enum):
     OPEN = "open"
     UNKNOWN = "unknown"
     SHUT = "shut"
+
+
+def first_port(port: str) -> tuple[str, int]:
+    """Return the protocol and the first number of a port or range such as "2379-2380/tcp"."""
+    numbers, _, protocol = port.partition("/")
+    return protocol, int(numbers.partition("-")[0])
 
 
 def find_nft() -> str | None:

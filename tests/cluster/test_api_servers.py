@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from kairos_app.kubeconfig.api_servers import api_addresses, balancer_port, needs_balancer, ranked_servers
 from kairos_core import Address, PeerId
-from kairos_core.cluster.api_servers import api_addresses, balancer_port, needs_balancer, ranked_servers
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import ApiServer, Report, View
 

@@ -50,7 +50,9 @@ def control(node):
 def decide(node, init: PeerId) -> Decision:
     durable = node.reconciler.actions.local.durable
     decision = Decision("kairos-1", init, durable.incarnation)
-    node.reconciler.steering.actions = Actions(LocalState(durable), decision=decision, phase="ready", role=Role.MASTER)
+    node.reconciler.reconciler.actions = Actions(
+        LocalState(durable), decision=decision, phase="ready", role=Role.MASTER
+    )
     return decision
 
 
@@ -181,7 +183,7 @@ async def test_the_kubeconfig_points_to_the_api_server_of_the_master(control, no
 
 async def test_a_worker_is_told_where_to_get_the_kubeconfig(control, node):
     decide(node, PeerId(b"m" * 32))
-    node.reconciler.steering.actions = Actions(
+    node.reconciler.reconciler.actions = Actions(
         node.reconciler.actions.local, decision=node.reconciler.actions.decision, role=Role.WORKER
     )
     with pytest.raises(ControlError, match="kairos bridge"):

@@ -23,7 +23,7 @@ BLANK = DurableState("inc")
 
 
 def step(node: PureNode) -> Ready:
-    node.steering.step(Observation())
+    node.reconciler.step(Observation())
     return node.replica.ready()
 
 
@@ -45,8 +45,8 @@ def node() -> PureNode:
 def test_an_election_round_is_published_only_after_it_is_saved(node: PureNode) -> None:
     first = step(node)
     assert first == Ready(durable=first.durable)
-    assert node.steering.actions.local.durable == BLANK
-    node.steering.saved()
+    assert node.reconciler.actions.local.durable == BLANK
+    node.reconciler.saved()
     second = node.replica.ready()
     assert PREPARES in {entry.bucket for entry in second.changes}
     assert second.actions.local.durable == first.durable != BLANK
@@ -58,12 +58,12 @@ def test_the_controller_pauses_during_a_slow_save_while_the_ledger_continues(nod
     node.replica.publish("values", "site", "north")
     assert list(node.replica.ready().entries) == [("values", "site")]
     with pytest.raises(RuntimeError, match="another save of the node's state"):
-        node.steering.leave(Leaving.ORDERLY)
+        node.reconciler.leave(Leaving.ORDERLY)
 
 
 def test_a_failed_state_save_publishes_nothing_and_is_retried(node: PureNode) -> None:
     wanted = step(node).durable
-    node.steering.save_failed()
+    node.reconciler.save_failed()
     assert node.replica.ready() == Ready()
     assert step(node).durable == wanted != BLANK
 

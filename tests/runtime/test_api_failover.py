@@ -12,12 +12,12 @@ from dataclasses import replace
 
 import pytest
 
+from kairos_app.kubeconfig.api_servers import balancer_port
 from kairos_app.load_balancer import failover as api_failover
 from kairos_app.load_balancer import tcp_proxy as load_balancer
 from kairos_app.load_balancer.failover import Failover, LocalPort
 from kairos_app.load_balancer.tcp_proxy import Streams, connect_first
 from kairos_core import Address, PeerId
-from kairos_core.cluster.api_servers import balancer_port
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import ApiServer, View
 

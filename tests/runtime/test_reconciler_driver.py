@@ -49,10 +49,10 @@ def impatient(monkeypatch):
 async def node(world):
     """A node that may initialise alone, with a fake engine; not started yet."""
     peer, disk = await world.peer("one"), Disk()
-    steering = Reconciler(peer.driver.replica, Spec("edge-1", ALONE), DurableState("inc"), Sources(Random(1)))
+    pure = Reconciler(peer.driver.replica, Spec("edge-1", ALONE), DurableState("inc"), Sources(Random(1)))
     attachments = Attachments(Attachment("eth0", "192.0.2.7"), address="192.0.2.7")
-    reconciler = ReconcilerDriver(peer.driver, steering, disk.save, attachments, FakeEngine())
-    steering.introduce()
+    reconciler = ReconcilerDriver(peer.driver, pure, disk.save, attachments, FakeEngine())
+    pure.introduce()
     tasks = []
 
     def start():
@@ -124,7 +124,7 @@ async def test_the_worker_join_token_is_shared_until_the_engine_no_longer_has_on
 @pytest.mark.parametrize("votes", [True, False])
 async def test_only_a_node_that_may_vote_waits_for_the_master_election(node, votes):
     _, reconciler, _, _ = node
-    reconciler.steering.spec = replace(reconciler.spec, rules=replace(ALONE, votes=votes))
+    reconciler.reconciler.spec = replace(reconciler.spec, rules=replace(ALONE, votes=votes))
     assert reconciler.is_waiting == votes
 
 

@@ -71,7 +71,7 @@ async def main() -> None:
     node = Node(config, plugins, Path("/var/lib/kairos"), "operator")
     node._introduce()
     peers = [add_machine(node, number) for number in range(1, 301)]
-    node.reconciler.steering.actions = replace(node.reconciler.actions, decision=Decision("kairos-1", peers[0], "1"))
+    node.reconciler.reconciler.actions = replace(node.reconciler.actions, decision=Decision("kairos-1", peers[0], "1"))
     switch(node, [])
     asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, switch, node, peers[100:120])
     asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, time.sleep, 3600)

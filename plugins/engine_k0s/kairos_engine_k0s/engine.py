@@ -44,7 +44,7 @@ from kairos_engine_k0s.log_patterns import JOURNAL
 from kairos_engine_k0s.members import CONTROL_NODE, member_of, members, remove_member
 from kairos_engine_k0s.membership import check_cluster, check_data, has_new_token, rejoin_advice, rejoin_token
 from kairos_engine_k0s.pods import pod_networks
-from kairos_engine_k0s.preflight import examine_launches
+from kairos_engine_k0s.ports import examine_launches
 from kairos_engine_k0s.preview import preview_of, showable
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
 from kairos_engine_k0s.tokens import format_tokens

@@ -9,7 +9,7 @@ from types import MappingProxyType
 from kairos_core import Join, NodePlan, Preview, Step, StepKind
 from kairos_engine_k0s.arguments import parse_arguments
 from kairos_engine_k0s.launch import Launch
-from kairos_engine_k0s.preflight import inbound_of
+from kairos_engine_k0s.ports import inbound_of
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
 from kairos_engine_k0s.tokens import sample_token
 from kairos_sdk.service.definition import File

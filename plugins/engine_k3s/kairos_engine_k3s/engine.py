@@ -62,8 +62,7 @@ from kairos_engine_k3s.launch import (
 from kairos_engine_k3s.log_patterns import JOURNAL
 from kairos_engine_k3s.manifests import emptied_files
 from kairos_engine_k3s.partial_download import remove_partial_downloads
-from kairos_engine_k3s.preflight import examine, examine_launches, inbound_of
-from kairos_engine_k3s.preview import steps_of
+from kairos_engine_k3s.ports import examine_launches, inbound_of
 from kairos_engine_k3s.server_directory import ServerDirectory, recover
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 from kairos_engine_k3s.teardown import tear_down
@@ -210,6 +209,8 @@ class K3sEngine(Engine):
         return Kubectl((program, "kubectl", f"--kubeconfig={self._disk.path(state.kubeconfig)}"))
 
     def examine(self, plans: Sequence[NodePlan] = ()) -> Sequence[Finding]:
+        from kairos_engine_k3s.preflight import examine  # noqa: PLC0415 - only `kairos doctor` needs it
+
         install, program, launches = self._server.install, find_program(self._root), self._launches(plans)
         found = examine(self._root, program, installs=install.source is not None or install.is_download)
         advice = advise(
@@ -242,6 +243,8 @@ class K3sEngine(Engine):
         return [launch for launch in launches if launch.service == here] or launches
 
     def preview(self, plan: NodePlan) -> Preview:
+        from kairos_engine_k3s.preview import steps_of  # noqa: PLC0415 - few agents need it
+
         program = find_program(self._root) or PROGRAM
         launch = self._launch_of(plan, is_preview=True)
         steps = steps_of(plan, launch, (self._server, self._agent), self._supervisor.files(launch.definition, program))

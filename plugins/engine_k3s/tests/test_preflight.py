@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 from kairos_engine_k3s import AgentSettings, K3sEngine, ServerSettings
 from kairos_engine_k3s.launch import HOME, launch_of
-from kairos_engine_k3s.preflight import examine, inbound_of, ports_of
+from kairos_engine_k3s.ports import inbound_of, ports_of
+from kairos_engine_k3s.preflight import examine
 
 from kairos_core import Attachment, Join, NodePlan, Role, SecretStr, Severity
 from kairos_sdk.service.installed_files import Disk

@@ -38,7 +38,8 @@ from kairos_engine_kubeadm.kubelet_config import KubeletConfig
 from kairos_engine_kubeadm.membership import Action
 from kairos_engine_kubeadm.paths import HOME, KUBELET_CONFIG, KUBELET_DROP_INS, PKI
 from kairos_engine_kubeadm.pod_network import PodNetwork
-from kairos_engine_kubeadm.preflight import examine, inbound
+from kairos_engine_kubeadm.ports import inbound
+from kairos_engine_kubeadm.preflight import examine
 from kairos_engine_kubeadm.programs import PROGRAMS, find, kubectl_command, require
 from kairos_engine_kubeadm.reconciler import Reconciler
 from kairos_engine_kubeadm.settings import KubeadmSettings

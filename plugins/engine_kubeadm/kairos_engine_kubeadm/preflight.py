@@ -7,18 +7,16 @@ import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from kairos_core import API_PORT, Finding, Inbound, NodePlan, Severity
+from kairos_core import Finding, NodePlan, Severity, keep_old_names
 from kairos_engine_kubeadm.containerd import examine_config, read_config
 from kairos_engine_kubeadm.pod_network import CNI_PLUGINS
+from kairos_engine_kubeadm.ports import examine_ports
 from kairos_engine_kubeadm.programs import PROGRAMS, find
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_sdk.engine.kernel_checks import check_kernel
-from kairos_sdk.host.listening_ports import Port, check_ports
 
 _RUNTIME_SOCKETS = ("run/containerd/containerd.sock", "run/crio/crio.sock", "run/cri-dockerd.sock")
 _CNI_DIRECTORIES = ("opt/cni/bin", "usr/lib/cni", "usr/libexec/cni")
-_OURS = frozenset(("kubelet", "kube-apiserver", "etcd"))
-_KUBELET_PORT = 10250
 _NFTABLES_KERNEL = (5, 13)
 
 
@@ -33,17 +31,7 @@ def examine(root: Path, settings: KubeadmSettings, plans: Sequence[NodePlan]) ->
     yield from examine_config(root, read_config(root), settings, plugins_in)
     yield from check_kernel(root, {})
     yield from _host(root, settings)
-    ports = [Port("tcp", _KUBELET_PORT, "the kubelet")]
-    if any(plan.role.is_master for plan in plans):
-        ports += [Port("tcp", API_PORT, "the Kubernetes API"), Port("tcp", 2379, "etcd"), Port("tcp", 2380, "etcd")]
-    yield check_ports("Kubernetes ports", ports, _OURS, root)
-
-
-def inbound(plan: NodePlan, settings: KubeadmSettings) -> Inbound:
-    """Return the ports that a firewall must allow. Source: kubernetes.io, reference/networking/ports-and-protocols."""
-    api = (f"{API_PORT}/tcp",) if plan.role.is_master else ()
-    control_plane = (*api, "2379-2380/tcp") if api else ()
-    return Inbound((*control_plane, f"{_KUBELET_PORT}/tcp"), (settings.pod_range, settings.service_range), api)
+    yield examine_ports(root, plans)
 
 
 def _programs(root: Path) -> Finding:
@@ -91,3 +79,6 @@ def _host(root: Path, settings: KubeadmSettings) -> Iterator[Finding]:
         message = f"kube-proxy's nftables mode needs Linux 5.13 or later, and this is {platform.release()}"
         remedy = "upgrade the kernel, or set kubeadm.proxy.mode to iptables before the cluster is created"
         yield Finding("kube-proxy", Severity.WRONG, message, remedy)
+
+
+keep_old_names(__name__)

@@ -7,6 +7,7 @@ from typing import Any
 
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.token import Terms
+from kairos_core.deprecation import attribute_alias
 from kairos_core.node.enrollment import Enrollment, TrustState
 from kairos_core.node.ready import Ready
 from kairos_core.node.signed_orders import SignedOrders
@@ -20,10 +21,12 @@ OPERATOR_KEY = Identity(bytes(range(32)))
 class GovernedNode(SimulatedNode):
     """A simulated node that applies and republishes orders signed with the operator key."""
 
+    governance = attribute_alias("signed_orders")
+
     @property
-    def governance(self) -> SignedOrders:
-        assert self.pure.governance is not None
-        return self.pure.governance
+    def signed_orders(self) -> SignedOrders:
+        assert self.pure.signed_orders is not None
+        return self.pure.signed_orders
 
     @property
     def gate(self) -> Enrollment:
@@ -32,14 +35,14 @@ class GovernedNode(SimulatedNode):
 
     @property
     def book(self) -> OrderBook:
-        return self.governance.book
+        return self.signed_orders.book
 
     def flush(self) -> Ready:
         """Process the state machine's pending output (`Ready`), and save its signed orders and known members."""
         ready = super().flush()
         if ready.orders is not None:
             self.disk.orders = ready.orders
-            self.governance.saved(is_on_disk=True)
+            self.signed_orders.saved(is_on_disk=True)
             self.world.note(self, f"obeys {len(ready.orders)} orders, in the eras {self.gate.holder.eras}")
             self.flush()
         if ready.roll is not None:
@@ -60,6 +63,6 @@ def give(node: SimulatedNode, kind: str, subject: object, body: Mapping[str, Any
     assert isinstance(node, GovernedNode)
     order = Order(kind, str(subject), int(node.world.now * 1000), body)
     node.tick()
-    node.governance.give([sign_order(order, OPERATOR_KEY, node.book.network).raw])
+    node.signed_orders.give([sign_order(order, OPERATOR_KEY, node.book.network).raw])
     node.world.note(node, f"is given the order {kind} {order.subject[-8:]}")
     node.flush()

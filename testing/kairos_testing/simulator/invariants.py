@@ -144,7 +144,7 @@ class InvariantChecker:
             raise self._violation(f"{node.name} keeps serving while the cluster is paused")
         if after.plan is not None and after.plan.join is not None:
             server = next(other for other in self._world.nodes if f"//{other.address.host}:" in after.plan.join.server)
-            if server.peer not in roles.masters(node.steering.view, decision):
+            if server.peer not in roles.masters(node.reconciler.view, decision):
                 raise self._violation(f"{node.name} joins {server.name}, which is no longer a master")
 
     def _kept(self, node: SimulatedNode, before: Actions, after: Actions) -> None:

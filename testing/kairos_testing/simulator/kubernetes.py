@@ -44,7 +44,7 @@ class Machine(Host, Protocol):
     """The part of `SimulatedNode` that its Kubernetes uses."""
 
     disk: SimulatedDisk
-    steering: Reconciler
+    reconciler: Reconciler
 
     @property
     def world(self) -> Any: ...  # a `node.Environment`, which refers back to the node
@@ -171,7 +171,7 @@ class SimulatedKubernetes:
         if not machine.durable.replaces or machine.durable.node_name == who.node_name:  # Kubernetes knows only names
             node.world.watch.expelled(node, who)
             node.world.etcd.remove(who.peer, datastore)
-        node.steering.bid_farewell(who, RemovalStatus(is_done=True, stopped=who.stopped))
+        node.reconciler.bid_farewell(who, RemovalStatus(is_done=True, stopped=who.stopped))
         node.flush()
 
     def was_expelled(self) -> None:

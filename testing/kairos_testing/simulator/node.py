@@ -20,6 +20,7 @@ from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import View
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import Keyring
+from kairos_core.deprecation import attribute_alias
 from kairos_core.gossip.state_machine import Gossip
 from kairos_core.ledger.entry import Entry
 from kairos_core.model import Address, Attachment, PeerId, Role
@@ -87,6 +88,8 @@ class Environment(Protocol):
 class SimulatedNode:
     """One node in virtual time."""
 
+    steering = attribute_alias("reconciler")
+
     def __init__(  # noqa: PLR0913, PLR0917 - the parameters are released
         self, world: Environment, identity: Identity, rules: Rules, wish: Role | None, kind: str, skew: float
     ) -> None:
@@ -111,21 +114,21 @@ class SimulatedNode:
         self.lives += 1
         self.cpu = self.cpu and Cpu(self.cpu.share)
         self.pure = self._make_node()
-        self.steering = self.pure.steering
-        self.gossip, self.ledger, self.vault = self.replica.gossip, self.replica.ledger, self.steering.vault
-        timed = (self.replica, self.pure.governance, self.pure.gate)
+        self.reconciler = self.pure.reconciler
+        self.gossip, self.ledger, self.vault = self.replica.gossip, self.replica.ledger, self.reconciler.vault
+        timed = (self.replica, self.pure.signed_orders, self.pure.gate)
         self._alarms = [Alarm(self, part) for part in timed if part is not None]
         self._will_look, self._wake_at, self._watched = False, NEVER, self.actions
         self.kubernetes = SimulatedKubernetes(self)
         self.replica.restore(list(self.disk.entries.values()))
         self.flush()
-        self._command(self.steering.recall)
+        self._command(self.reconciler.recall)
         self.pure.start()
         self.flush()
         self.kubernetes.started_with_machine()
         self.world.note(self, "starts")
         self._every(HOUSEKEEPING, self.replica.keep_house)
-        self._every(LOOK_AT_ADDRESSES, self.steering.introduce)
+        self._every(LOOK_AT_ADDRESSES, self.reconciler.introduce)
         self.look_soon()
 
     def _make_node(self) -> PureNode:
@@ -175,11 +178,11 @@ class SimulatedNode:
 
     @property
     def spec(self) -> Spec:
-        return self.steering.spec
+        return self.reconciler.spec
 
     @property
     def actions(self) -> Actions:
-        return self.steering.actions
+        return self.reconciler.actions
 
     @property
     def durable(self) -> DurableState:
@@ -201,7 +204,7 @@ class SimulatedNode:
 
     def view(self) -> View:
         self.tick()
-        return self.steering.look()
+        return self.reconciler.look()
 
     # -- admin commands -----------------------------------------------------------------------------------------
 
@@ -214,18 +217,18 @@ class SimulatedNode:
 
     def ask_for_generation(self) -> None:
         """Simulate `kairos cluster new-generation`, without its checks."""
-        self.steering.ask_for_generation(self.view().generation + 1)
+        self.reconciler.ask_for_generation(self.view().generation + 1)
         self.flush()
 
     def adopt(self, decision: Decision) -> None:
         """Simulate `kairos cluster adopt`."""
         self.world.note(self, f"adopts {decision.cluster_id}")
-        self._command(partial(self.steering.adopt, decision))
+        self._command(partial(self.reconciler.adopt, decision))
 
     def leave(self) -> None:
         """Simulate `kairos leave`."""
         self.world.note(self, "is to leave")
-        self._command(partial(self.steering.leave, Leaving.ORDERLY))
+        self._command(partial(self.reconciler.leave, Leaving.ORDERLY))
 
     def _command(self, command: Callable[[], None]) -> None:
         """Run a command on the cluster controller, and save the node's durable state before returning."""
@@ -346,14 +349,14 @@ class SimulatedNode:
 
     def _look(self) -> None:
         self._will_look = False
-        if self.has_left or not self.steering.may_step:
+        if self.has_left or not self.reconciler.may_step:
             return
         if self._is_unlucky():
             self._break_down()
             return
         if self.cpu is not None:
             self.cpu.spend(len(self.ledger) * LOOK_COST, self.world.now)
-        self.steering.step(self._observe())
+        self.reconciler.step(self._observe())
         if (durable := self.flush().durable) is None:
             return
         if self._is_unlucky():
@@ -377,7 +380,7 @@ class SimulatedNode:
     def _try_to_save(self, durable: DurableState) -> None:
         if self._is_unlucky():
             self.world.note(self, "cannot save")
-            self.steering.save_failed()
+            self.reconciler.save_failed()
             self.flush()
             self._wake(self.world.now + SAVE_AGAIN)
         elif self._is_unlucky():
@@ -388,7 +391,7 @@ class SimulatedNode:
 
     def _save(self, durable: DurableState) -> None:
         self.disk.save(durable)
-        self.steering.saved()
+        self.reconciler.saved()
         self.flush()
 
     def _is_unlucky(self) -> bool:

@@ -55,7 +55,9 @@ def restores_on_a_namesake(world: World) -> None:
     fresh = _add(world, rules, lost.name)
     world.run(until=world.now + 20.0)
     fresh.tick()
-    fresh.steering.continue_as(continuation.draft(fresh.view(), _decision(fresh), Change(restore=(fresh.peer, "a")), 1))
+    fresh.reconciler.continue_as(
+        continuation.draft(fresh.view(), _decision(fresh), Change(restore=(fresh.peer, "a")), 1)
+    )
     fresh.flush()
     _disturb(world)
     world.run(until=world.now + 20.0)

@@ -115,7 +115,7 @@ def _order(world: World, node: SimulatedNode, change: Change) -> None:
     if isinstance(node, GovernedNode):
         give(node, GENERATION, f"kairos/{following.generation}", following.encode())
     else:
-        node.steering.continue_as(following)
+        node.reconciler.continue_as(following)
         node.flush()
     world.run(until=world.now + 0.1)  # the command returns after the agent has saved its ledger
 

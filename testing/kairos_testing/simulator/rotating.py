@@ -94,7 +94,7 @@ class _Fleet:
             [each.peer for each in roll]
         )
         agent.tick()
-        agent.governance.give([order.raw for order in orders])
+        agent.signed_orders.give([order.raw for order in orders])
         agent.flush()
 
     def forge_a_secret_version(self) -> None:

@@ -95,7 +95,7 @@ def _lost_master(world: World, attacker: StolenWorker) -> None:
     lost = world.random.choice([node for node in world.nodes if node.role is not Role.WORKER])
     lost.crash()
     for node in world.up():
-        node.steering.spec = replace(node.spec, patience=REPLACE_AFTER)
+        node.reconciler.spec = replace(node.spec, patience=REPLACE_AFTER)
 
     def unnoticed(_: World) -> Iterator[str]:
         return (

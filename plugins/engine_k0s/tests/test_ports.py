@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from kairos_engine_k0s import ControllerSettings, K0sEngine, WorkerSettings
 from kairos_engine_k0s.launch import HOME, launch_of
-from kairos_engine_k0s.preflight import ports_of
+from kairos_engine_k0s.ports import ports_of
 from kairos_engine_k0s.preview import showable
 
 from kairos_core import Attachment, Inbound, Join, NodePlan, Role, SecretStr, Severity

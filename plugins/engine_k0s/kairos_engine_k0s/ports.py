@@ -1,4 +1,4 @@
-"""The ports that k0s needs on this machine. Source: docs.k0sproject.io, pages networking and configuration."""
+"""The ports that k0s needs, and that the firewall closes. Source: docs.k0sproject.io, networking and configuration."""
 
 from __future__ import annotations
 

@@ -1,0 +1,51 @@
+"""Decrypts the admin kubeconfig that the masters share, and points it at an API server that this machine reaches."""
+
+from kairos_app.kubeconfig.api_servers import ranked_servers
+from kairos_app.kubeconfig.rewrite import rewrite_kubeconfig, server_address
+from kairos_app.load_balancer.failover import Failover
+from kairos_core.agent.agent import Node
+from kairos_core.cluster import roles
+from kairos_core.cluster.fencing import DISPUTED, is_disputed
+from kairos_core.cluster.view import View
+from kairos_core.errors import ControlError, KairosError
+from kairos_core.model import API_PORT, Role
+from kairos_core.runtime.admin_requests import NEEDS_ORDER
+
+
+def admin_kubeconfig(node: Node, failover: Failover | None) -> str:
+    """Return the kubeconfig. With `failover`, it names the local load balancer if that runs. Raises ControlError."""
+    actions, view = node.reconciler.actions, node.reconciler.look()
+    decision = actions.decision
+    if decision is None:
+        raise ControlError(f"there is no cluster yet: {actions.message or actions.phase}. See: kairos status")
+    if not actions.local.durable.served and is_disputed(view, decision):
+        raise ControlError(DISPUTED)
+    masters = roles.masters(view, decision)
+    order = sorted(masters, key=lambda peer: (peer not in view.alive, peer != decision.init, peer))
+    text = node.reconciler.vault.open(decision.cluster_id, "kubeconfig", order)
+    if text is None:
+        raise ControlError(_why_no_kubeconfig(node, view))
+    servers = ranked_servers(view, decision)
+    local = failover.local_address(view, decision) if failover else None
+    endpoint, port = (servers[0].endpoint, servers[0].port) if servers else (None, API_PORT)
+    try:
+        url = f"https://{local}" if local else server_address(endpoint, None, None, port)
+        name = node.reconciler.spec.rules.network_id
+        return rewrite_kubeconfig(text, url, name, masters=[server.endpoint for server in servers])
+    except KairosError as error:
+        raise ControlError(str(error)) from error
+
+
+def _why_no_kubeconfig(node: Node, view: View) -> str:
+    role = node.reconciler.actions.role
+    if role is Role.WORKER:
+        return (
+            "this node is a worker, and only masters and bridges can decrypt the kubeconfig. Run the command on a "
+            "master, or on a machine that runs: kairos bridge"
+        )
+    if view.mandate is not None and node.kind == "operator" and view.me not in view.mandate.operators:
+        return f"the kubeconfig of a bridge {NEEDS_ORDER} kairos get-kubeconfig"
+    ready = [report for report in view.reports.values() if report.engine == "ready"]
+    if not ready:
+        return "no master is ready yet, so there is no kubeconfig. Watch: kairos status"
+    return "no master has shared the kubeconfig with this node yet; try again in a few seconds"

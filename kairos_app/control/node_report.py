@@ -1,0 +1,230 @@
+"""Collects the status, the health findings and the metrics of the running node, from its parts and plugins."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from kairos_app.control.interface import NodeStatus
+from kairos_app.control.machine_table import MachineTable
+from kairos_app.control.peer_paths import find_paths
+from kairos_app.doctor.network_conflicts import examine_host_networks
+from kairos_app.health.cluster_checks import ClusterFacts, examine
+from kairos_app.health.duplicate_nodes import examine_addresses, examine_copies, examine_namesakes
+from kairos_app.health.etcd_latency import examine_distance, examine_etcd_size
+from kairos_app.health.ledger_usage import quota_warning
+from kairos_app.health.peer_paths import examine_paths
+from kairos_app.health.summary import as_warning, judge, left_out
+from kairos_app.load_balancer.failover import Failover
+from kairos_core.agent.agent import Node
+from kairos_core.cluster.election import guarantee, largest_needed_to_start
+from kairos_core.gossip.wire import Life
+from kairos_core.health.connectivity import examine_reach
+from kairos_core.health.situation import Situation
+from kairos_core.host.lan_addresses import is_linked
+from kairos_core.interfaces import Discovery, Network
+from kairos_core.interfaces.job import Job, Metric
+from kairos_core.model import Finding, Severity
+from kairos_core.runtime.connectivity import read_reaches
+from kairos_core.runtime.master_reports import read_master_reports
+
+logger = logging.getLogger(__name__)
+
+_T = TypeVar("_T")
+
+_NAT = "NAT"
+"""The name of the discovery check whose message appears in the status."""
+
+
+class NodeReport:
+    """Reports on one running node. A plugin that fails to answer does not hide the rest."""
+
+    def __init__(self, node: Node, failover: Failover) -> None:
+        self._node, self._failover = node, failover
+        self._driver, self._reconciler = node.driver, node.reconciler
+
+    def status(self) -> NodeStatus:
+        view, actions = self._reconciler.look(), self._reconciler.actions
+        decision, facts = actions.decision, self.cluster_facts()
+        states, of_machines = {name: self.state(name) for name in self.networks}, self._of_machines()
+        details = list(self._ask_jobs(lambda job: job.machine_details()))
+        table = MachineTable(self._node, facts.situation, find_paths(self._node, states.values()), details)
+        return NodeStatus(
+            me=table.row(view.me),
+            network_id=self._reconciler.spec.rules.network_id,
+            phase=actions.phase,
+            cluster_id=decision.cluster_id if decision else None,
+            guarantee=guarantee(view, self._reconciler.spec.rules, is_decided=decision is not None),
+            machines=table.rows(),
+            entries=len(self._driver.ledger),
+            drops=dict(sorted(self._driver.gossip.drops.items())),
+            plugins=tuple(self._plugin_rows()),
+            warnings=tuple(map(self._driver.replica.names.insert, self._warnings(facts.situation, of_machines))),
+            milestones=dict(self._reconciler.milestones),
+            generation=view.generation,
+            digest=self._driver.ledger.digest.hex(),
+            networks={name: figures(state) for name, state in states.items()},
+            verdict=self._pending_approval or self._named(judge(facts.situation, self._findings(facts, of_machines))),
+            network_hash=self._driver.ledger.network.hex(),
+            quorum=self._reconciler.spec.rules.quorum,
+            needed=largest_needed_to_start(view, self._reconciler.spec.rules),
+            expected=self._reconciler.spec.rules.expected or 0,
+            nat=next((finding.message for finding in self._of_discoveries() if finding.check == _NAT), ""),
+            facts={label: text for each in self._ask_jobs(lambda job: job.facts()) for label, text in each.items()},
+        )
+
+    @property
+    def networks(self) -> Mapping[str, Network]:
+        made = [network for network, _ in self._node.parts.networks]
+        return dict(zip(self._node.parts.chosen.get("network", ()), made, strict=True))
+
+    def state(self, name: str) -> Mapping[str, Any]:
+        try:
+            return self.networks[name].state()
+        except Exception as error:  # a bug in a plugin must not hide the rest of the status
+            logger.exception("the network %s failed to report its state", name)
+            return {"failed": 1, "error": f"the network {name} failed with {error!r}; see the agent's log"}
+
+    def _named(self, finding: Finding) -> Finding:
+        insert = self._driver.replica.names.insert
+        return replace(finding, message=insert(finding.message), remedy=insert(finding.remedy))
+
+    def metrics(self) -> Sequence[Metric]:
+        return [metric for each in self._ask_jobs(lambda job: job.metrics()) for metric in each]
+
+    def _ask_jobs(self, ask: Callable[[Job], _T]) -> Iterator[_T]:
+        for name, job in self._node.parts.jobs.items():
+            try:
+                yield ask(job)
+            except Exception:  # a bug in a plugin must not hide the rest of the status
+                logger.exception("the job %s failed to report its state", name)
+
+    def _plugin_rows(self) -> list[dict[str, str]]:
+        chosen = self._node.parts.chosen
+        return [
+            {
+                "kind": record.kind,
+                "name": record.name,
+                "distribution": record.distribution,
+                "version": record.version,
+                "state": record.state,
+                "reason": record.reason,
+                "chosen": "yes" if record.name in chosen.get(record.kind, ()) else "",
+            }
+            for record in self._node.plugins.records
+        ]
+
+    def _warnings(self, situation: Situation, of_machines: Sequence[Finding]) -> list[str]:
+        clock = self._driver.clock.warning
+        found = map(as_warning, (*of_machines, *left_out(situation, self._of_jobs())))
+        return [*self._node.parts.warnings, *([clock] if clock else []), *found, *self._errors()]
+
+    def _of_machines(self) -> Sequence[Finding]:
+        """Check for cloned machines, distant masters, network conflicts, a full ledger and a full VPN address pool."""
+        view, node, quota = self._reconciler.look(), self._node, self._quota_warning()
+        around = examine_host_networks(node.config, node.plugins) if node.kind == "node" else ()
+        members, decision = self._driver.gossip.membership.members.values(), self._reconciler.actions.decision
+        round_trips = {member.peer: member.round_trip for member in members if member.round_trip is not None}
+        among = (*examine_copies(view), *examine_addresses(view), *examine_distance(view, decision, round_trips))
+        situation = Situation(view, decision)
+        reported = read_master_reports(self._driver, situation)
+        if not (self._reconciler.spec.datastore or reported.has_external_datastore):
+            among += tuple(examine_etcd_size(situation))
+        among += tuple(examine_namesakes(replace(situation, deleted=reported.deleted)))
+        rotation = node.enrollment.examine() if node.enrollment else ()
+        return (*rotation, *among, *around, *([quota] if quota else ()), *node.leases.examine())
+
+    def _of_jobs(self) -> Iterator[Finding]:
+        return (each for name, job in self._node.parts.jobs.items() for each in _findings_of(name, job))
+
+    def _of_discoveries(self) -> Iterator[Finding]:
+        return (each for name, way in self._node.parts.discoveries.items() for each in _findings_of(name, way))
+
+    def _quota_warning(self) -> Finding | None:
+        nodes = self._reconciler.look().nodes
+        return quota_warning(
+            self._driver.ledger, self._driver.me, lambda peer: nodes[peer].name if peer in nodes else peer.short
+        )
+
+    def _errors(self) -> list[str]:
+        driver, reconciler = self._driver, self._reconciler
+        errors = (
+            reconciler.attachments.error,
+            reconciler.save_error,
+            reconciler.refusal,
+            driver.store_error,
+            self._node.trust.save_error if self._node.trust else None,
+            driver.store_damage,
+            self._failover.error,
+            *self._node.jobs.errors.values(),
+        )
+        return [sentence for sentence in (*errors, *self._node.discovery_errors.values()) if sentence]
+
+    def doctor(self) -> tuple[Finding, ...]:
+        if waiting := self._pending_approval:
+            return (waiting, *self._of_discoveries())
+        facts = self.cluster_facts()
+        findings = self._findings(facts, self._of_machines())
+        verdict = judge(facts.situation, findings)
+        # A network that is not attached runs its slower preflight checks instead.
+        rest = () if self._is_attached else (each for name in self.networks for each in self._findings_of(name))
+        paths = find_paths(self._node, map(self.state, self.networks))
+        named = ((facts.view.nodes[peer].name, path) for peer, path in paths.items())
+        ways = (*self._of_discoveries(), *examine_paths(named))
+        return tuple(map(self._named, (verdict, *findings, *rest, *ways)))
+
+    def _findings(self, facts: ClusterFacts, of_machines: Sequence[Finding]) -> tuple[Finding, ...]:
+        """Return the results of the network health checks. They are fast enough to run for every status request."""
+        names = self.networks if self._is_attached else ()
+        restarts = self._reconciler.engine and self._reconciler.engine.restarts
+        found = (*examine(facts), *of_machines, *(restarts.examine() if restarts else ()), *self._of_jobs())
+        of_others = examine_reach(facts.situation, read_reaches(self._driver, facts.view))
+        return (*found, *(finding for name in names for finding in self._findings_of(name)), *of_others)
+
+    @property
+    def _is_attached(self) -> bool:
+        return self._reconciler.attachments.used is not None
+
+    def cluster_facts(self) -> ClusterFacts:
+        reconciler, members = self._reconciler, self._driver.gossip.membership.members
+        view = reconciler.look()
+        unheard = (peer for peer in view.nodes if peer not in members or members[peer].life is Life.UNKNOWN)
+        return ClusterFacts(
+            view=view,
+            spec=reconciler.spec,
+            actions=reconciler.actions,
+            clock=self._driver.clock.warning,
+            agreeing_clocks=self._driver.clock.count_agreeing(view.alive),
+            plugins=tuple(self._plugin_rows()),
+            warnings=self._errors(),
+            advice=self._node.parts.warnings,
+            arriving=frozenset(unheard) - {view.me},
+            is_linked=is_linked(),
+            deleted=read_master_reports(self._driver, Situation(view, reconciler.actions.decision)).deleted,
+        )
+
+    def _findings_of(self, name: str) -> Sequence[Finding]:
+        return _findings_of(name, self.networks[name])
+
+    @property
+    def _pending_approval(self) -> Finding | None:
+        """Return the finding that explains why this machine still awaits approval. It replaces the health summary."""
+        return self._node.enrollment.waiting if self._node.enrollment else None
+
+
+def _findings_of(name: str, provider: Network | Discovery | Job) -> Sequence[Finding]:
+    try:
+        return provider.examine()
+    except Exception as error:  # a bug in a plugin must not hide the other findings
+        logger.exception("the health checks of the plugin %s failed", name)
+        return [
+            Finding(name, Severity.WRONG, f"the plugin's health check failed with {error!r}", "see the agent's log")
+        ]
+
+
+def figures(state: Mapping[str, Any]) -> dict[str, float]:
+    """Return the numeric values from a network plugin's state, for the status and for metrics."""
+    numbers = {name: value for name, value in state.items() if isinstance(value, int | float)}
+    return {name: value for name, value in numbers.items() if not isinstance(value, bool)}

@@ -1,0 +1,78 @@
+"""The ports that k3s listens on, and those that `p2p.vpn.firewall` closes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from kairos_core import Finding, Inbound
+from kairos_engine_k3s.arguments import component_value
+from kairos_engine_k3s.config_checks import is_network
+from kairos_engine_k3s.launch import Launch
+from kairos_sdk.host.listening_ports import Port, check_ports
+from kairos_sdk.service.arguments import argument_value
+
+_TUNNELS = {"vxlan": ["8472/udp"], "wireguard-native": ["51820-51821/udp"]}
+_OURS = frozenset(("k3s",))
+
+
+def examine_launches(root: Path, launches: Iterable[Launch]) -> Finding:
+    """Check whether another program already uses a port that k3s needs in any of the given configurations."""
+    ports = dict.fromkeys(port for launch in launches for port in ports_of(launch))
+    return check_ports("Kubernetes ports", tuple(ports), _OURS, root)
+
+
+def ports_of(launch: Launch) -> Iterator[Port]:
+    """Yield the ports that k3s is going to listen on. Source: docs.k3s.io, cli/server and cli/agent."""
+    block = "k3s.args" if launch.is_server else "k3s-agent.args"
+    kubelet = _number(component_value(launch.effective, "kubelet-arg", "port"), 10250)
+    yield Port("tcp", kubelet, "the kubelet", f"set --kubelet-arg=port=NUMBER in {block}")
+    if launch.is_server:
+        yield from _server_ports(launch)
+    else:
+        balancer = launch.port_of("lb-server-port", 6444)
+        yield Port("tcp", balancer, "the API server load balancer", "set --lb-server-port in k3s-agent.args")
+    yield from (Port("tcp", number, "the embedded registry") for number in _registry_ports(launch))
+    if launch.has_etcd:
+        yield from (Port("tcp", number, "etcd") for number in (2379, 2380))
+
+
+def _server_ports(launch: Launch) -> Iterator[Port]:
+    """Yield the ports of the API and the supervisor. Source: k3s-io/k3s, pkg/daemons/control/server.go (defaults)."""
+    api, remedy = launch.api_port, "set --{} in k3s.args of all masters"
+    yield Port("tcp", api, "the Kubernetes API", remedy.format("https-listen-port"))
+    if launch.port != api:
+        yield Port("tcp", launch.port, "joining nodes", remedy.format("supervisor-port"))
+    behind = launch.port_of("apiserver-port", api + 1)
+    if behind != api:
+        flag = "https-listen-port" if behind == api + 1 else "apiserver-port"
+        yield Port("tcp", behind, "the internal API server", remedy.format(flag))
+
+
+def _registry_ports(launch: Launch) -> tuple[int, ...]:
+    """Return the ports that the embedded registry adds. Source: docs.k3s.io, installation/registry-mirror."""
+    if not launch.master.is_on("embedded-registry"):
+        return ()
+    return (5001,) if launch.is_server else (5001, launch.master.port)
+
+
+def inbound_of(launch: Launch) -> Inbound:
+    """Return this node's ports that other nodes and pods must reach, and the pod and Service networks.
+
+    Pod traffic between nodes uses VXLAN unless `--flannel-backend` says otherwise.
+    Source: docs.k3s.io, installation/requirements.
+    """
+    flags = launch.master.effective
+    api = tuple(f"{number}/tcp" for number in dict.fromkeys((launch.api_port, launch.port)) if launch.is_server)
+    ports = list(api)
+    ports += ["2379-2380/tcp"] if launch.has_etcd else []
+    ports += [f"{_number(component_value(launch.effective, 'kubelet-arg', 'port'), 10250)}/tcp"]
+    ports += _TUNNELS.get(argument_value(flags, "flannel-backend") or "vxlan", [])
+    ports += [f"{number}/tcp" for number in _registry_ports(launch)]
+    networks = (launch.of_cluster("cluster-cidr"), launch.of_cluster("service-cidr"))
+    given = (text or usual for text, usual in zip(networks, ("10.42.0.0/16", "10.43.0.0/16"), strict=True))
+    return Inbound(tuple(ports), tuple(each for text in given for each in text.split(",") if is_network(each)), api)
+
+
+def _number(text: str | None, usual: int) -> int:
+    return int(text) if text and text.isdecimal() else usual
