@@ -34,8 +34,7 @@ _NAME = re.compile(r"\w[\w.+-]{0,63}", re.ASCII)
 _IMAGES = "kairos-upgrade-"
 _NEEDS_CGROUP_V2 = re.compile(r"v1\.(3[5-9]|[4-9]\d)\.")
 _CGROUP_V1 = (
-    "it has cgroup v1, on which Kubernetes 1.35 and later do not start. Boot it with "
-    "systemd.unified_cgroup_hierarchy=1, or give its kubelet the flag --fail-cgroupv1=false"
+    "it has cgroup v1, which 1.35 refuses. Boot it with systemd.unified_cgroup_hierarchy=1, or use kairos apply to {}"
 )
 _ALLOWS_CGROUP_V1 = re.compile(r"^[^#\n]*fail-?cgroupv1\W{1,4}false", re.IGNORECASE | re.MULTILINE)
 _KUBELET_SETTINGS = ("etc/rancher/k3s/config.yaml", "etc/rancher/k3s/config.yaml.d/*", "var/lib/kubelet/config.yaml")
@@ -63,6 +62,8 @@ class BinaryUpgrader(Upgrader):
     programs: tuple[str, ...]
     clients: tuple[str, ...] = ()
     """The `programs` that work with other versions too. If a version has no copy of one, the installed one stays."""
+    cgroup_v1_fix = "give its kubelet the flag --fail-cgroupv1=false"
+    """The change of this engine's settings that lets Kubernetes 1.35 and later run on cgroup v1."""
 
     def __init__(self, disk: Disk, home: Home) -> None:
         self.disk, self._file = disk, f"{home.state}/upgrade.json"
@@ -94,7 +95,8 @@ class BinaryUpgrader(Upgrader):
 
     def minor_upgrade_problem(self, installed: str) -> str:
         with datastore_errors("read the kubelet's settings"):
-            return _CGROUP_V1 if installed.startswith("v1.34.") and self._refuses_cgroups() else ""
+            is_refused = installed.startswith("v1.34.") and self._refuses_cgroups()
+        return _CGROUP_V1.format(self.cgroup_v1_fix) if is_refused else ""
 
     async def stage(self, version: str, files: Mapping[str, Path]) -> None:
         with datastore_errors(f"store {self.engine} {version}"):
@@ -139,7 +141,7 @@ class BinaryUpgrader(Upgrader):
         if await asyncio.to_thread(self._refuses_cgroups):
             installed = await self.installed()
             if installed and not _NEEDS_CGROUP_V2.match(installed):
-                raise EngineError(f"this machine cannot run {version}: {_CGROUP_V1}.")
+                raise EngineError(f"this machine cannot run {version}: {_CGROUP_V1.format(self.cgroup_v1_fix)}.")
 
     def _refuses_cgroups(self) -> bool:
         """Return True if a kubelet of 1.35 would not start: this machine has cgroup v1, and no setting allows it."""

@@ -22,6 +22,7 @@ class K0sUpgrader(BinaryUpgrader):
     """Replaces the k0s binary. k0s migrates its data when it starts."""
 
     engine, url, programs = "k0s", "https://github.com/k0sproject/k0s/releases/download", ("k0s",)
+    cgroup_v1_fix = "add --kubelet-extra-args=--fail-cgroupv1=false to k0s.args and k0s-worker.args"
 
     def release_name(self, version: str) -> str:
         if not (name := release_name(version, "k0s.0")):

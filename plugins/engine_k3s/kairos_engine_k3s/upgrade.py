@@ -24,6 +24,7 @@ class K3sUpgrader(BinaryUpgrader):
     """Replaces the k3s binary. k3s migrates its data when it starts."""
 
     engine, url, programs = "k3s", RELEASES, ("k3s",)
+    cgroup_v1_fix = "add --kubelet-arg=fail-cgroupv1=false to k3s.args and k3s-agent.args"
 
     def release_name(self, version: str) -> str:
         if not (name := release_name(version, "k3s1")):

@@ -53,6 +53,9 @@ class KubeadmUpgrader(BinaryUpgrader):
 
     engine, url, programs = "kubeadm", "https://dl.k8s.io/release", tuple(_VERSION_ARGUMENTS)
     clients = ("kubectl",)
+    cgroup_v1_fix = (  # kubeadm has a check of its own, whatever the kubelet allows
+        "add --fail-cgroupv1=false to kubeadm.kubelet_args, and SystemVerification to kubeadm.ignore_preflight_errors"
+    )
 
     def __init__(self, disk: Disk, settings: KubeadmSettings, node_name: Callable[[], str]) -> None:
         super().__init__(disk, paths.HOME)

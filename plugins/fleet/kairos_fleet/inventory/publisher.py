@@ -130,7 +130,7 @@ class Inventory:
 def _read(peer: PeerId, entry: Mapping[str, Any]) -> Machine:
     agent, kubernetes = clean(entry.get("agent"), 40) or "unknown", clean(entry.get("kubernetes"), 40)
     accepts = tuple(map(clean, found[:32])) if isinstance(found := entry.get("accepts"), list) else ()
-    texts = {key: clean(entry.get(key), 200) for key in ("arch", "install", "build", "engine", "minor_upgrade_problem")}
+    texts = {key: clean(entry.get(key), 300) for key in ("arch", "install", "build", "engine", "minor_upgrade_problem")}
     name = safe_name(entry.get("name"), peer)
     holds, expiry = entry.get("holds_backups") is True, read_expiry(entry.get("certificates"))
     return Machine(name, agent, kubernetes, holds, accepts, certificates=expiry, details=_details(entry), **texts)
