@@ -19,6 +19,9 @@ from kairos_deploy.processes import DeployError, interruptible, own_command, run
 CONNECT_TIMEOUT = 90.0
 """Seconds for the bridge to reach a ready cluster. Finding it through the DHT may take a minute."""
 
+SILENCE = 15.0
+"""Seconds after which a step that keeps failing shows its error, although it may still succeed."""
+
 _THROUGH_BRIDGE = "kubectl reaches the cluster through `kairos bridge`"
 
 T = TypeVar("T")
@@ -94,11 +97,15 @@ async def _describe(bridge: Bridge) -> str:
 
 
 async def _retry(attempt: Callable[[], Awaitable[T]]) -> T:
-    deadline = time.monotonic() + CONNECT_TIMEOUT
+    start, is_silent = time.monotonic(), True
     while True:
         try:
             return await attempt()
         except DeployError as error:
-            if time.monotonic() > deadline or "not changed" in str(error):  # the kubeconfig file is invalid
+            waited = time.monotonic() - start
+            if waited > CONNECT_TIMEOUT or "not changed" in str(error):  # the kubeconfig file is invalid
                 raise
+            if is_silent and waited > SILENCE:
+                is_silent = False
+                click.echo(f"Still trying: {printable(str(error))}")
         await asyncio.sleep(1)

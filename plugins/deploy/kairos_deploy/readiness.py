@@ -54,6 +54,8 @@ async def wait_until_ready(machines: Sequence[Machine], bridge: Bridge, timeout:
         kind, patience, explanation = _obstacle(machine, bridge)
         if kind != obstacles[machine][0]:
             obstacles[machine] = kind, now
+        if kind == "alone" and now > obstacles[machine][1] + patience / 3:  # its status does not suggest a cause
+            machine.say(explanation)
         if now > start + timeout or now > obstacles[machine][1] + patience:
             details = f"{str(status).rstrip('.')}{finding}. For details: {machine.doctor_command}"
             raise DeployError(explanation or details)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from kairos_deploy import readiness
@@ -68,6 +70,24 @@ async def test_deploy_stops_when_waiting_cannot_help(status: dict, message: str)
     bridge = Bridge(ConfigFile.parse(Path("kairos.yaml"), Network.new(3).cloud_config()))
     with pytest.raises(DeployError, match=message):
         await readiness.wait_until_ready([machine], bridge, timeout=3600)
+
+
+async def test_a_machine_that_is_alone_names_the_port_before_deploy_gives_up(
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    monkeypatch.setattr(readiness, "FAILED_FOR", 45.0)
+    monkeypatch.setattr(readiness, "time", SimpleNamespace(monotonic=iter([0, 0, 10, 20, 25, 26]).__next__))
+    machine, alone = Reporting("new"), AgentStatus(peer="new", phase="discovering", nodes=1)
+    bridge = Bridge(ConfigFile.parse(Path("kairos.yaml"), Network.new(3).cloud_config()))
+    polls = iter([*[alone] * 4, AgentStatus(peer="new", engine="ready", cluster_id="one")])
+
+    async def refresh() -> None:
+        machine.status = next(polls)
+
+    machine.refresh_status, bridge.get = refresh, AsyncMock(return_value={})
+    await readiness.wait_until_ready([machine], bridge, timeout=3600)
+    assert capsys.readouterr().out.count("Allow TCP and UDP port 7373") == 1
 
 
 async def test_a_machine_without_progress_is_shown_again_with_its_own_finding(

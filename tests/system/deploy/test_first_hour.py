@@ -32,7 +32,9 @@ async def sh(machine: Machine, script: str) -> None:
 
 
 async def problems(site, hosts: str) -> dict[str, str]:
+    began = time.monotonic()
     result = await site.sh(f"kairos deploy {hosts}", check=False)
+    print(f"after {time.monotonic() - began:.0f} s: {result.stderr}")
     assert result.code == 1, result.stdout
     return lines_by_host(result.stderr)
 
@@ -138,9 +140,7 @@ async def test_a_reinstalled_master_is_named_and_the_advised_restore_works(site)
     with site.file(".ssh/known_hosts").open("a") as known_hosts:
         known_hosts.write(host_key)
 
-    began = time.monotonic()
     problem = (await problems(site, "node-1 node-2"))[name]
-    print(f"the cause was named after {time.monotonic() - began:.0f} s")
 
     assert "was reinstalled" in problem
     restored = await site.sh(f"{re.search('`(.*? restore.*?)`', problem)[1]} --yes")
