@@ -131,8 +131,8 @@ def remove_plugins(distributions: tuple[str, ...]) -> None:
 def new_plugin(kind: str, name: str, directory: Path) -> None:
     """Create a plugin project in DIRECTORY with a provider of this KIND and NAME.
 
-    The project can be installed as it is. Its test runs the conformance check for its kind, and passes once you have
-    implemented the provider.
+    The project can be installed as it is. A job, peer service, route, command or action starts as a working example.
+    The test of any other kind passes once you have implemented its methods.
     """
     from kairos_app.cli.scaffold import write_project
 
