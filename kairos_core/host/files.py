@@ -12,7 +12,7 @@ from kairos_core.errors import ConfigError
 from kairos_core.yaml.encoding import MAX_TEXT, decode_text
 from kairos_core.yaml.tree import printable
 
-__all__ = ["APPLIED_SETTINGS", "read_text_file", "sync_to_disk"]
+__all__ = ["APPLIED_SETTINGS", "read_text_file", "sync_to_disk", "write_whole"]
 
 DEFAULT_DIRECTORIES = (Path("/etc/kairos"), Path("/usr/local/cloud-config"), Path("/oem"))
 """The default directories of configuration files, in Kairos' order; its installer writes to `/oem`."""

@@ -12,9 +12,8 @@ import threading
 from pathlib import Path
 
 from kairos_core import EngineError
-from kairos_engine_k3s.binary import InvalidReleaseError
-from kairos_engine_k3s.partial_download import check_disk_space
 from kairos_engine_k3s.release import Assets, parse_sums
+from kairos_sdk.host.partial_download import InvalidReleaseError, check_disk_space
 from kairos_sdk.service.installed_files import Disk
 
 

@@ -7,7 +7,7 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
-from kairos_core import EngineError, keep_old_names
+from kairos_core import EngineError, keep_old_names, sync_to_disk
 from kairos_sdk.host.commands import locate_program
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import run_program
@@ -33,10 +33,6 @@ MISSING = (
 
 VERSION_TIMEOUT = 20.0
 """Timeout for `k3s --version`, in seconds. A small, busy machine needs several to load the 70 MB binary."""
-
-
-class InvalidReleaseError(EngineError):
-    """A k3s release file is damaged or is not the requested version. An immediate retry would not help."""
 
 
 def find_program(root: Path) -> str | None:
@@ -78,7 +74,7 @@ def put_program(draft: Path, disk: Disk) -> str:
         disk.remember(program=PROGRAM, running="")
         draft.chmod(0o755)
         draft.replace(target)
-        _sync(target.parent)
+        sync_to_disk(target.parent)
     except OSError as error:
         raise EngineError(f"cannot put k3s into {target}: {error.strerror}. Is the file system read-only?") from None
     return str(target)
@@ -98,10 +94,9 @@ def unlink_kubectl(disk: Disk) -> None:
         disk.remove(KUBECTL)
 
 
-def _sync(directory: Path) -> None:
-    """Sync a directory to the disk, so that a power cut leaves the old file or the new one."""
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+def remove_partial_downloads(directory: Path, but: Path | None = None) -> None:
+    """Delete unfinished downloads and copies in a directory. The parameter `but` names a file to keep for resuming."""
+    for path in (*directory.glob(".k3s.*.part"), *directory.glob(".k3s.*.part.tag"), directory / ".k3s.new"):
+        if but is None or not path.name.startswith(but.name):
+            with suppress(OSError):  # the next write there reports the error
+                path.unlink()

@@ -14,8 +14,8 @@ from kairos_app.cli.options import json_option
 from kairos_app.cli.output import print_json, printable
 from kairos_core import EngineError
 from kairos_engine_k3s import release
-from kairos_engine_k3s.binary import InvalidReleaseError
 from kairos_engine_k3s.download import Downloader, Timeouts
+from kairos_sdk.host.partial_download import InvalidReleaseError
 
 _QUICK = Timeouts(silence=8.0, pauses=())
 """The limits of --check: a machine without internet access should fail within seconds."""

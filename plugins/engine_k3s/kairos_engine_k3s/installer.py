@@ -13,10 +13,15 @@ from pathlib import Path
 
 from kairos_core import EngineError
 from kairos_engine_k3s.airgap import copy_images, copy_verified, images_in, program_in
-from kairos_engine_k3s.binary import MISSING, PROGRAM, InvalidReleaseError, find_program, program_version, put_program
-from kairos_engine_k3s.blocking import in_thread
+from kairos_engine_k3s.binary import (
+    MISSING,
+    PROGRAM,
+    find_program,
+    program_version,
+    put_program,
+    remove_partial_downloads,
+)
 from kairos_engine_k3s.launch import HOME
-from kairos_engine_k3s.partial_download import remove_partial_downloads
 from kairos_engine_k3s.progress import Progress
 from kairos_engine_k3s.release import (
     CHANNELS,
@@ -32,6 +37,8 @@ from kairos_engine_k3s.release import (
 from kairos_engine_k3s.settings import Install
 from kairos_engine_k3s.upgrade import K3sUpgrader
 from kairos_sdk.datastore.compatibility import version_numbers
+from kairos_sdk.host.blocking import in_thread
+from kairos_sdk.host.partial_download import InvalidReleaseError
 from kairos_sdk.service.installed_files import Disk
 
 AGAIN = 600.0

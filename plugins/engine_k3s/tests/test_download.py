@@ -17,12 +17,13 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from kairos_engine_k3s import download
-from kairos_engine_k3s.binary import InvalidReleaseError
+from kairos_engine_k3s.binary import remove_partial_downloads
 from kairos_engine_k3s.download import Downloader, Timeouts
-from kairos_engine_k3s.partial_download import open_partial_download, remove_partial_downloads
 from kairos_engine_k3s.progress import Progress
 
 from kairos_core import EngineError
+from kairos_sdk.host.download import LARGEST_TEXT
+from kairos_sdk.host.partial_download import InvalidReleaseError, open_partial_download
 from kairos_testing.releases import Releases, served
 
 CONTENT = random.Random(1).randbytes(300_000)
@@ -342,7 +343,7 @@ def test_a_mirror_may_be_a_directory(tmp_path: Path, part: Path) -> None:
 
 
 def test_an_oversized_text_response_is_rejected(releases: Releases) -> None:
-    releases.files["/text"] = b"#" * (download.LARGEST_TEXT + 1)
+    releases.files["/text"] = b"#" * (LARGEST_TEXT + 1)
     with pytest.raises(EngineError, match="more than 64 kB"):
         downloader().text(f"{releases.url}/text", ADVICE)
 

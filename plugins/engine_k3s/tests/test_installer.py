@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from kairos_engine_k3s import K3sEngine, ServerSettings, download, installer
 from kairos_engine_k3s.binary import PROGRAM
-from kairos_engine_k3s.blocking import in_thread
+from kairos_sdk.host.blocking import in_thread
 from kairos_engine_k3s.installer import Installer
 from kairos_engine_k3s.launch import HOME
 from kairos_engine_k3s.settings import Install

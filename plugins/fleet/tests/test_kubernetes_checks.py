@@ -56,7 +56,7 @@ def test_the_upgrade_error_names_a_master_whose_agent_is_too_old():
         ("architecture", "is built for arm64, not for amd64"),
         ("unlisted", "has no checksum of k3s"),
         ("missing", "404"),
-        ("redirect", "302"),
+        ("redirect", "redirects from http to ftp"),
     ],
 )
 def test_an_incorrect_kubernetes_download_is_refused(tmp_path, fault, message):

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
-import urllib.error
-import urllib.request
 from hashlib import sha256
-from http.client import HTTPException
 from pathlib import Path
 
 import yaml
 
 from kairos_core import NetworkError, load_yaml_documents
+from kairos_core.host.files import write_whole
+from kairos_sdk.host.download import Downloader, DownloadError, Timeouts, TooLargeError
 
 log = logging.getLogger("kairos.network.kubevip")
 
@@ -39,31 +37,17 @@ async def fetch_manifest(url: str, directory: Path) -> str:
             raise
         log.warning("%s. Using the saved copy: %s", error, kept)
         return kept.read_text()
-    fresh = kept.with_suffix(".new")
-    fresh.write_text(text)
-    fresh.replace(kept)
+    await asyncio.to_thread(write_whole, kept, text.encode())
     return text
 
 
 def _read(url: str) -> bytes:
-    deadline = time.monotonic() + TIMEOUT
-    data = b""
     try:
-        # The settings allow only https, http and file URLs.
-        with urllib.request.urlopen(url, timeout=TIMEOUT / 2) as response:  # noqa: S310
-            while chunk := response.read(1 << 16):
-                data += chunk
-                if len(data) > MAX_SIZE:
-                    raise NetworkError(f"the manifest at {url} is larger than {MAX_SIZE >> 20} MB. {_ADVICE}")
-                if time.monotonic() > deadline:
-                    raise TimeoutError(f"the download did not finish within {TIMEOUT:.0f} s")
-    except urllib.error.HTTPError as error:
-        error.close()  # it holds the connection
-        raise NetworkError(f"cannot fetch the manifest {url}: {error}. {_ADVICE}") from None
-    except (OSError, HTTPException, ValueError) as error:
-        reason = error.reason if isinstance(error, urllib.error.URLError) else error  # it only wraps the cause
-        raise NetworkError(f"cannot fetch the manifest {url}: {reason}. {_ADVICE}") from error
-    return data
+        return Downloader("kube-vip", timeouts=Timeouts(TIMEOUT / 2, TIMEOUT, pauses=())).read(url, _ADVICE, MAX_SIZE)
+    except TooLargeError:
+        raise NetworkError(f"the manifest at {url} is larger than {MAX_SIZE >> 20} MB. {_ADVICE}") from None
+    except DownloadError as error:
+        raise NetworkError(f"cannot fetch the manifest {url}: {error.reason}. {_ADVICE}") from None
 
 
 def _checked(url: str, data: bytes) -> str:

@@ -2,27 +2,30 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, field
-from http.client import HTTPException
 from pathlib import Path, PurePosixPath
-from typing import Any
-from urllib.parse import quote, urlsplit
-from urllib.request import HTTPRedirectHandler, Request, build_opener
+from urllib.parse import quote
 
 import click
 
-from kairos_core import ReleaseFile
+from kairos_core import EngineError, ReleaseFile
 from kairos_fleet.blobs.store import Blob
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest
 from kairos_fleet.text import clean
 from kairos_sdk.host.checksums import parse_checksums
+from kairos_sdk.host.download import Downloader, DownloadError, Timeouts, TooLargeError
+from kairos_sdk.host.partial_download import InvalidReleaseError
 
-SILENCE = 30.0
-"""Seconds that a server may send nothing."""
+TIMEOUTS = Timeouts(silence=30.0, total=math.inf, pauses=())
+"""The administrator watches the download, and can interrupt or repeat it."""
 
 LARGEST, LARGEST_CHECKSUMS = 4 << 30, 1 << 20
 """Bytes of a release file, and of a file of checksums. They stop a wrong server from filling the disk or the memory."""
+
+_DAMAGED = "is damaged: it is empty, or does not match its checksum. Nothing was changed"
+_ADVICE = "Check the version, or get the files elsewhere: --from DIRECTORY|URL"
 
 _ELF_MACHINES = {62: "amd64", 183: "arm64", 40: "arm", 243: "riscv64", 21: "ppc64le", 22: "s390x"}
 """By `e_machine`. Source: the System V ABI, "ELF Header"."""
@@ -63,7 +66,7 @@ class ReleaseSource:
             with path.open("rb") as stream:
                 built_for = _elf_architecture(stream.read(20))
         if not size or expected not in (None, digest):
-            raise FleetError(f"{origin} is damaged: it is empty, or does not match its checksum. Nothing was changed")
+            raise FleetError(f"{origin} {_DAMAGED}")
         if built_for not in (None, architecture):
             raise FleetError(f"{origin} is built for {built_for}, not for {architecture}. Nothing was changed")
         return LocalFile(path, Blob(digest, size), expected is not None, checksums=PurePosixPath(file.checksums).name)
@@ -76,7 +79,7 @@ class ReleaseSource:
                 f"{self._place} has no {name} for {architecture}. Put it there, or at {file.path} below it"
             )
         checksums = path.with_name(PurePosixPath(file.checksums).name)
-        return path, _checksum(checksums, path.name) if checksums.exists() else None
+        return path, _checksum(checksums.read_bytes(), path.name) if checksums.exists() else None
 
     def _find(self, path: str, architecture: str) -> Path | None:
         """Find a release file in a directory: try a mirror's layout, the architecture's subdirectory, then the top."""
@@ -85,42 +88,31 @@ class ReleaseSource:
 
     def _from_server(self, file: ReleaseFile, architecture: str) -> tuple[Path, str]:
         name = PurePosixPath(file.path).name
-        checksums, path = self._downloads / "checksums", self._downloads / f"{architecture}-{name}"
-        _download(self._url(file.checksums), checksums, LARGEST_CHECKSUMS)
-        expected = _checksum(checksums, name)
-        if expected is None:
-            raise FleetError(f"{self._url(file.checksums)} has no checksum of {name}, so it cannot be verified")
-        click.echo(f"Downloading {self._url(file.path)}", err=True)
-        _download(self._url(file.path), path, LARGEST)
+        url, path = self._url(file.checksums), self._downloads / f"{architecture}-{name}"
+        downloader = Downloader("Kubernetes", largest=LARGEST, timeouts=TIMEOUTS)
+        try:
+            expected = _checksum(downloader.read(url, _ADVICE, LARGEST_CHECKSUMS), name)
+            if expected is None:
+                raise FleetError(f"{url} has no checksum of {name}, so it cannot be verified")
+            url = self._url(file.path)
+            click.echo(f"Downloading {url}", err=True)
+            downloader.file(url, path, expected, _ADVICE)
+        except DownloadError as error:
+            raise FleetError(f"cannot download {url}: {clean(error.reason, 200)}. {_ADVICE}") from None
+        except TooLargeError:
+            raise FleetError(f"{url} is too large for a file of a release. Check --from") from None
+        except InvalidReleaseError:
+            raise FleetError(f"{url} {_DAMAGED}") from None
+        except EngineError as error:  # the disk
+            raise FleetError(str(error)) from None
         return path, expected
 
     def _url(self, path: str) -> str:
         return f"{self._place}/{quote(path)}"
 
 
-class _Redirects(HTTPRedirectHandler):
-    """Follows redirects, except from HTTPS to anything else."""
-
-    def redirect_request(self, req: Request, *arguments: Any) -> Request | None:
-        is_safe = urlsplit(arguments[-1]).scheme in ("https", req.type)
-        return super().redirect_request(req, *arguments) if is_safe else None
-
-
-def _download(url: str, path: Path, limit: int) -> None:
-    request = Request(url, headers={"User-Agent": "kairos"})  # noqa: S310 - the scheme was checked
-    try:
-        with build_opener(_Redirects()).open(request, timeout=SILENCE) as response, path.open("wb") as output:
-            while chunk := response.read(1 << 16):
-                if output.write(chunk) and output.tell() > limit:
-                    raise FleetError(f"{url} is too large for a file of a release. Check --from")
-    except (OSError, HTTPException, ValueError) as error:
-        getattr(error, "close", lambda: None)()  # an HTTPError holds the connection
-        advice = "Check the version, or get the files elsewhere: --from DIRECTORY|URL"
-        raise FleetError(f"cannot download {url}: {clean(str(error), 200)}. {advice}") from None
-
-
-def _checksum(file: Path, name: str) -> str | None:
-    listed = parse_checksums(file.read_bytes())
+def _checksum(content: bytes, name: str) -> str | None:
+    listed = parse_checksums(content)
     return listed.get(name) or listed.get("")
 
 

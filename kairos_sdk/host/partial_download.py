@@ -1,4 +1,4 @@
-"""Stores an unfinished download as `.k3s.<version>.part`, with the server's ETag in a file next to it."""
+"""Stores an unfinished download under a temporary name, with the server's ETag in a file next to it."""
 
 from __future__ import annotations
 
@@ -12,11 +12,15 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
-from kairos_core import EngineError, keep_old_names
+from kairos_core.errors import EngineError
 
-keep_old_names(__name__)
+__all__ = ["InvalidReleaseError", "check_disk_space"]
 
 _RANGE = re.compile(r"bytes (\d+)-\d+/(?:\d+|\*)\Z")
+
+
+class InvalidReleaseError(EngineError):
+    """A release file is damaged or is not the requested version. An immediate retry would not help."""
 
 
 class PartialDownload:
@@ -114,14 +118,6 @@ def _opened(path: Path) -> int:
         os.close(descriptor)
         raise
     return descriptor
-
-
-def remove_partial_downloads(directory: Path, but: Path | None = None) -> None:
-    """Delete unfinished downloads and copies in a directory. The parameter `but` names a file to keep for resuming."""
-    for path in (*directory.glob(".k3s.*.part"), *directory.glob(".k3s.*.part.tag"), directory / ".k3s.new"):
-        if but is None or not path.name.startswith(but.name):
-            with contextlib.suppress(OSError):  # the next write there reports the error
-                path.unlink()
 
 
 def check_disk_space(directory: Path, length: int) -> None:

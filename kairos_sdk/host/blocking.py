@@ -8,6 +8,8 @@ import threading
 from collections.abc import Callable
 from typing import Any, TypeVar
 
+__all__ = ["in_thread"]
+
 T = TypeVar("T")
 
 
@@ -32,7 +34,7 @@ async def in_thread(work: Callable[[threading.Event], T]) -> T:
         else:
             deliver(outcome.set_result, result)
 
-    threading.Thread(target=run, name="k3s-install", daemon=True).start()
+    threading.Thread(target=run, daemon=True).start()
     try:
         return await outcome
     finally:

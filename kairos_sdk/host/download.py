@@ -1,0 +1,276 @@
+"""Downloads files from https, http and file URLs, within limits on size and time. All calls block.
+
+Import this module only when needed, so that an agent does not otherwise load an HTTP client. urllib honours
+HTTPS_PROXY, HTTP_PROXY and NO_PROXY. Redirects are followed only to HTTPS, or from HTTP to HTTP.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import ssl
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import KW_ONLY, dataclass, field
+from http.client import HTTPException
+from itertools import chain
+from pathlib import Path
+from typing import Any, Protocol, TypeVar
+from urllib.error import HTTPError, URLError
+from urllib.parse import urlsplit
+from urllib.request import HTTPRedirectHandler, Request, build_opener
+
+from kairos_core.errors import EngineError
+from kairos_sdk.host.partial_download import (
+    InvalidReleaseError,
+    PartialDownload,
+    check_disk_space,
+    open_partial_download,
+)
+
+__all__ = ["DownloadError", "Downloader", "Progress", "Timeouts", "TooLargeError"]
+
+LARGEST_TEXT = 64 << 10
+"""Maximum size of a checksum file in bytes; real ones have 300. Stops a wrong URL from filling the memory."""
+
+TEXT_TIME = 60.0
+"""Time limit for a small text file in seconds, including retries. Stops a server that sends very slowly."""
+
+_RETRIED_CODES = (408, 425, 429)
+"""HTTP status codes that are retried, in addition to 500 and above. Source: RFC 9110 and 6585."""
+
+_RETRY_ADVICE = "Check the network and the server; a partial download is kept, and the next attempt resumes it."
+_log = logging.getLogger(__name__)
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Timeouts:
+    """The time limits of a download, in seconds.
+
+    `silence`: the read timeout. `total`: the limit for one file, including retries. 30 minutes are enough for 70 MB at
+    40 kB/s; on a slower link the download fails, and the next one resumes it. `pauses`: the delays between retries;
+    more of them survive longer outages.
+    """
+
+    silence: float = 20.0
+    total: float = 1800.0
+    pauses: tuple[float, ...] = (1.0, 2.0, 4.0, 8.0)
+
+
+class Progress(Protocol):
+    """Receives the progress of a download, in bytes. `total` is 0 if unknown."""
+
+    done: int
+    total: int
+
+
+class DownloadError(EngineError):
+    """A server did not deliver a file. `reason` is the cause alone, without the URL and the advice."""
+
+    def __init__(self, message: str, reason: str = "") -> None:
+        super().__init__(message)
+        self.reason = reason
+
+
+class TooLargeError(EngineError):
+    """A file exceeds the size limit."""
+
+
+@dataclass
+class Downloader:
+    """Downloads the release files of the program `name`. Setting the event `stopped` cancels a download.
+
+    `largest` is the size limit of `file`, in bytes; it stops a wrong or hostile server from filling the disk. The
+    `advice` argument of each method is the suggested fix, which is appended to permanent errors.
+    """
+
+    name: str
+    _: KW_ONLY
+    largest: int = 512 << 20
+    timeouts: Timeouts = field(default_factory=Timeouts)
+    stopped: threading.Event = field(default_factory=threading.Event)
+    progress: Progress | None = None
+
+    def read(
+        self, url: str, advice: str, limit: int = LARGEST_TEXT, *, stop_at: Callable[[str], object] | None = None
+    ) -> bytes:
+        """Download a file of at most `limit` bytes into memory. Raises DownloadError, TooLargeError.
+
+        If `stop_at` accepts the target of a redirect, that target is returned instead of being loaded.
+        """
+
+        def attempt(deadline: float) -> bytes:
+            redirects, data = _Redirects(stop_at), b""
+            with self._opened(url, advice, redirects) as response:
+                for chunk in () if redirects.target else self._chunks(response, deadline):
+                    data += chunk
+                    if len(data) > limit:
+                        raise TooLargeError(
+                            f"the file at {url} has more than {limit >> 10} kB: it is not a {self.name} release file."
+                        )
+            return redirects.target.encode() or data
+
+        return self._retry(url, attempt, TEXT_TIME)
+
+    def file(self, url: str, path: Path, digest: str, advice: str) -> None:
+        """Download a file to `path` (mode 0600), resuming a partial download, and verify its checksum.
+
+        Raises InvalidReleaseError and deletes the file if its SHA-256 is not `digest`. Other errors raise EngineError
+        and keep the partial file.
+        """
+        with open_partial_download(path) as part:
+            found = self._fetched(url, part, advice)
+            if found != digest and part.is_resumed:  # the file may have changed on the server in between
+                part.restart()
+                found = self._fetched(url, part, advice)
+            if found != digest:
+                part.discard()
+                raise InvalidReleaseError(
+                    f"{url} is damaged: its SHA-256 is {found}, its checksum file says {digest}. "
+                    "It was deleted. Check the mirror and any proxy in between."
+                )
+            part.finish()
+
+    def _fetched(self, url: str, part: PartialDownload, advice: str) -> str:
+        self._retry(url, lambda deadline: self._continue(url, part, deadline, advice))
+        return part.digest()
+
+    def _continue(self, url: str, part: PartialDownload, deadline: float, advice: str) -> None:
+        with self._opened(url, advice, _Redirects(), part.headers()) as response:
+            if response.status == 416:
+                return  # nothing left to download; the checksum shows whether the file is complete
+            if response.status != 206:
+                part.restart(response.headers["ETag"])
+            elif not part.resume(response.headers["Content-Range"]):
+                part.restart()
+                raise _TransientError("the server sent a different byte range than requested")
+            length = _length(response) or 0
+            if part.size + length > self.largest:
+                raise TooLargeError(f"{url} has {length >> 20} MB, which is too large for {self.name}. {advice}")
+            check_disk_space(part.path.parent, length)
+            total = part.size + length if length else 0
+            for chunk in chain([b""], self._chunks(response, deadline)):  # report the progress before the first byte
+                part.append(chunk)
+                if self.progress is not None:
+                    self.progress.done, self.progress.total = part.size, total
+                if part.size > self.largest:
+                    part.discard()
+                    raise TooLargeError(
+                        f"{url} is larger than {self.largest >> 20} MB, so it is not {self.name}. {advice}"
+                    )
+
+    def _retry(self, url: str, attempt: Callable[[float], T], limit: float = math.inf) -> T:
+        """Call `attempt`, and call it again when the connection breaks. Raises EngineError."""
+        deadline = time.monotonic() + min(self.timeouts.total, limit)
+        for pause in (*self.timeouts.pauses, None):
+            try:
+                return attempt(deadline)
+            except _TransientError as error:
+                if pause is None or time.monotonic() + pause > deadline:
+                    raise _failure(url, error, _RETRY_ADVICE) from None
+                _log.info("fetching %s again in %.0f s: %s", url, pause, error)
+                self.stopped.wait(pause)
+                self._check_cancelled()
+        raise AssertionError("the download retry loop ended without a result; this is a bug")
+
+    @contextmanager
+    def _opened(
+        self, url: str, advice: str, redirects: _Redirects, headers: dict[str, str] | None = None
+    ) -> Iterator[Any]:
+        request = Request(url, headers={"User-Agent": "kairos", **(headers or {})})  # noqa: S310 - callers check it
+        try:
+            with _reading():
+                response = build_opener(redirects).open(request, timeout=self.timeouts.silence)
+        except HTTPError as error:
+            if not redirects.target and not (error.code == 416 and headers):
+                error.close()  # it holds the connection
+                if error.code in _RETRIED_CODES or error.code >= 500:
+                    raise _TransientError(f"{error.code} {error.reason}") from None
+                # The reason phrase of a redirect contains its target, whose query may include a key.
+                reason = "invalid redirect" if error.code < 400 else error.reason
+                raise _failure(url, f"{error.code} {reason}", advice) from None
+            response = error
+        except _PermanentError as error:
+            raise _failure(url, error, advice) from None
+        with response:
+            yield response
+
+    def _chunks(self, response: Any, deadline: float) -> Iterator[bytes]:
+        """Yield a response's bytes as they arrive, so that a timeout or a broken connection loses no received data."""
+        length, received = _length(response), 0
+        while True:
+            self._check_cancelled()
+            if time.monotonic() > deadline:
+                raise _TransientError(f"the download took too long; {received} bytes were received in the last attempt")
+            with _reading():
+                chunk = response.read1(1 << 16)
+            if not chunk:
+                break
+            received += len(chunk)
+            yield chunk
+        if length is not None and received < length:
+            raise _TransientError(f"the connection ended after {received} of {length} bytes")
+
+    def _check_cancelled(self) -> None:
+        if self.stopped.is_set():
+            raise EngineError("the download was cancelled because the agent is stopping.")
+
+
+class _TransientError(Exception):
+    """A broken connection or a temporary server error: a retry may succeed."""
+
+
+class _PermanentError(Exception):
+    """A permanent error: a retry will not succeed."""
+
+
+class _Redirects(HTTPRedirectHandler):
+    """Follows HTTP redirects, except those from HTTPS to HTTP and those whose target `stop_at` accepts."""
+
+    def __init__(self, stop_at: Callable[[str], object] | None = None) -> None:
+        self._stop_at, self.target = stop_at, ""
+
+    def redirect_request(  # noqa: PLR0913, PLR0917 - urllib's signature
+        self, req: Request, fp: Any, code: int, msg: str, headers: Any, newurl: str
+    ) -> Request | None:
+        if self._stop_at and self._stop_at(newurl):
+            self.target = newurl
+            return None
+        fp.close()  # otherwise urllib reads the whole body, which may be endless
+        scheme = urlsplit(newurl).scheme
+        if scheme not in ("https", req.type):
+            raise _PermanentError(
+                f"the server redirects from {req.type} to {scheme}, and Kairos does not follow such redirects"
+            )
+        return super().redirect_request(req, fp, code, msg, headers, newurl)
+
+
+@contextmanager
+def _reading() -> Iterator[None]:
+    """Convert network errors to _TransientError or _PermanentError."""
+    try:
+        yield
+    except HTTPError:
+        raise
+    except (OSError, HTTPException, ValueError) as error:
+        reason: Any = error.reason if isinstance(error, URLError) else error  # it only wraps the cause
+        if isinstance(reason, ssl.SSLCertVerificationError):
+            # The system's certificate authorities are trusted, and those in SSL_CERT_FILE.
+            raise _PermanentError(
+                f"{reason.verify_message}; is the clock right, and does this machine trust the certificate's issuer?"
+            ) from None
+        if isinstance(reason, FileNotFoundError | IsADirectoryError | PermissionError | NotADirectoryError):
+            raise _PermanentError(reason.strerror) from None  # of a file URL
+        raise _TransientError(getattr(reason, "strerror", None) or str(reason) or type(reason).__name__) from None
+
+
+def _failure(url: str, reason: object, advice: str) -> DownloadError:
+    return DownloadError(f"cannot fetch {url}: {reason}. {advice}", str(reason))
+
+
+def _length(response: Any) -> int | None:
+    text = response.headers["Content-Length"] or ""
+    return int(text) if text.isdecimal() else None
