@@ -15,6 +15,7 @@ from typing import Any
 from starlette.types import Receive, Scope, Send
 
 from kairos_app.api.json_codec import format_json
+from kairos_app.api.sse import wait_for_disconnect
 
 __all__ = ["JsonStream", "json_table", "json_tables"]
 
@@ -35,7 +36,7 @@ class JsonStream:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Send the response. `Connection` disconnects a client that stops reading."""
-        left = asyncio.create_task(_wait_for_disconnect(receive))
+        left = asyncio.create_task(wait_for_disconnect(receive))
         try:
             await send({"type": "http.response.start", "status": 200, "headers": _HEADERS})
             for piece in _pieces(self._parts) if scope["method"] != "HEAD" else ():
@@ -77,8 +78,3 @@ def _pieces(parts: Iterable[str]) -> Iterator[bytes]:
             yield "".join(waiting).encode()
             waiting, size = [], 0
     yield "".join(waiting).encode()
-
-
-async def _wait_for_disconnect(receive: Receive) -> None:
-    while (await receive())["type"] != "http.disconnect":
-        pass

@@ -11,7 +11,6 @@ import os
 import re
 import secrets
 import sys
-import tempfile
 from base64 import b32decode, b32encode
 from pathlib import Path
 from typing import BinaryIO
@@ -21,6 +20,7 @@ import click
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ConfigError
 from kairos_core.yaml.encoding import decode_text
+from kairos_sdk.host.files import create_file
 
 __all__ = ["read_operator_keys"]
 
@@ -98,10 +98,7 @@ def save_key(seed: bytes) -> Path:
     file = key_files()[0]
     try:
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with tempfile.NamedTemporaryFile("w", dir=file.parent, prefix=f".{file.name}.") as stream:
-            print(format_phrase(seed), file=stream, flush=True)
-            os.fsync(stream.fileno())
-            os.link(stream.name, file)  # unlike a rename, this fails if the file exists
+        create_file(file, f"{format_phrase(seed)}\n".encode())
     except OSError as error:
         raise ConfigError(
             f"cannot save the operator key as {file}: {error.strerror}. Name another file in ${VARIABLE}."

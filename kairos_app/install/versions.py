@@ -20,6 +20,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from kairos_core.errors import ServiceError
+from kairos_sdk.service.installed_files import replace_link
 
 DEFAULT_HOME = Path("/opt/kairos")
 PACKAGED = "PACKAGED"
@@ -150,13 +151,8 @@ def _link_or_copy(source: str, target: str) -> None:
 
 
 def _replace_link(link: Path, target: Path) -> None:
-    if link.is_symlink() and link.readlink() == target:
-        return
-    link.parent.mkdir(parents=True, exist_ok=True)
-    temporary = link.with_name(f".{link.name}.new")
-    temporary.unlink(missing_ok=True)
-    temporary.symlink_to(target)
-    temporary.replace(link)
+    if not link.is_symlink() or link.readlink() != target:
+        replace_link(link, str(target))
 
 
 def _sync(directory: Path) -> None:

@@ -10,8 +10,9 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from kairos_core.model import Finding, Severity
+from kairos_sdk.host.files import read_or_empty
 
-__all__ = ["check_kernel"]
+__all__ = ["check_kernel", "installed_modules"]
 
 CONTROLLERS = ("cpu", "cpuset", "memory", "pids")
 MODULES = {"overlay": "layered container images", "br_netfilter": "services between pods of one node"}
@@ -67,18 +68,17 @@ def _has_module(root: Path, name: str) -> bool | None:
     known = _lines(root / "proc/modules")
     if any(line.split()[0] == name for line in known) or (root / "sys/module" / name).exists():
         return True
-    directory = root / "lib/modules" / platform.release()
-    if not (directory / "modules.builtin").exists():
+    if not (root / "lib/modules" / platform.release() / "modules.builtin").exists():
         return None
-    files = [
-        *_lines(directory / "modules.builtin"),
-        *(line.partition(":")[0] for line in _lines(directory / "modules.dep")),
-    ]
-    return any(Path(file).name.partition(".")[0].replace("-", "_") == name for file in files)
+    return name in installed_modules(root)
+
+
+def installed_modules(root: Path) -> set[str]:
+    """Return the names of the running kernel's built-in and loadable modules; none if /lib/modules does not tell."""
+    directory = root / "lib/modules" / platform.release()
+    lines = [*_lines(directory / "modules.builtin"), *_lines(directory / "modules.dep")]
+    return {Path(line.partition(":")[0]).name.partition(".")[0].replace("-", "_") for line in lines}
 
 
 def _lines(file: Path) -> list[str]:
-    try:
-        return [line for line in file.read_text().splitlines() if line.strip()]
-    except OSError:
-        return []
+    return [line for line in read_or_empty(file).splitlines() if line.strip()]

@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.host.nftables import NFT_TIMEOUT, read_ruleset
 
 Entry = Mapping[str, Any]
@@ -134,10 +135,7 @@ def _unreadable(family: str) -> Iterator[Entry]:
 
 
 def _has_legacy_tables(family: str) -> bool:
-    try:
-        return "filter" in Path(f"/proc/net/{family}_tables_names").read_text()
-    except OSError:
-        return False
+    return "filter" in read_or_empty(Path(f"/proc/net/{family}_tables_names"))
 
 
 def _save(program: str, *, is_legacy: bool) -> tuple[str, str] | None:

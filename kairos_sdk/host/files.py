@@ -1,14 +1,26 @@
-"""Writes files so that they survive a power cut. These functions block, and raise OSError."""
+"""Reads files, and writes them so that they survive a power cut. These functions block, and raise OSError."""
 
 from __future__ import annotations
 
 import hashlib
 import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from kairos_core.host.files import sync_to_disk
 
-__all__ = ["commit", "file_digest", "make_directory", "private", "write_file"]
+__all__ = [
+    "commit",
+    "create_file",
+    "file_digest",
+    "make_directory",
+    "private",
+    "read_or_empty",
+    "replacing",
+    "write_file",
+]
 
 
 def make_directory(path: Path) -> None:
@@ -38,6 +50,43 @@ def write_file(path: Path, data: bytes) -> None:
     with open(draft, "wb", opener=private) as file:
         file.write(data)
     commit(draft, path)
+
+
+def create_file(path: Path, data: bytes) -> None:
+    """Create a file atomically, with mode 0600. Raises FileExistsError instead of replacing a file."""
+    with tempfile.NamedTemporaryFile(dir=path.parent, prefix=f".{path.name}.") as draft:
+        draft.write(data)
+        draft.flush()
+        os.fsync(draft.fileno())
+        os.link(draft.name, path)
+
+
+@contextmanager
+def replacing(path: Path) -> Iterator[Path]:
+    """Yield an unused path for a file or symbolic link, which replaces `path` atomically when the block ends.
+
+    Missing directories are created. After an error, `path` is unchanged and the draft is deleted.
+    """
+    draft = path.with_name(f".{path.name}.new")
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        draft.unlink(missing_ok=True)
+        yield draft
+        if not draft.is_symlink():
+            sync_to_disk(draft)
+        draft.replace(path)
+    except OSError:
+        with suppress(OSError):
+            draft.unlink()
+        raise
+
+
+def read_or_empty(path: Path) -> str:
+    """Return the text of a file, or "" if it is missing or unreadable. Never raises."""
+    try:
+        return path.read_text(errors="replace")
+    except OSError:
+        return ""
 
 
 def file_digest(path: Path) -> str:

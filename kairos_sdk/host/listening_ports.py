@@ -13,6 +13,7 @@ from itertools import pairwise
 from pathlib import Path
 
 from kairos_core.model import Finding, Severity
+from kairos_sdk.host.files import read_or_empty
 
 __all__ = ["Port", "check_ports"]
 
@@ -83,7 +84,7 @@ def _taken(ports: Sequence[Port], root: Path) -> Iterator[tuple[Port, tuple[Hold
 def _sockets(root: Path) -> Iterator[tuple[tuple[str, int], str]]:
     """Yield protocol, port and inode of each listening or bound socket."""
     for table in _TABLES:
-        for row in [line.split() for line in _text(root / "proc/net" / table).splitlines()[1:]]:
+        for row in [line.split() for line in read_or_empty(root / "proc/net" / table).splitlines()[1:]]:
             if len(row) > 9 and (table.startswith("udp") or row[3] == _LISTENS):
                 yield (table[:3], int(row[1].rpartition(":")[2], 16)), row[9]
 
@@ -109,10 +110,10 @@ def _holder(root: Path, pid: int) -> Holder:
     programs: set[str] = set()
     name, each = "", pid
     for _ in range(_ANCESTORS):
-        head, _, tail = _text(root / f"proc/{each}/stat").rpartition(")")
+        head, _, tail = read_or_empty(root / f"proc/{each}/stat").rpartition(")")
         name = name or head.partition("(")[2]
         # Some processes rewrite their command line as one argument, so split at spaces too.
-        words = _text(root / f"proc/{each}/cmdline").replace("\0", " ").split()
+        words = read_or_empty(root / f"proc/{each}/cmdline").replace("\0", " ").split()
         programs.update(Path(word).name for word in words[:_WORDS])
         programs.update(after.rpartition(".")[2] for word, after in pairwise(words[:_WORDS]) if word == "-m")
         parent = tail.split()[1:2]
@@ -137,10 +138,3 @@ def _stop(holders: Sequence[Holder]) -> str:
     if not holders:
         return "check again as root, outside any container"
     return f"stop {' and '.join(dict.fromkeys(each.name for each in holders))}"
-
-
-def _text(path: Path) -> str:
-    try:
-        return path.read_text(errors="replace")
-    except OSError:
-        return ""

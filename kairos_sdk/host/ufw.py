@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 
+from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.host.nftables import Packet
 
 _MARK = "### tuple ### "
@@ -18,10 +19,7 @@ _ANYWHERE = "0.0.0.0/0"
 
 def read_ufw(root: Path = Path("/")) -> str:
     """Return the text of ufw's user rules, or "" if the file is missing or unreadable."""
-    try:
-        return (root / "etc/ufw/user.rules").read_text(errors="replace")
-    except OSError:
-        return ""
+    return read_or_empty(root / "etc/ufw/user.rules")
 
 
 def is_let_in(rules: str, packet: Packet, *, by_default: bool) -> bool:

@@ -23,6 +23,7 @@ from pathlib import Path
 
 from kairos_core.errors import EngineError
 from kairos_core.host.linux import pidfd_open, spawn_in_session
+from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.service.definition import LOG_LIMIT, File, Home, Service, log_file
 from kairos_sdk.service.environment import parse_environment
 from kairos_sdk.service.log_parser import START_MARK
@@ -127,7 +128,7 @@ class ChildProcess(Supervisor):
         """
         file, pause = self._pid_file(service), 0.05
         for _ in range(int(PID_TIMEOUT / pause)):
-            if not file.exists() or _text(file):
+            if not file.exists() or read_or_empty(file):
                 return
             await asyncio.sleep(pause)
 
@@ -163,9 +164,9 @@ class ChildProcess(Supervisor):
         """Return the pid of the service if it runs."""
         child = self._children.get(service)
         if child is not None:  # not reaped yet, so the pid cannot have been reused
-            return child if _identity(_text(Path(f"/proc/{child}/stat"))) else None
-        saved = _identity(_text(self._pid_file(service)))
-        current = _identity(_text(Path(f"/proc/{saved[0]}/stat"))) if saved else None
+            return child if _identity(read_or_empty(Path(f"/proc/{child}/stat"))) else None
+        saved = _identity(read_or_empty(self._pid_file(service)))
+        current = _identity(read_or_empty(Path(f"/proc/{saved[0]}/stat"))) if saved else None
         return saved[0] if saved and current == saved else None
 
     def _pid_file(self, service: str) -> Path:
@@ -186,13 +187,6 @@ def _identity(stat: str) -> tuple[int, int] | None:
     if len(fields) < 20 or not pid.isdecimal() or not fields[19].isdecimal() or fields[0] in "ZX":
         return None
     return int(pid), int(fields[19])
-
-
-def _text(path: Path) -> str:
-    try:
-        return path.read_text(errors="replace")
-    except OSError:
-        return ""
 
 
 async def _wait_for_exit(pid: int, timeout: float) -> bool:

@@ -12,13 +12,14 @@ import itertools
 import json
 import os
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from kairos_core.errors import EngineError
 from kairos_core.host.files import sync_to_disk
+from kairos_sdk.host.files import replacing
 from kairos_sdk.service.definition import File, Home, log_file
 from kairos_sdk.service.environment import parse_environment
 
@@ -217,34 +218,14 @@ def remove_and_restore(path: Path) -> bool:
 
 def replace_file(path: Path, file: File) -> None:
     """Write a file atomically. The temporary file also has the file's permissions. Raises OSError."""
-    with _temporary_for(path) as draft:
+    with replacing(path) as draft:
         descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, file.mode)
         with open(descriptor, "w") as output:
             os.fchmod(descriptor, file.mode)
             output.write(file.content)
-            output.flush()
-            os.fsync(descriptor)
 
 
 def replace_link(path: Path, target: str) -> None:
     """Make `path` a symbolic link atomically. Raises OSError."""
-    with _temporary_for(path) as draft:
-        draft.unlink(missing_ok=True)
+    with replacing(path) as draft:
         draft.symlink_to(target)
-
-
-@contextlib.contextmanager
-def _temporary_for(path: Path) -> Iterator[Path]:
-    """Yield a temporary path to write to, then rename the written file to `path`.
-
-    The temporary file is in the same directory. It is deleted after an OSError.
-    """
-    draft = path.with_name(f".{path.name}.new")
-    try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        yield draft
-        draft.replace(path)
-    except OSError:
-        with contextlib.suppress(OSError):
-            draft.unlink()
-        raise

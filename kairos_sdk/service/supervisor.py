@@ -12,7 +12,7 @@ from kairos_sdk.service.definition import File, Service
 from kairos_sdk.service.environment import format_environment
 from kairos_sdk.service.proxy import environment_with_proxy
 
-__all__ = ["Supervisor", "complete_program", "run_program"]
+__all__ = ["Supervisor", "complete_program", "read_tail", "run_program"]
 
 LOG_TAIL = 64 * 1024
 """Bytes at the end of a log that are searched for an error. More finds older causes, but slows each status."""

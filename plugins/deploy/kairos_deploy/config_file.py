@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import tempfile
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -13,7 +12,8 @@ import yaml
 
 from kairos_app.doctor.config_summary import ConfigSummary, summarize_config
 from kairos_core import ConfigError, load_yaml
-from kairos_core.host.files import read_text_file
+from kairos_core.host.files import read_text_file, write_whole
+from kairos_sdk.host.files import create_file
 
 RELEASE = re.compile(r"v\d+\.\d+\.\d+(-[0-9A-Za-z.-]+)?\+k3s[0-9A-Za-z.-]*")
 """Matches a k3s version, as opposed to the name of a release channel."""
@@ -71,13 +71,7 @@ class ConfigFile:
         target = self.path.resolve()
         try:
             target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            with tempfile.TemporaryDirectory(dir=target.parent, prefix=f".{target.name}.") as directory:
-                draft = Path(directory, target.name)
-                draft.touch(mode=0o600)
-                with draft.open("w", encoding="utf-8") as stream:
-                    print(self.text, end="", file=stream, flush=True)
-                    os.fsync(stream.fileno())
-                (os.replace if replace else os.link)(draft, target)  # a link fails if the file exists
+            (write_whole if replace else create_file)(target, self.text.encode())
         except OSError as error:
             raise ConfigError(f"cannot write {self.path}: {error.strerror}. Name another file with --config.") from None
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import platform
 import shutil
 from pathlib import Path
@@ -10,6 +9,7 @@ from pathlib import Path
 from kairos_core import EngineError
 from kairos_engine_k0s.tokens import ROLES
 from kairos_sdk.host.commands import locate_program
+from kairos_sdk.host.files import replacing
 from kairos_sdk.service.supervisor import run_program
 
 PLACES = ("/usr/local/bin/k0s", "/usr/bin/k0s", "/opt/bin/k0s")
@@ -39,15 +39,11 @@ def install_program(source: Path, root: Path) -> str:
     """Copy the k0s binary from a file or directory to /usr/local/bin, and return its path. Raises EngineError."""
     binary = _binary(source) if source.is_dir() else source
     target = root / "usr/local/bin/k0s"
-    temporary = target.with_name(".k0s.new")
     try:
-        target.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copyfile(binary, temporary)
-        temporary.chmod(0o755)
-        temporary.replace(target)  # atomic, so a partial binary is never run
+        with replacing(target) as draft:  # so a partial binary is never run
+            shutil.copyfile(binary, draft)
+            draft.chmod(0o755)
     except OSError as error:
-        with contextlib.suppress(OSError):
-            temporary.unlink()
         raise EngineError(
             f"cannot install k0s from {binary} to {target}: {error.strerror}. "
             "Set k0s.install.source to a k0s binary, or to a directory that holds one."

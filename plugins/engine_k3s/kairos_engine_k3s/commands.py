@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import platform
 import threading
 from collections.abc import Callable
@@ -15,6 +14,7 @@ from kairos_app.cli.output import print_json, printable
 from kairos_core import EngineError
 from kairos_engine_k3s import release
 from kairos_engine_k3s.download import Downloader, Timeouts
+from kairos_sdk.host.files import file_digest
 from kairos_sdk.host.partial_download import InvalidReleaseError
 
 _QUICK = Timeouts(silence=8.0, pauses=())
@@ -80,7 +80,7 @@ def download(version: str, directory: Path, *, arch: str, url: str, check: bool,
 
     def fetch(name: str) -> None:
         file, draft = directory / name, directory / f".{name}.part"
-        if not _has_digest(file, sums[name]):
+        if not file.is_file() or file_digest(file) != sums[name]:
             downloader.file(release.asset_url(url or release.RELEASES, version, name), draft, sums[name], advice)
             draft.replace(file)
         report(file)
@@ -109,10 +109,3 @@ def _fetch_images(fetch: Callable[[str], None], names: list[str]) -> None:
     except EngineError as error:
         reason = printable(error)
     click.echo(f"Warning: no container images were downloaded, so the machines need a registry. {reason}", err=True)
-
-
-def _has_digest(file: Path, digest: str) -> bool:
-    if not file.is_file():
-        return False
-    with file.open("rb") as stream:
-        return hashlib.file_digest(stream, "sha256").hexdigest() == digest

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from kairos_core import Finding, Severity
+from kairos_sdk.host.files import read_or_empty
 
 _POLICY = "usr/share/selinux/packages/k3s.pp"
 _LABEL = "container_runtime_exec_t"
@@ -39,10 +40,7 @@ def _selinux(root: Path, program: str | None) -> Finding:
 
 
 def _is_enforcing(root: Path) -> bool:
-    try:
-        return (root / "sys/fs/selinux/enforce").read_text().strip() == "1"
-    except OSError:
-        return False
+    return read_or_empty(root / "sys/fs/selinux/enforce").strip() == "1"
 
 
 def _context(program: str) -> str:

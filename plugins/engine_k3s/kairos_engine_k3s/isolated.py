@@ -13,6 +13,7 @@ from pathlib import Path
 from kairos_core import EngineError, server_health
 from kairos_engine_k3s.log_patterns import JOURNAL
 from kairos_sdk.host.processes import child_process
+from kairos_sdk.service.supervisor import read_tail
 
 STOP_TIMEOUT = 30.0
 """Seconds that k3s has to exit after SIGTERM before it is killed."""
@@ -22,7 +23,6 @@ POLL = 0.25
 
 _ISOLATION = ("--bind-address=127.0.0.1", "--disable-agent")
 _PASSED_ON = ("PATH", "HOME", "LANG")
-_TAIL = 64 * 1024
 # Standard input is a pipe from the agent. If the agent is killed, the pipe closes, and k3s is killed too.
 _WITH_AGENT = 'exec 3<&0; { read -r _ <&3; kill -KILL 0; } & exec "$@" </dev/null 3<&-'
 
@@ -48,7 +48,7 @@ class IsolatedServer:
                 await asyncio.wait_for(process.wait(), timeout)
             except TimeoutError:
                 raise self.failure(f"k3s did not finish within {timeout:.0f} s") from None
-        return self._tail()
+        return read_tail(self.log)
 
     async def run_until_ready(self, *flags: str, timeout: float) -> bool:
         """Run k3s until its API server is ready, then stop it. Return False after `timeout` seconds.
@@ -69,7 +69,7 @@ class IsolatedServer:
     def failure(self, what: str) -> EngineError:
         """Return an EngineError that quotes the last line of the k3s log, with secrets redacted."""
         secrets = [value for name, value in self.environment.items() if "TOKEN" in name]
-        last = JOURNAL.blotted(self._tail().strip().rpartition("\n")[2], secrets)
+        last = JOURNAL.blotted(read_tail(self.log).strip().rpartition("\n")[2], secrets)
         return EngineError(f"{what}: {last[-300:] or 'no output'} (see {self.log})")
 
     @contextlib.asynccontextmanager
@@ -94,8 +94,3 @@ class IsolatedServer:
                 stderr=output,
             ) as process:
                 yield process
-
-    def _tail(self) -> str:
-        with self.log.open("rb") as file:
-            file.seek(max(0, file.seek(0, os.SEEK_END) - _TAIL))
-            return file.read().decode(errors="replace")

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from kairos_core import Finding, Severity, VpnSettings
+from kairos_sdk.engine.kernel_checks import installed_modules
 from kairos_sdk.overlay.attachment import check_net_admin, check_vpn_port
 
 _MODULE = "wireguard"
@@ -24,26 +25,13 @@ def examine(settings: VpnSettings, root: Path = Path("/")) -> Iterator[Finding]:
 
 def _module(root: Path) -> Finding:
     """Check that the WireGuard kernel module is loaded, built in or installed. The kernel loads it on demand."""
-    release = platform.release()
-    directory = root / "lib/modules" / release
-    files = [
-        *_lines(directory / "modules.builtin"),
-        *(line.partition(":")[0] for line in _lines(directory / "modules.dep")),
-    ]
-    is_there = any(Path(file).name.partition(".")[0] == _MODULE for file in files)
-    if is_there or (root / "sys/module" / _MODULE).exists():
+    release, modules = platform.release(), installed_modules(root)
+    if _MODULE in modules or (root / "sys/module" / _MODULE).exists():
         return Finding("WireGuard", Severity.OK, f"Linux {release} supports WireGuard")
     remedy = "install the distribution's full kernel (Linux 5.6 or later), or set p2p.plugins.networks: [vpn]"
-    if not files:
+    if not modules:
         message = f"cannot determine whether Linux {release} has WireGuard"
         return Finding(
             "WireGuard", Severity.NOTE, message, f"run modprobe {_MODULE} on the host; if that fails, {remedy}"
         )
     return Finding("WireGuard", Severity.WRONG, f"Linux {release} has no kernel module {_MODULE}", remedy)
-
-
-def _lines(file: Path) -> list[str]:
-    try:
-        return file.read_text().splitlines()
-    except OSError:
-        return []

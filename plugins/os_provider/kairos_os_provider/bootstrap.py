@@ -6,7 +6,6 @@ Source of the steps: kairos-io/provider-kairos, internal/provider/bootstrap.go.
 from __future__ import annotations
 
 import asyncio
-import os
 import shutil
 import subprocess
 import sys
@@ -18,6 +17,7 @@ from typing import Any
 import yaml
 
 from kairos_core import ConfigError, load_yaml
+from kairos_core.host.files import write_whole
 from kairos_os_provider import image, paths
 from kairos_os_provider.stages import run_logged, run_stage
 
@@ -97,10 +97,7 @@ def _save(files: Mapping[str, str]) -> Path:
     directory = Path(tempfile.mkdtemp(prefix="config-", dir=paths.STATE))
     try:
         for name, text in files.items():
-            with open(os.open(directory / name, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
-                file.write(text.encode())
-                file.flush()
-                os.fsync(file.fileno())
+            write_whole(directory / name, text.encode())
         run_kairos("validate", str(directory))
     except (ConfigError, OSError) as error:
         shutil.rmtree(directory)

@@ -10,7 +10,7 @@ import secrets
 from contextlib import suppress
 from pathlib import Path
 
-from kairos_core import StoreBatch
+from kairos_core import StoreBatch, sync_to_disk
 from kairos_store_files.journal import MARK, Journal, apply_batch, decode_journal, encode_batch, encode_snapshot
 
 MIN_LOG = 1 << 20
@@ -110,8 +110,4 @@ def _write(handle: int, data: bytes, at: int) -> None:
 
 def sync_directory(directory: Path) -> None:
     """Sync a directory to disk; a rename alone does not survive a power failure. See fsync(2)."""
-    handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)
+    sync_to_disk(directory)

@@ -26,6 +26,7 @@ from kairos_core import (
 from kairos_net_vpn.host import exit_rules, masquerade
 from kairos_net_vpn.host.socket_marks import mark_sockets
 from kairos_net_vpn.members.admin_requests import ThisNode, names_of
+from kairos_sdk.host.files import replacing
 from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredState
 from kairos_sdk.overlay.entries import VPN_TOPIC, parse_entry
@@ -193,10 +194,8 @@ class Exits:
         if peer is None:
             self._file.unlink(missing_ok=True)
             return
-        draft = self._file.with_suffix(".new")
-        draft.unlink(missing_ok=True)
-        draft.symlink_to(str(peer))
-        draft.replace(self._file)
+        with replacing(self._file) as draft:
+            draft.symlink_to(str(peer))
 
     def _find(self, name: str) -> PeerId:
         """Find a node by peer id, VPN address or name. Names are tried last, so that a name cannot imitate an id."""
