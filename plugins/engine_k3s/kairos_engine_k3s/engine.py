@@ -35,6 +35,7 @@ from kairos_engine_k3s.binary import (
     link_kubectl,
     program_version,
     program_version_sync,
+    remove_partial_downloads,
     unlink_kubectl,
 )
 from kairos_engine_k3s.certificates import CERTIFICATES
@@ -61,7 +62,6 @@ from kairos_engine_k3s.launch import (
 )
 from kairos_engine_k3s.log_patterns import JOURNAL
 from kairos_engine_k3s.manifests import emptied_files
-from kairos_engine_k3s.partial_download import remove_partial_downloads
 from kairos_engine_k3s.ports import examine_launches, inbound_of
 from kairos_engine_k3s.server_directory import ServerDirectory, recover
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings

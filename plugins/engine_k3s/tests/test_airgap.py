@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 from kairos_engine_k3s.airgap import copy_images, copy_verified, images_in, program_in
-from kairos_sdk.host.partial_download import InvalidReleaseError
 from kairos_engine_k3s.launch import HOME
 from kairos_engine_k3s.release import assets_of
 
 from kairos_core import EngineError
+from kairos_sdk.host.partial_download import InvalidReleaseError
 from kairos_sdk.service.installed_files import Disk
 
 ASSETS = assets_of("x86_64")

@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 from kairos_engine_k3s import K3sEngine, ServerSettings, download, installer
 from kairos_engine_k3s.binary import PROGRAM
-from kairos_sdk.host.blocking import in_thread
 from kairos_engine_k3s.installer import Installer
 from kairos_engine_k3s.launch import HOME
 from kairos_engine_k3s.settings import Install
 
 from kairos_core import Attachment, EngineError, EngineState, NodePlan, Role
+from kairos_sdk.host.blocking import in_thread
 from kairos_sdk.service.child_process import ChildProcess
 from kairos_sdk.service.installed_files import Disk
 from kairos_testing.releases import Releases, served
