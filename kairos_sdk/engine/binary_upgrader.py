@@ -22,6 +22,7 @@ from kairos_core.host.files import sync_to_disk
 from kairos_core.interfaces.upgrade import Upgrader
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.engine.kernel_checks import has_cgroup_v1
+from kairos_sdk.host.files import replacing
 from kairos_sdk.service.definition import File, Home
 from kairos_sdk.service.installed_files import Disk
 
@@ -224,23 +225,15 @@ class BinaryUpgrader(Upgrader):
 
 def _copy_whole(source: Path, path: Path, mode: int) -> None:
     """Copy a file, so that it appears complete or not at all. Raises OSError."""
-    draft = path.with_name(f".{path.name}.new")
-    path.parent.mkdir(parents=True, exist_ok=True)
-    try:
+    with replacing(path) as draft:
         shutil.copyfile(source, draft)
         draft.chmod(mode)
-        sync_to_disk(draft)
-        draft.replace(path)
-    finally:
-        draft.unlink(missing_ok=True)
     sync_to_disk(path.parent, path.parent.parent)
 
 
 def _link_over(source: Path, target: Path) -> None:
     with suppress(OSError):  # k3s' SELinux policy needs the label of the old binary
         os.setxattr(source, "security.selinux", os.getxattr(target, "security.selinux"))
-    draft = target.with_name(f".{target.name}.new")
-    draft.unlink(missing_ok=True)
-    os.link(source, draft)
-    draft.replace(target)
+    with replacing(target) as draft:
+        os.link(source, draft)
     sync_to_disk(target.parent)
