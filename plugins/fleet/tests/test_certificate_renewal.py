@@ -5,7 +5,7 @@ import time
 from dataclasses import replace
 
 import pytest
-from kairos_fleet.certificates.expiry import DAY, Expiry, examine, expiry_of, read_expiry
+from kairos_fleet.certificates.renewal_window import DAY, Expiry, examine, expiry_of, read_expiry
 from kairos_fleet.settings import BackupSettings, FleetSettings
 
 from kairos_core import Certificate, Certificates, EngineState, Role

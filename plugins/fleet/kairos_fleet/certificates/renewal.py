@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kairos_core import Certificates, EngineState, Finding, JobHost, KairosError, Metric, Severity
-from kairos_fleet.certificates import expiry
-from kairos_fleet.certificates.expiry import DAY, Expiry, expiry_of
+from kairos_fleet.certificates import renewal_window
+from kairos_fleet.certificates.renewal_window import DAY, Expiry, expiry_of
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.rollout.health import wait_until_ready
@@ -71,11 +71,11 @@ class Renewal:
 
     def facts(self) -> Mapping[str, str]:
         """Return the `kairos status` line that shows the earliest certificate expiry in the cluster."""
-        return expiry.facts(self._machines(), time.time())
+        return renewal_window.facts(self._machines(), time.time())
 
     def examine(self) -> Sequence[Finding]:
         """Return findings for certificates that expire soon on any machine, and for a failed renewal on this one."""
-        found = list(expiry.examine(self._machines(), time.time()))
+        found = list(renewal_window.examine(self._machines(), time.time()))
         if self._error:
             message = f"cannot renew the certificates of Kubernetes: {self._error}"
             remedy = "fix the cause; Kairos tries again within a day, and when the agent restarts"
@@ -84,7 +84,7 @@ class Renewal:
 
     def metrics(self) -> Sequence[Metric]:
         """Return the gauges for this machine's certificates."""
-        return tuple(expiry.metrics(self._own))
+        return tuple(renewal_window.metrics(self._own))
 
     def _machines(self) -> dict[str, Expiry]:
         return {each.name: each.certificates for each in self._inventory.machines().values() if each.certificates}

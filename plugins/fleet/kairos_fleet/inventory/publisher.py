@@ -17,7 +17,7 @@ from typing import Any
 
 from kairos_app.install.upgrades import describe_installation
 from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, __version__
-from kairos_fleet.certificates.expiry import read_expiry
+from kairos_fleet.certificates.renewal_window import read_expiry
 from kairos_fleet.inventory.versions import Machine, examine_skew, summarize
 from kairos_fleet.text import clean, safe_name
 from kairos_sdk.datastore.compatibility import version_numbers
