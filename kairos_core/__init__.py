@@ -66,7 +66,6 @@ _EXPORTS = {
     "kairos_core.interfaces.service_settings": "ServiceSettings",
     "kairos_core.interfaces.upgrade": "ReleaseFile Upgrader",
     "kairos_core.kubernetes.credentials": "with_server",
-    "kairos_core.kubernetes.health": "ask_kubelet server_health",
     "kairos_core.kubernetes.node_pods": "NodePods",
     "kairos_core.kubernetes.objects": "ClusterObjects has_fields",
     "kairos_core.model": (
@@ -89,6 +88,7 @@ _EXPORTS = {
     "kairos_sdk.engine.binary_upgrader": "BinaryUpgrader",
     "kairos_sdk.engine.drain": "ClusterNode Kubectl",
     "kairos_sdk.engine.elastic_ip": "ElasticIp",
+    "kairos_sdk.engine.health": "ask_kubelet server_health",
     "kairos_sdk.engine.kernel_checks": "check_kernel",
     "kairos_sdk.engine.leader_election": "CONTROLLER_LEASE",
     "kairos_sdk.engine.manifests": "format_manifest",

@@ -110,8 +110,6 @@ from kairos_core.interfaces.service_settings import ServiceSettings as ServiceSe
 from kairos_core.interfaces.upgrade import ReleaseFile as ReleaseFile
 from kairos_core.interfaces.upgrade import Upgrader as Upgrader
 from kairos_core.kubernetes.credentials import with_server as with_server
-from kairos_core.kubernetes.health import ask_kubelet as ask_kubelet
-from kairos_core.kubernetes.health import server_health as server_health
 from kairos_core.kubernetes.node_pods import NodePods as NodePods
 from kairos_core.kubernetes.objects import ClusterObjects as ClusterObjects
 from kairos_core.kubernetes.objects import has_fields as has_fields
@@ -171,6 +169,8 @@ from kairos_sdk.engine.binary_upgrader import BinaryUpgrader as BinaryUpgrader
 from kairos_sdk.engine.drain import ClusterNode as ClusterNode
 from kairos_sdk.engine.drain import Kubectl as Kubectl
 from kairos_sdk.engine.elastic_ip import ElasticIp as ElasticIp
+from kairos_sdk.engine.health import ask_kubelet as ask_kubelet
+from kairos_sdk.engine.health import server_health as server_health
 from kairos_sdk.engine.kernel_checks import check_kernel as check_kernel
 from kairos_sdk.engine.leader_election import CONTROLLER_LEASE as CONTROLLER_LEASE
 from kairos_sdk.engine.manifests import format_manifest as format_manifest

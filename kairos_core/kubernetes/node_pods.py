@@ -18,8 +18,8 @@ from urllib.parse import urlencode
 
 from kairos_core.cluster.node_name import NODE_NAME
 from kairos_core.errors import EngineError
+from kairos_core.kubernetes.api_requests import request_server, silence
 from kairos_core.kubernetes.credentials import parse_kubeconfig
-from kairos_core.kubernetes.health import request_server, silence
 from kairos_core.kubernetes.objects import Object, path_of
 from kairos_core.kubernetes.secrets import secrets_of
 

@@ -9,6 +9,7 @@ Source: kubernetes.io, reference/using-api/api-concepts; RFC 7386 (JSON merge pa
 from __future__ import annotations
 
 import json
+import re
 import ssl
 from collections.abc import Mapping, Sequence
 from http import HTTPStatus
@@ -16,8 +17,8 @@ from typing import Any, TypeAlias
 from urllib.parse import quote, urlencode
 
 from kairos_core.errors import ApiServerUnavailableError, EngineError
-from kairos_core.kubernetes.credentials import parse_kubeconfig
-from kairos_core.kubernetes.health import NAMES, request_server, silence
+from kairos_core.kubernetes.api_requests import NAMES, request_server, silence
+from kairos_core.kubernetes.credentials import Credentials, parse_kubeconfig
 
 Object: TypeAlias = Mapping[str, Any]
 
@@ -35,9 +36,9 @@ KINDS = {
     "Service": ("v1", "services"),
     "ServiceAccount": ("v1", "serviceaccounts"),
 }
-"""The API version of each supported kind, and the name of its resource in paths."""
+"""The API version of each kind that `path_of` knows by name, and the name of its resource in paths."""
 
-_JSON = "application/json"
+JSON = "application/json"
 
 MAX_REFUSAL = 300
 """Maximum length of the API server's message in an error."""
@@ -46,9 +47,9 @@ MAX_REFUSAL = 300
 class ClusterObjects:
     """A Kubernetes API client that applies and deletes only objects labelled with its `owner`. Raises EngineError."""
 
-    def __init__(self, kubeconfig: str, owner: str) -> None:
+    def __init__(self, kubeconfig: str | Credentials, owner: str) -> None:
         try:
-            self._credentials = parse_kubeconfig(kubeconfig)
+            self._credentials = parse_kubeconfig(kubeconfig) if isinstance(kubeconfig, str) else kubeconfig
         except ValueError as error:
             raise EngineError(f"cannot use the kubeconfig of this master: {error}. See: kairos doctor") from None
         self._owner = owner
@@ -56,9 +57,9 @@ class ClusterObjects:
     async def list(self, kind: str, selector: str = "", *, only_metadata: bool = False) -> Sequence[Object]:
         """Return the objects of a kind in all namespaces that match a label selector."""
         path = f"{path_of(kind)}?{urlencode({'labelSelector': selector})}"
-        found = await self._request("GET", path, accept=NAMES if only_metadata else _JSON)
+        found = await self._request("GET", path, accept=NAMES if only_metadata else JSON)
         if found is None:
-            raise EngineError(f"the cluster has no {kind} in {KINDS[kind][0]}. Kubernetes 1.21 or later is needed")
+            raise EngineError(f"the cluster has no {kind} at {path_of(kind)}. Kubernetes 1.21 or later is needed")
         return [{**item, "kind": kind} for item in found.get("items") or ()]
 
     async def owned(self, kind: str) -> Sequence[Object]:
@@ -76,10 +77,10 @@ class ClusterObjects:
 
         Lists are replaced as a whole. A key with the value None is removed.
         """
-        kind, metadata = wanted["kind"], dict(wanted["metadata"])
+        kind, metadata = kind_of(wanted), dict(wanted["metadata"])
         namespace, name = metadata.get("namespace", ""), metadata["name"]
         metadata["labels"] = {**metadata.get("labels", {}), MANAGED_BY: self._owner}
-        body = {**wanted, "apiVersion": KINDS[kind][0], "metadata": metadata}
+        body = {**wanted, "apiVersion": resource_of(kind)[0], "metadata": metadata}
         present = await self.get(kind, namespace, name)
         if present is None:
             await self._request("POST", path_of(kind, namespace), body)
@@ -96,7 +97,7 @@ class ClusterObjects:
         `present` is the object as `get` returned it. The patch fails if the object has changed since then.
         """
         metadata = present["metadata"]
-        path = path_of(present["kind"], metadata.get("namespace", ""), metadata["name"])
+        path = path_of(kind_of(present), metadata.get("namespace", ""), metadata["name"])
         unchanged = {**fields.get("metadata", {}), "resourceVersion": metadata["resourceVersion"]}
         await self._request("PATCH", path, {**fields, "metadata": unchanged})
 
@@ -124,9 +125,9 @@ class ClusterObjects:
     def _owns(self, present: Object) -> bool:
         return bool(present["metadata"].get("labels", {}).get(MANAGED_BY) == self._owner)
 
-    async def _request(self, method: str, path: str, body: Object | None = None, accept: str = _JSON) -> Object | None:
+    async def _request(self, method: str, path: str, body: Object | None = None, accept: str = JSON) -> Object | None:
         """Return the API server's response, or None if the object to read or delete does not exist."""
-        media = "application/merge-patch+json" if method == "PATCH" else _JSON
+        media = "application/merge-patch+json" if method == "PATCH" else JSON
         headers = {"Accept": accept, "Content-Type": media}
         content = "" if body is None else json.dumps(body)
         try:
@@ -148,9 +149,20 @@ class ClusterObjects:
 
 def path_of(kind: str, namespace: str = "", name: str = "") -> str:
     """Return the API path of a Kubernetes object. Without a name, return the path of its collection."""
-    version, resource = KINDS[kind]
+    version, resource = resource_of(kind)
     parts = (*(("namespaces", namespace) if namespace else ()), resource, *((name,) if name else ()))
     return "/".join(("/apis" if "/" in version else "/api", version, *(quote(part, safe="") for part in parts)))
+
+
+def kind_of(item: Object) -> str:
+    """Return an object's kind as `path_of` takes it: "Pod", or "apps/v1/Deployment"."""
+    return str(item["kind"] if item["kind"] in KINDS else f"{item.get('apiVersion', 'v1')}/{item['kind']}")
+
+
+def resource_of(kind: str) -> tuple[str, str]:
+    """Return the API version of a kind, and its name in paths, which is the English plural."""
+    version, _, name = kind.lower().rpartition("/")
+    return KINDS.get(kind) or (version or "v1", re.sub(r"(?<![aeiou])ys$", "ies", re.sub("s$", "se", name) + "s"))
 
 
 def has_fields(present: Any, wanted: Any) -> bool:

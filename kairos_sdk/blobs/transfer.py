@@ -36,7 +36,7 @@ SITE_PATIENCE, SITE_POLL = 30.0, 0.5
 SOURCE_TURN, GOOD_SPEED = 30.0, 500_000
 """After this many seconds below this many bytes per second, the next source continues a transfer."""
 
-READ_SIZE, WRITE_SIZE, WRITE_DELAY = 4 * CHUNK, 8 * CHUNK, 0.5
+READ_SIZE, WRITE_SIZE, WRITE_DELAY = 3 * CHUNK, 8 * CHUNK, 0.5
 """Bytes per disk operation, and seconds before fewer are written. Lower values cost CPU time, higher ones memory."""
 
 SWEEP_INTERVAL = 3600.0
@@ -73,14 +73,14 @@ class Blobs:
     """Transfers files between a store and the stores that the same plugin has on other members.
 
     `service` names the plugin's peer service, which must pass each request named "blob" to `serve`. `may_read` decides
-    whether a peer may fetch a file.
+    whether a peer may fetch a file. Fetch many small files within `client.keep_open()`.
     """
 
     def __init__(
         self, host: JobHost, store: BlobStore, *, service: str, may_read: Callable[[PeerId, Blob], bool]
     ) -> None:
         self.store, self._host = store, host
-        self._client, self._may_read = ServiceClient(host, service), may_read
+        self.client, self._may_read = ServiceClient(host, service), may_read
         self._paced_until = 0.0
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
@@ -268,7 +268,7 @@ class Blobs:
 
     async def _read(self, blob: Blob, peer: PeerId, part: range, consume: Callable[[bytes], Awaitable[None]]) -> None:
         request = {"digest": blob.digest, "size": blob.size, "offset": part.start, "length": len(part)}
-        async with self._client.exchange(peer, {"request": "blob", **request}) as (reply, stream):
+        async with self.client.exchange(peer, {"request": "blob", **request}) as (reply, stream):
             if reply.get("state") != "complete":
                 raise MissingError(number(reply, "received") if "received" in reply else 0)
             for offset in part[::CHUNK]:

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 
 from kairos_core.kubernetes.credentials import with_server
-from kairos_core.kubernetes.health import server_health
+from kairos_sdk.engine.health import server_health
 
 __all__ = ["ElasticIp"]
 

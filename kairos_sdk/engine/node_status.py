@@ -18,8 +18,9 @@ from typing import Any
 from urllib.parse import urlencode
 
 from kairos_core.errors import EngineError
+from kairos_core.kubernetes.api_requests import silence
 from kairos_core.kubernetes.credentials import Credentials, read_kubeconfig
-from kairos_core.kubernetes.health import ask_server, silence
+from kairos_sdk.engine.health import ask_server
 from kairos_sdk.engine.services import ServiceCheck
 
 __all__ = ["NodeHealth", "OwnNode"]

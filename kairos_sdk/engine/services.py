@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from urllib.parse import urlencode
 
 from kairos_core.kubernetes.credentials import Credentials
-from kairos_core.kubernetes.health import ask_local, ask_server
+from kairos_sdk.engine.health import ask_local, ask_server
 
 INTERVAL = 20.0
 """Seconds between two checks, of two small requests each; also the time that kube-proxy has to receive a Service.

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from kairos_core.kubernetes.objects import ClusterObjects, Object
+from kairos_sdk.kubernetes.client import KubernetesClient, Object
 
 _HOST_NAME = "kubernetes.io/hostname"
 
 
 async def local_volumes(kubeconfig: str, node_name: str) -> list[str]:
     """Return the volumes that only this node can mount, as `VOLUME (NAMESPACE/CLAIM)`. Raises EngineError."""
-    volumes = await ClusterObjects(kubeconfig, "kairos").list("PersistentVolume")
+    volumes = await KubernetesClient(kubeconfig, "kairos").list("PersistentVolume")
     return sorted(_describe(each) for each in volumes if _nodes_of(each) == {node_name.lower()})
 
 

@@ -2,15 +2,17 @@
 
 {"request": NAME, …}    the caller
 {…} or {"error": TEXT}  the peer
+
+After a request with {"keep_open": true}, the caller may send another one.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
 from typing import Any, TypeAlias
 
 from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError, Stream, TransportError
@@ -63,44 +65,76 @@ def number(message: Message, name: str) -> int:
     return value
 
 
-@dataclass(frozen=True, slots=True)
 class ServiceClient:
     """Sends requests to the peer service named `service` on other members."""
 
-    host: JobHost
-    service: str
+    def __init__(self, host: JobHost, service: str) -> None:
+        self.host, self.service = host, service
+        self._keepers = 0
+        self._idle: list[tuple[Stream, float]] = []  # with the time of the last answer
+
+    @asynccontextmanager
+    async def keep_open(self) -> AsyncIterator[None]:
+        """Reuse streams within this block, since each new one costs a handshake. Read each answer to its end."""
+        self._keepers += 1
+        try:
+            yield
+        finally:
+            self._keepers -= 1
+            while self._idle and not self._keepers:
+                await self._idle.pop()[0].close()
 
     @asynccontextmanager
     async def exchange(
         self, peer: PeerId, request: Message, timeout: float | None = None
     ) -> AsyncIterator[tuple[Message, Stream]]:
         """Send a request, and provide the answer with the open stream. Raises KairosError, also for a refusal."""
-        stream = await self.host.open_stream(peer, self.service)
+        stream, keeps = await self._stream_to(peer), self._keepers > 0
         try:
-            await send(stream, request)
+            await send(stream, {**request, "keep_open": True} if keeps else request)
             reply = await receive(stream, timeout)
             if "error" in reply:
                 raise OperationError(clean(reply["error"], 500))
             yield reply, stream
+        except BaseException:
+            keeps = False
+            raise
         finally:
-            await stream.close()
+            if keeps and self._keepers:
+                self._idle.append((stream, time.monotonic()))
+            else:
+                await stream.close()
 
     async def ask(self, peer: PeerId, request: Message, timeout: float | None = None) -> Message:
         """Send a request, and return the answer. Raises KairosError."""
         async with self.exchange(peer, request, timeout) as (reply, _):
             return reply
 
+    async def _stream_to(self, peer: PeerId) -> Stream:
+        while idle := next((each for each in self._idle if each[0].peer == peer), None):
+            self._idle.remove(idle)
+            if time.monotonic() - idle[1] < TIMEOUT / 2:  # the peer closes it after TIMEOUT
+                return idle[0]
+            await idle[0].close()
+        return await self.host.open_stream(peer, self.service)
+
 
 async def answer(stream: Stream, handle: Callable[[Message], Awaitable[Message | None]]) -> None:
-    """Answer the request on an incoming stream. `handle` returns None if it has sent the answer itself."""
+    """Answer the requests on an incoming stream. `handle` returns None if it has sent the answer itself."""
     request = await receive(stream)
-    try:
-        reply = await handle(request)
-    except ProtocolError:
-        raise
-    except KairosError as error:
-        reply = {"error": str(error)}
-    if reply is not None:
-        await send(stream, reply)
-    with suppress(TransportError):
-        await receive_bytes(stream)  # the caller closes first, so that no data is lost on the way
+    while True:
+        try:
+            reply = await handle(request)
+        except ProtocolError:
+            raise
+        except KairosError as error:
+            reply = {"error": str(error)}
+        if reply is not None:
+            await send(stream, reply)
+        try:
+            if request.get("keep_open") is not True:
+                await receive_bytes(stream)  # the caller closes first, so that no data is lost on the way
+                return
+            request = await receive(stream)
+        except TransportError:
+            return

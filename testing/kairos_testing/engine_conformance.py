@@ -24,11 +24,12 @@ from kairos_core.errors import EngineError
 from kairos_core.host.lan_addresses import lan_attachment
 from kairos_core.interfaces import Engine
 from kairos_core.interfaces.cluster_settings import SettingScope
+from kairos_core.kubernetes.api_requests import request_server
 from kairos_core.kubernetes.credentials import parse_kubeconfig, with_server
-from kairos_core.kubernetes.health import request_server, server_health
 from kairos_core.model import API_PORT, EngineState, EngineStatus, NodePlan, Role
 from kairos_core.registry.registry import load_plugins
 from kairos_core.settings import SecretStr
+from kairos_sdk.engine.health import server_health
 from kairos_testing.agents import CONFIG, Agent, Network
 from kairos_testing.datastores import check_datastore
 from kairos_testing.engines import PLAN, check_engine

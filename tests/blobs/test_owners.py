@@ -3,10 +3,12 @@
 import asyncio
 import hashlib
 import os
+import re
 import shutil
 import time
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -16,7 +18,7 @@ from kairos_sdk.blobs.store import IN_USE, Blob, BlobStore
 from kairos_sdk.blobs.transfer import CHUNK, Blobs
 from kairos_sdk.errors import OperationError
 from kairos_sdk.peers.messages import answer
-from kairos_testing.jobs import FakeJobHost
+from kairos_testing.jobs import FakeJobHost, running
 
 
 class Pipe(Stream):
@@ -43,13 +45,14 @@ class Node(FakeJobHost):
 
     def own(self, service, quota=10**8, may_read=lambda *_: True):
         store = BlobStore(self.state_directory / service, quota, setting=f"{service}.quota")
-        self.services[service] = Blobs(self, store, service=service, may_read=may_read)
-        return self.services[service]
+        blobs = Blobs(self, store, service=service, may_read=may_read)
+        self.services[service] = lambda stream: answer(stream, partial(blobs.serve, stream))
+        return blobs
 
     async def open_stream(self, peer, service):
         there, back = asyncio.Queue(), asyncio.Queue()
         far = Pipe(self.peer, there, back)
-        self.tasks.append(asyncio.create_task(answer(far, partial(self.nodes[peer].services[service].serve, far))))
+        self.tasks.append(asyncio.create_task(self.nodes[peer].services[service](far)))
         return Pipe(peer, back, there)
 
 
@@ -121,8 +124,34 @@ async def test_stores_on_one_disk_together_leave_the_reserve_free(nodes, monkeyp
             await images.append(blob, bytes(1000))
 
 
+async def test_many_files_use_one_stream_until_a_request_fails(nodes):
+    one, two, _ = nodes
+    source, target = one.own("files"), two.own("files")
+    async with target.client.keep_open():
+        for size in (1, CHUNK + 1, 100):
+            await target.fetch(await put(source, size), [one.peer])
+        with pytest.raises(OperationError, match="does not have the file"):
+            await target.fetch(Blob("0" * 64, 1), [one.peer])
+        assert len(two.tasks) == 1
+        await target.fetch(await put(source, 5), [one.peer])
+    assert len(two.tasks) == 2
+    await asyncio.wait(two.tasks)  # the streams are closed
+
+
 async def test_simultaneous_downloads_share_the_speed(nodes):
     source, target = nodes[0].own("files"), nodes[1].own("files")
     blobs, began = [await put(source, 1000) for _ in range(4)], time.monotonic()
     await asyncio.gather(*(target.fetch(blob, [nodes[0].peer], speed=20_000) for blob in blobs))
     assert time.monotonic() - began >= 0.19
+
+
+async def test_the_example_in_the_manual_copies_a_file(nodes):
+    example, manual = {}, Path(__file__).parents[2] / "docs/reference/services.md"
+    exec(re.findall(r"```python\n(.*?)```", manual.read_text(), re.DOTALL)[0], example)
+    (one, two, _), source, target = nodes, example["Photos"](), example["Photos"]()
+    one.jobs["photos"], one.services["photos"] = source, partial(example["PhotoService"]().serve, host=one)
+    async with running(source, one), running(target, two):
+        await asyncio.sleep(0)
+        source.readers.add(two.peer)
+        blob = await put(source.blobs, 100)
+        assert (await target.copy(blob, [one.peer])).read_bytes() == source.blobs.store.path(blob).read_bytes()

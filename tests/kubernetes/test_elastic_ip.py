@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from kairos_core.kubernetes.health import ServerHealth
 from kairos_sdk.engine import elastic_ip as elastic
 from kairos_sdk.engine.elastic_ip import GRACE, TRUSTED, ElasticIp
+from kairos_sdk.engine.health import ServerHealth
 
 KUBECONFIG = "clusters: [{cluster: {server: 'https://127.0.0.1:7443'}}]"
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core.kubernetes import health
-from kairos_core.kubernetes.health import ServerHealth, ask_kubelet, server_health
+from kairos_core.kubernetes import api_requests
+from kairos_sdk.engine.health import ServerHealth, ask_kubelet, server_health
 from kairos_testing.k3s.authority import issue, new_authority
 from kairos_testing.k3s.kubeconfig import format_kubeconfig
 
@@ -97,15 +97,13 @@ async def test_a_response_that_is_not_http_counts_as_unreachable(pairs: tuple[ss
         writer.close()
 
     async with _listening(babble, pairs) as kubeconfig:
-        assert await server_health(kubeconfig) == ServerHealth(
-            "the API server is unreachable (the API server's answer is not HTTP)"
-        )
+        assert await server_health(kubeconfig) == ServerHealth("the API server is unreachable (the answer is not HTTP)")
 
 
 async def test_a_server_that_never_answers_times_out(
     pairs: tuple[ssl.SSLContext, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(health, "HEALTH_TIMEOUT", 0.2)
+    monkeypatch.setattr(api_requests, "HEALTH_TIMEOUT", 0.2)
 
     async def wait(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read()  # until the client disconnects

@@ -18,12 +18,13 @@ import pytest
 
 from kairos_core.cluster.node_removal import NodeRemoval
 from kairos_core.cluster.view import RemovalStatus
+from kairos_core.kubernetes.api_requests import request_server
 from kairos_core.kubernetes.credentials import parse_kubeconfig
-from kairos_core.kubernetes.health import request_server, server_health
 from kairos_core.model import PeerId
 from kairos_core.runtime.node_removal import NodeRemovalDriver
 from kairos_core.settings import SecretStr
 from kairos_sdk.engine.drain import Kubectl
+from kairos_sdk.engine.health import server_health
 from kairos_testing.engines import FakeEngine
 from kairos_testing.k3s.authority import issue, new_authority
 from kairos_testing.k3s.kubeconfig import format_kubeconfig

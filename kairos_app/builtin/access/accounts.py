@@ -16,7 +16,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from kairos_core import ClusterObjects, ConfigError, ControlError
+from kairos_core import ConfigError, ControlError
+from kairos_sdk.kubernetes.client import KubernetesClient
 
 NAMESPACE = OWNER = "kairos-access"
 """The namespace of the ServiceAccounts, and the value of the label `app.kubernetes.io/managed-by` on all objects."""
@@ -77,7 +78,7 @@ class Accounts:
     """Manages the ServiceAccounts of users with the admin kubeconfig. Methods raise EngineError if a request fails."""
 
     def __init__(self, kubeconfig: str) -> None:
-        self._cluster = ClusterObjects(kubeconfig, OWNER)
+        self._cluster = KubernetesClient(kubeconfig, OWNER)
 
     async def create(self, request: AccessRequest) -> tuple[Access, str]:
         """Give a user a new ServiceAccount and role. Return the access and the token, which is secret.

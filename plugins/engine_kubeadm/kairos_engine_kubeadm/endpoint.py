@@ -102,8 +102,8 @@ class ApiEndpoint:
         await run_program(require("ip"), "address", verb, address, "dev", "lo", "scope", "host", accept=accept)
 
     async def _is_ready(self, server: Address) -> bool:
-        probe = request(server, TlsFiles(self._disk.path(paths.CA_CERTIFICATE)), "GET /readyz")
         with suppress(OSError):
+            probe = request(server, TlsFiles(self._disk.path(paths.CA_CERTIFICATE)), "GET /readyz")
             async with asyncio.timeout(PROBE_TIMEOUT), probe as (status, _):
                 return status < 500  # 401 where anonymous requests are turned off
         return False

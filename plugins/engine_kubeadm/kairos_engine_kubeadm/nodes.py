@@ -1,10 +1,7 @@
-"""Watches the cluster's nodes for their pod subnets. Source: kubernetes.io, reference/using-api/api-concepts."""
+"""Watches the cluster's nodes for their pod subnets."""
 
 from __future__ import annotations
 
-import asyncio
-import json
-import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
@@ -12,16 +9,8 @@ from typing import Any
 
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.configuration import API_ADDRESS
-from kairos_engine_kubeadm.https import TlsFiles, request
+from kairos_sdk.kubernetes.client import Credentials, KubernetesClient, Watch
 from kairos_sdk.service.installed_files import Disk
-
-WATCH_SECONDS = 300
-"""Seconds after which the API server ends a watch. A connection that died silently is noticed 30 s after that."""
-
-RETRY_DELAYS = (0.5, 5.0)
-"""The first and the longest pause after a failure, in seconds."""
-
-_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,47 +44,17 @@ class NodeWatch:
 
     def __init__(self, disk: Disk, changed: Callable[[], None]) -> None:
         self.subnets: Mapping[str, PodSubnet] | None = None
-        self._files = TlsFiles(disk.path(paths.CA_CERTIFICATE), disk.path(paths.KUBELET_CERTIFICATE))
-        self._changed = changed
+        self._disk, self._changed, self._watch = disk, changed, Watch("Node", parse_node)
 
     async def run(self) -> None:
-        """Watch the cluster's nodes until cancelled."""
-        delay = RETRY_DELAYS[0]
-        while True:
-            try:
-                version = await self._list()
-                delay = RETRY_DELAYS[0]
-                while version:
-                    version = await self._watch(version)
-            except (OSError, ValueError, KeyError) as error:  # the node's status reports a silent API server
-                _log.debug("cannot watch the nodes: %r", error)
-            await asyncio.sleep(delay)
-            delay = min(1.5 * delay, RETRY_DELAYS[1])
+        """Watch the cluster's nodes until cancelled. The node's status reports a silent API server."""
+        await self._watch.run(self._connect, self._update)
 
-    async def _list(self) -> str:
-        async with asyncio.timeout(60), request(API_ADDRESS, self._files, "GET /api/v1/nodes") as (_, reader):
-            listed = json.loads(await reader.readline())
-        self._update({node["metadata"]["name"]: parse_node(node) for node in listed["items"]})
-        return str(listed["metadata"]["resourceVersion"])
+    def _connect(self) -> KubernetesClient:
+        files = (self._disk.path(name).read_text() for name in (paths.CA_CERTIFICATE, paths.KUBELET_CERTIFICATE))
+        return KubernetesClient(Credentials(API_ADDRESS.host, API_ADDRESS.port, *files), "kairos")
 
-    async def _watch(self, version: str) -> str:
-        """Follow changes until the server ends the watch; return the resource version to resume from, or ""."""
-        query = f"watch=1&allowWatchBookmarks=true&resourceVersion={version}&timeoutSeconds={WATCH_SECONDS}"
-        watch, last = request(API_ADDRESS, self._files, f"GET /api/v1/nodes?{query}"), ""
-        async with asyncio.timeout(WATCH_SECONDS + 30), watch as (_, reader):
-            async for line in reader:
-                event = json.loads(line)
-                kind, node = event["type"], event["object"]
-                if kind == "ERROR":
-                    return ""
-                last = node["metadata"]["resourceVersion"]
-                if kind != "BOOKMARK":
-                    subnet = None if kind == "DELETED" else parse_node(node)
-                    self._update({**(self.subnets or {}), node["metadata"]["name"]: subnet})
-        return last
-
-    def _update(self, found: Mapping[str, PodSubnet | None]) -> None:
-        subnets = {name: subnet for name, subnet in found.items() if subnet is not None}
-        if subnets != self.subnets:
-            self.subnets = subnets
+    def _update(self) -> None:
+        if self._watch.objects != self.subnets:
+            self.subnets = dict(self._watch.objects)
             self._changed()

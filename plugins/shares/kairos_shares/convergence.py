@@ -6,7 +6,8 @@ import json
 from collections.abc import Sequence
 from typing import Any
 
-from kairos_core import ClusterObjects, EngineError, Finding, Severity, has_fields
+from kairos_core import EngineError, Finding, Severity, has_fields
+from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_shares import manifests
 from kairos_shares.catalogue import MAX_CLUSTERS, MAX_PORTS, MAX_SERVICES, TOPIC, Share
 from kairos_shares.manifests import Key, Object
@@ -25,7 +26,7 @@ class Convergence:
     If one Service fails, the failure is reported to `kairos doctor`, and the other Services are still processed.
     """
 
-    def __init__(self, cluster: ClusterObjects) -> None:
+    def __init__(self, cluster: KubernetesClient) -> None:
         self.exported: dict[str, list[list[Any]]] = {}
         self.imported = 0
         self.findings: list[Finding] = []

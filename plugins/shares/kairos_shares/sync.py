@@ -7,7 +7,8 @@ from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Network
 from typing import Any
 
-from kairos_core import ClusterObjects, EngineError, Finding, JobHost, Member, Severity
+from kairos_core import EngineError, Finding, JobHost, Member, Severity
+from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_shares.catalogue import TOPIC, is_namespace, read_shares
 from kairos_shares.convergence import Convergence
 from kairos_shares.manifests import OWNER
@@ -34,12 +35,12 @@ class ShareSync:
             self._mark_outdated()
             return ()
         try:
-            return await self._converge(ClusterObjects(kubeconfig.get_secret_value(), OWNER))
+            return await self._converge(KubernetesClient(kubeconfig.get_secret_value(), OWNER))
         except EngineError as error:
             self._mark_outdated()
             return [Finding(TOPIC, Severity.NOTE, f"cannot update the shared Services: {error}", "kairos engine logs")]
 
-    async def _converge(self, cluster: ClusterObjects) -> Sequence[Finding]:
+    async def _converge(self, cluster: KubernetesClient) -> Sequence[Finding]:
         labelled = await cluster.list("Service", LABEL)
         me, members = self._host.me, self._host.members()
         shares = read_shares(self._host.published(TOPIC), members, me.cluster, self._pool) if me.is_in_vpn else []

@@ -11,10 +11,11 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from kairos_core import JobHost
+from kairos_core import Address, JobHost
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.etcd import grpc
 from kairos_fleet.etcd.space import Space
+from kairos_sdk.kubernetes.client import open_request
 
 CLIENT_PORT, K3S_HTTP_PORT = 2379, 2382
 
@@ -70,15 +71,11 @@ class EtcdMember:
         """Read the quota from the metrics, because the status has it only since etcd 3.6."""
         for port in (CLIENT_PORT, K3S_HTTP_PORT):
             with suppress(OSError):
-                async with asyncio.timeout(TIMEOUT):
-                    reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=self._context("http/1.1"))
-                    try:
-                        writer.write(b"GET /metrics HTTP/1.0\r\n\r\n")
-                        async for line in reader:
-                            if found := _QUOTA.match(line):
-                                return int(float(found[1])) or DEFAULT_QUOTA
-                    finally:
-                        writer.transport.abort()
+                request = open_request(Address("127.0.0.1", port), "GET /metrics", self._context("http/1.1"), {})
+                async with asyncio.timeout(TIMEOUT), request as (_, reader):
+                    async for line in reader:
+                        if found := _QUOTA.match(line):
+                            return int(float(found[1])) or DEFAULT_QUOTA
         return self._quota or DEFAULT_QUOTA
 
     def _context(self, protocol: str) -> ssl.SSLContext:

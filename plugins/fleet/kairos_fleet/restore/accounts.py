@@ -13,7 +13,8 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
-from kairos_core import ClusterObjects, EngineError, JobHost
+from kairos_core import EngineError, JobHost
+from kairos_sdk.kubernetes.client import KubernetesClient
 
 logger = logging.getLogger(__name__)
 
@@ -66,7 +67,7 @@ def revoked_accounts(records: Mapping[str, Issued]) -> set[str]:
 
 async def list_accounts(kubeconfig: str) -> dict[str, Account]:
     """Return the accounts that have not expired, by the name of their ServiceAccount. Raises EngineError."""
-    cluster, accounts = ClusterObjects(kubeconfig, _OWNER), dict[str, Account]()
+    cluster, accounts = KubernetesClient(kubeconfig, _OWNER), dict[str, Account]()
     existing = {each["name"] for each in await _service_accounts(cluster)}
     for binding in [each for kind in _BINDINGS for each in await cluster.owned(kind)]:
         metadata = binding["metadata"]
@@ -81,7 +82,7 @@ async def list_accounts(kubeconfig: str) -> dict[str, Account]:
 
 async def delete_accounts(kubeconfig: str, names: Collection[str]) -> None:
     """Delete these ServiceAccounts. Their role bindings go first, which acts at once. Raises EngineError."""
-    cluster = ClusterObjects(kubeconfig, _OWNER)
+    cluster = KubernetesClient(kubeconfig, _OWNER)
     for kind in _BINDINGS:
         for metadata in (each["metadata"] for each in await cluster.owned(kind)):
             if _account_of(metadata) in names:
@@ -110,7 +111,7 @@ async def revoke_again(host: JobHost) -> None:
         await asyncio.sleep(RETRY)
 
 
-async def _service_accounts(cluster: ClusterObjects) -> list[Mapping[str, Any]]:
+async def _service_accounts(cluster: KubernetesClient) -> list[Mapping[str, Any]]:
     found = (each["metadata"] for each in await cluster.owned("ServiceAccount"))
     return [each for each in found if each["namespace"] == _OWNER]
 

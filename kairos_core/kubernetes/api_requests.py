@@ -1,0 +1,87 @@
+"""A minimal HTTP client for Kubernetes' programs. It uses HTTP/1.0, so the connection closes after a response."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import lru_cache
+from typing import TypeAlias
+
+from kairos_core.host.linux import memfd_create
+from kairos_core.kubernetes.credentials import Credentials
+from kairos_core.model import Address
+
+HEALTH_TIMEOUT = 5.0
+"""Timeout of one request, in seconds. A healthy local server needs milliseconds, a busy one a second. A server whose
+etcd has no quorum reports that after 4 s (two checks of 2 s); with a lower timeout it would seem unreachable."""
+
+MAX_ANSWER = 8 << 20
+"""Maximum bytes in a response. A list of the names of 5,000 nodes has about 6 MiB."""
+
+# Request only metadata if the server supports that (Kubernetes >= 1.15), otherwise whole objects.
+NAMES = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json"
+
+Response: TypeAlias = tuple[int, asyncio.StreamReader]
+
+
+def silence(error: Exception) -> str:
+    """Return the message for an API server that does not answer, with the reason."""
+    return f"the API server is unreachable ({str(error) or f'no answer within {HEALTH_TIMEOUT:.0f} s'})"
+
+
+async def request_server(
+    credentials: Credentials, request: str, headers: Mapping[str, str], body: str = ""
+) -> tuple[int, str]:
+    """Send a request (`METHOD PATH`) to the API server; return status code and text. Raises OSError or TimeoutError."""
+    return await read_response(request_stream(credentials, request, headers, body))
+
+
+def request_stream(
+    credentials: Credentials, request: str, headers: Mapping[str, str], body: str = ""
+) -> AbstractAsyncContextManager[Response]:
+    """Send a request to the API server with `open_request`."""
+    return open_request(Address(credentials.host, credentials.port), request, _context(credentials), headers, body)
+
+
+@asynccontextmanager
+async def open_request(
+    address: Address, request: str, context: ssl.SSLContext | None, headers: Mapping[str, str], body: str = ""
+) -> AsyncIterator[Response]:
+    """Send `METHOD PATH`, and provide the status code and the body. Raises OSError. The caller sets a timeout."""
+    fields = {"Host": address, "Content-Length": len(body.encode()), **headers}
+    head = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
+    reader, writer = await asyncio.open_connection(address.host, address.port, ssl=context, limit=MAX_ANSWER)
+    try:
+        writer.write(f"{request} HTTP/1.0\r\n{head}\r\n{body}".encode())  # so the response is not chunked
+        try:
+            status = int((await reader.readuntil(b"\r\n\r\n")).split()[1])
+        except (EOFError, ValueError, IndexError, asyncio.LimitOverrunError):
+            raise OSError("the answer is not HTTP") from None
+        yield status, reader
+    finally:
+        writer.transport.abort()  # no need for a TLS shutdown
+
+
+async def read_response(request: AbstractAsyncContextManager[Response]) -> tuple[int, str]:
+    """Return the status code and text of a response. Raises OSError or TimeoutError."""
+    answer = bytearray()
+    async with asyncio.timeout(HEALTH_TIMEOUT), request as (status, reader):
+        while len(answer) < MAX_ANSWER and (part := await reader.read(1 << 16)):
+            answer += part
+    return status, answer.decode(errors="replace")
+
+
+@lru_cache(maxsize=8)
+def _context(credentials: Credentials) -> ssl.SSLContext:
+    context = ssl.create_default_context(cadata=credentials.authority)
+    # Kubernetes CA certificates lack extensions that OpenSSL's strict mode (the default since Python 3.13) requires.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    # load_cert_chain reads only files, and the key must not be written to disk.
+    descriptor = memfd_create("client-certificate")
+    with open(descriptor, "w") as memory:
+        memory.write(credentials.client)
+        memory.flush()
+        context.load_cert_chain(f"/proc/self/fd/{descriptor}")
+    return context

@@ -1,0 +1,69 @@
+"""Checks the health of the Kubernetes API server (with the admin certificate) and of the kubelet (over plain HTTP)."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+
+from kairos_core.kubernetes.api_requests import NAMES, open_request, read_response, request_server, silence
+from kairos_core.kubernetes.credentials import Credentials, parse_kubeconfig
+from kairos_core.model import Address
+
+
+@dataclass(frozen=True, slots=True)
+class ServerHealth:
+    """The health of an API server: why it is not ready ("" if it is), and the names of the cluster's nodes."""
+
+    trouble: str = ""
+    nodes: tuple[str, ...] = ()
+
+
+async def server_health(kubeconfig: str) -> ServerHealth:
+    """Check the API server named in an admin kubeconfig. Connection and file errors are returned, not raised."""
+    try:
+        credentials = parse_kubeconfig(kubeconfig)
+        answer = await readiness(credentials)
+        nodes = await node_names(credentials) if answer == "ok" else ()
+    except (OSError, ValueError) as error:
+        return ServerHealth(silence(error))
+    return ServerHealth("" if answer == "ok" else f"the API server is not ready: {answer}", nodes)
+
+
+async def ask_server(credentials: Credentials, path: str, accept: str = NAMES) -> tuple[int, str]:
+    """Return the status code and text of the API server's answer. Raises OSError or TimeoutError."""
+    return await request_server(credentials, f"GET {path}", {"Accept": accept})
+
+
+async def readiness(credentials: Credentials) -> str:
+    """Return "ok", or a description of the API server's failing readiness checks. Raises OSError or TimeoutError."""
+    status, text = await ask_server(credentials, "/readyz")
+    if status == 200:
+        return "ok"
+    failed = [line[3:].split(" ")[0] for line in text.splitlines() if line.startswith("[-]")]
+    others = [name for name in failed if not name.startswith("poststarthook/")]  # those are startup steps
+    return f"waiting for {', '.join(others)}" if others else "it is starting" if failed else f"status {status}"
+
+
+async def ask_kubelet(port: int) -> bool:
+    """Return True if the kubelet on this machine is healthy."""
+    try:
+        status, _ = await ask_local(port, "/healthz")
+    except (OSError, ValueError):
+        return False
+    return status == 200
+
+
+async def ask_local(port: int, path: str) -> tuple[int, str]:
+    """Return the status code and text of a plain HTTP server on 127.0.0.1. Raises OSError or TimeoutError."""
+    return await read_response(open_request(Address("127.0.0.1", port), f"GET {path}", None, {}))
+
+
+async def node_names(credentials: Credentials) -> tuple[str, ...]:
+    """Return the names of the cluster's nodes; empty if the server rejects the request. Raises OSError."""
+    status, text = await ask_server(credentials, "/api/v1/nodes")
+    if status != 200:
+        return ()
+    try:
+        return tuple(sorted(str(item["metadata"]["name"]) for item in json.loads(text)["items"]))
+    except (ValueError, KeyError, TypeError):
+        return ()

@@ -1,0 +1,141 @@
+"""The public client and its watch, against a scripted API server."""
+
+import asyncio
+import json
+import re
+import ssl
+from contextlib import asynccontextmanager
+from pathlib import Path
+from types import SimpleNamespace
+from urllib.parse import parse_qsl, urlsplit
+
+import pytest
+
+from kairos_core import EngineError, SecretStr
+from kairos_sdk.kubernetes import client
+from kairos_sdk.kubernetes.client import KubernetesClient, Watch
+from kairos_testing.k3s.authority import issue, new_authority
+from kairos_testing.k3s.in_process import api_server
+from kairos_testing.k3s.kubeconfig import format_kubeconfig
+
+MANUAL = Path(__file__).parents[2] / "docs/reference/services.md"
+
+
+def item(name, version="1", **fields):
+    return {"metadata": {"name": name, "namespace": "shop", "resourceVersion": version}, **fields}
+
+
+def page(*items, version="1", position=""):
+    return 200, {"metadata": {"resourceVersion": version, "continue": position}, "items": items}
+
+
+def events(*pairs):
+    return 200, *({"type": kind, "object": each} for kind, each in pairs)
+
+
+@pytest.fixture
+def scripted(tmp_path, monkeypatch):
+    """Start a server that gives each answer once. It provides its kubeconfig, and the requests, up to one more."""
+    monkeypatch.setattr(client, "RETRY_DELAYS", (0, 0))
+    authority = new_authority("server")
+    issue(authority, "kube-apiserver", "k", ["127.0.0.1"]).save(tmp_path, "server")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "server.crt", tmp_path / "server.key")
+
+    @asynccontextmanager
+    async def start(*answers):
+        seen, waiting = SimpleNamespace(requests=[], is_over=asyncio.Event()), list(answers)
+
+        async def serve(reader, writer):
+            method, target, _ = (await reader.readuntil(b"\r\n\r\n")).decode().split(" ", 2)
+            seen.requests.append((method, urlsplit(target).path, dict(parse_qsl(urlsplit(target).query))))
+            if not waiting:
+                seen.is_over.set()
+                await reader.read()
+            elif answer := waiting.pop(0):
+                writer.write("\n".join([f"HTTP/1.0 {answer[0]} x\r\n\r", *map(json.dumps, answer[1:])]).encode())
+            writer.close()
+
+        async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context) as server:
+            address = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+            seen.kubeconfig = format_kubeconfig(address, authority.certificate, issue(authority, "admin", "admins"))
+            yield seen
+
+    return start
+
+
+async def run_until(event, coroutine):
+    async with asyncio.TaskGroup() as tasks:
+        task = tasks.create_task(coroutine)
+        await event.wait()
+        task.cancel()
+
+
+async def test_a_list_reads_every_page_with_the_same_selectors(scripted):
+    async with scripted(page(item("a"), position="next"), page(item("b"))) as server:
+        cluster = KubernetesClient(server.kubeconfig, "us")
+        found = await cluster.list("networking.k8s.io/v1/NetworkPolicy", "a=b", namespace="shop", fields="c=d")
+    assert [(each["metadata"]["name"], each["kind"]) for each in found] == [(name, "NetworkPolicy") for name in "ab"]
+    path = "/apis/networking.k8s.io/v1/namespaces/shop/networkpolicies"
+    query = {"labelSelector": "a=b", "fieldSelector": "c=d", "limit": "100"}
+    assert server.requests == [("GET", path, query), ("GET", path, {**query, "continue": "next"})]
+
+
+async def test_an_object_without_an_owner_is_created_patched_and_removed(tmp_path):
+    secret = {"kind": "Secret", "metadata": {"namespace": "default", "name": "a"}}
+    with api_server(tmp_path) as kubeconfig:
+        cluster = KubernetesClient(kubeconfig, "us")
+        first = await cluster.create(secret)
+        with pytest.raises(EngineError, match="already exists"):
+            await cluster.create(secret)
+        assert (await cluster.patch("Secret", "default", "a", {"type": "Opaque"}))["type"] == "Opaque"
+        await cluster.remove(*await cluster.list("Secret"))
+        await cluster.create(secret)
+        with pytest.raises(EngineError, match="409"):
+            await cluster.remove(first)
+        with pytest.raises(EngineError, match="the cluster has no apps/v1/Nothing"):
+            await cluster.list("apps/v1/Nothing")
+
+
+async def test_a_watch_resumes_and_lists_again_after_410_gone_or_a_restart(scripted):
+    script = (
+        page(item("a", size=1), item("ignored"), version="5"),
+        events(("ADDED", item("b", "6", size=2)), ("MODIFIED", item("b", "7", size=2)), ("BOOKMARK", item("", "9"))),
+        events(("DELETED", item("a", "10", size=1)), ("ERROR", {"code": 410})),
+        page(item("c", size=3), version="20"),
+        None,  # the server restarts
+        (503, {"message": "starting"}),
+        page(version="3"),
+        (410, {"message": "too old"}),
+        page(item("d", size=4), version="4"),
+    )
+    watch, states, errors = Watch("Pod", lambda pod: pod.get("size")), [], []
+
+    def connect():
+        errors.append(watch.error)
+        return KubernetesClient(server.kubeconfig, "us")
+
+    async with scripted(*script) as server:
+        await run_until(server.is_over, watch.run(connect, lambda: states.append(dict(watch.objects))))
+    a, b, c, d = ({f"shop/{name}": size} for size, name in enumerate("abcd", 1))
+    assert states == [a, a | b, b, c, {}, d]
+    versions = [query["resourceVersion"] for _, _, query in server.requests if "watch" in query]
+    assert versions == ["5", "9", "20", "3", "4"]
+    assert ("starting" in errors[3], "410" in errors[4], watch.error) == (True, True, "")
+
+
+async def test_the_example_in_the_manual_writes_the_names_of_the_ingresses(scripted, monkeypatch):
+    example, written, is_written = {}, [], asyncio.Event()
+    exec(re.findall(r"```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)[1], example)
+
+    async def apply(_, wanted):
+        written.append(wanted["data"])
+        await server.is_over.wait()
+        is_written.set()
+
+    monkeypatch.setattr(KubernetesClient, "apply", apply)
+    async with scripted(page(item("wiki"), item("blog"))) as server:
+        host = SimpleNamespace(kubeconfig=SecretStr(server.kubeconfig))
+        await run_until(is_written, example["IngressNames"]().run(host))
+    assert written == [{"names": "blog wiki"}]
+    assert server.requests[0][1] == "/apis/networking.k8s.io/v1/ingresses"
