@@ -244,3 +244,8 @@ def test_the_type_stub_declares_exactly_the_public_names() -> None:
     for alias, name in aliases.items():
         assert getattr(kairos_core, alias) is getattr(kairos_core, name)
     assert not hasattr(kairos_core, "no_such_name")
+
+
+def test_a_flat_export_from_another_package_is_public_in_its_own_module() -> None:
+    moved = {name: module for name, module in kairos_core._MODULES.items() if not module.startswith("kairos_core.")}
+    assert [name for name, module in moved.items() if name not in public_names(module)] == []

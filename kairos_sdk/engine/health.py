@@ -9,6 +9,8 @@ from kairos_core.kubernetes.api_requests import NAMES, open_request, read_respon
 from kairos_core.kubernetes.credentials import Credentials, parse_kubeconfig
 from kairos_core.model import Address
 
+__all__ = ["ask_kubelet", "server_health"]
+
 
 @dataclass(frozen=True, slots=True)
 class ServerHealth:
