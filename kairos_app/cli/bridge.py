@@ -15,9 +15,8 @@ import click
 
 from kairos_app.api.agent_address import deployed_file
 from kairos_app.cli.ignored_flags import GoFlags, pass_over
-from kairos_app.cli.local_agent import BRIDGE_RUN, LocalAgent, without_tunnel
+from kairos_app.cli.local_agent import BRIDGE_RUN, LocalAgent, choose_listening, find_users_bridge, without_tunnel
 from kairos_app.cli.options import config_option
-from kairos_app.cli.other_bridges import choose_listening, find_users_bridge
 from kairos_app.cli.rootless import make_run_directory, needs_root, unprivileged
 from kairos_app.cli.run_node import run_node
 from kairos_app.cli.start import DEFAULT_RUN, Documents, read_config

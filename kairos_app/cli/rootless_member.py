@@ -14,9 +14,8 @@ from typing import Any
 import yaml
 
 from kairos_app.cli.bridge import joining_settings, read_operator_config
-from kairos_app.cli.log_format import show_names_in_logs
 from kairos_app.cli.rootless import unprivileged
-from kairos_app.cli.run_node import first_error, operator_keys, set_up_logging
+from kairos_app.cli.run_node import first_error, operator_keys, set_up_logging, show_names_in_logs
 from kairos_core.errors import KairosError, TransportError
 from kairos_core.interfaces.job import JobHost
 

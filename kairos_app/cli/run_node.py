@@ -8,10 +8,12 @@ import os
 import signal
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
+from types import TracebackType
 from typing import TYPE_CHECKING
 
-from kairos_app.cli.log_format import OneLineFormatter, show_names_in_logs
+from kairos_app.cli.output import printable
 
 if TYPE_CHECKING:
     from kairos_core.agent.agent import Node
@@ -192,3 +194,31 @@ def set_up_logging(level: str, stream: object = None) -> None:
     logging.basicConfig(handlers=[handler], level=level.upper(), force=True)
     for noisy in ("zeroconf", "uvicorn", "asyncio", "pyroute2"):
         logging.getLogger(noisy).setLevel(logging.WARNING)
+
+
+class OneLineFormatter(logging.Formatter):
+    """Writes each message on one line, with control characters made visible; lines of a traceback are indented.
+
+    So a peer's name cannot forge a log line.
+    """
+
+    insert_names: Callable[[str], str] = str
+    """Replaces the short peer ids in a message with machine names; see `show_names_in_logs`."""
+
+    def formatMessage(self, record: logging.LogRecord) -> str:
+        """Format the message with its prefix."""
+        record.message = printable(self.insert_names(record.message))
+        return super().formatMessage(record)
+
+    def formatException(
+        self, ei: tuple[type[BaseException], BaseException, TracebackType | None] | tuple[None, None, None]
+    ) -> str:
+        """Format a traceback. It is escaped too, because an error may quote text from a peer."""
+        return "\n".join(f"  {printable(line)}" for line in super().formatException(ei).splitlines())
+
+
+def show_names_in_logs(insert_names: Callable[[str], str]) -> None:
+    """Make this process log machine names instead of short peer ids. `insert_names` is `PeerNames.insert`."""
+    for handler in logging.getLogger().handlers:
+        if isinstance(handler.formatter, OneLineFormatter):
+            handler.formatter.insert_names = insert_names

@@ -1,15 +1,22 @@
-"""The definition of the agent and relay services: their files, links and command lines. No I/O."""
+"""The definition of the agent and relay services: their files, links and command lines. No I/O.
+
+The generated systemd units and OpenRC scripts have examples in tests/install/golden/.
+"""
 
 from __future__ import annotations
 
 import json
+import shlex
 from dataclasses import asdict, dataclass
 
-from kairos_sdk.service.definition import File
+from kairos_sdk.service.definition import MARK, File, log_file
+from kairos_sdk.service.openrc import Script
+from kairos_sdk.service.systemd import Unit, format_command, quote_word
 
 _RECORD = "# Installed as: "
 
 SERVICE = "kairos"
+RELAY = "kairos-relay"
 STATE = "/var/lib/kairos"
 RUN = "/run/kairos"
 ENVIRONMENT = "/etc/kairos/agent.env"
@@ -17,6 +24,130 @@ ENVIRONMENT = "/etc/kairos/agent.env"
 ENVIRONMENT_TEXT = """\
 # Environment of the Kairos agent, one NAME="value" a line. Yours: written once, readable by root alone.
 # A proxy for downloads, for example: HTTPS_PROXY="http://user:password@proxy.example:3128"
+"""
+
+DEFAULT_PLACES = ("/etc/kairos", "/usr/local/cloud-config", "/oem")
+
+_UNIT = """{mark} Yours belong into: systemctl edit {unit}
+{record}
+[Unit]
+Description=Kairos, the agent of this node
+Wants=network-online.target
+After=network-online.target local-fs.target
+RequiresMountsFor={places}
+# A node that cannot start tries for ever: nobody may be near.
+StartLimitIntervalSec=0
+
+[Service]
+Type=notify
+EnvironmentFile=-{environment}
+ExecStart={command}
+Restart=always
+# Below the five seconds after which the other nodes take it for gone.
+RestartSec=2s
+# Only the agent: the VPN's data plane goes on for the pods, and the next agent takes it over. Kubernetes is a service
+# of its own.
+KillMode=process
+TimeoutStopSec=30s
+# When the kernel kills a part of it for its memory, the agent starts that part again.
+OOMPolicy=continue
+LimitNOFILE=65536
+{state}RuntimeDirectory=kairos
+RuntimeDirectoryMode=0700
+# A bridge on the same machine has its socket there too.
+RuntimeDirectoryPreserve=yes
+# It is root, since it makes devices and services; what it never does is taken from it. Nothing here makes a mount
+# namespace (Kubernetes' mounts must be those of the machine) or a system call filter, which the VPN's data plane would
+# inherit and pay for with each packet; that one gives up all privileges by itself.
+NoNewPrivileges=yes
+CapabilityBoundingSet=~CAP_SYS_BOOT CAP_SYS_TIME CAP_SYS_RAWIO CAP_SYS_PACCT
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+_STATE = "StateDirectory=kairos\nStateDirectoryMode=0700\n"
+
+_SCRIPT = """#!/sbin/openrc-run
+{mark}
+{record}
+
+description="Kairos, the agent of this node"
+{daemon}
+# Below the five seconds after which the other nodes take it for gone; and for ever, since nobody may be near.
+respawn_delay=2
+respawn_max=0
+retry="SIGTERM/30/SIGKILL/5"
+rc_ulimit="-n 65536"
+
+depend() {{
+    need localmount
+    use net
+    after network-online firewall
+}}
+
+start_pre() {{
+    checkpath --directory --mode 0700 {state} {run}
+    # The log says who is in the network: root alone reads it.
+    checkpath --file --mode 0600 {log}
+}}
+
+set -o allexport
+if [ -f {environment} ]; then . {environment}; fi
+set +o allexport
+"""
+
+_RELAY_UNIT = """{mark} Yours belong into: systemctl edit {service}
+{record}
+[Unit]
+Description=Kairos relay, for machines that reach each other by nothing else
+Wants=network-online.target
+After=network-online.target
+StartLimitIntervalSec=0
+
+[Service]
+Type=exec
+ExecStart={command}
+Restart=always
+RestartSec=2s
+LimitNOFILE=65536
+# It begins as root, to listen on port 443 and read its certificate, and then becomes the user nobody for good.
+CapabilityBoundingSet=CAP_NET_BIND_SERVICE CAP_DAC_READ_SEARCH CAP_SETUID CAP_SETGID
+NoNewPrivileges=yes
+ProtectSystem=strict
+ProtectHome=read-only
+PrivateTmp=yes
+PrivateDevices=yes
+ProtectControlGroups=yes
+ProtectKernelModules=yes
+ProtectKernelTunables=yes
+RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX
+RestrictNamespaces=yes
+SystemCallArchitectures=native
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+_RELAY_SCRIPT = """#!/sbin/openrc-run
+{mark}
+{record}
+
+description="Kairos relay, for machines that reach each other by nothing else"
+{daemon}
+respawn_delay=2
+respawn_max=0
+rc_ulimit="-n 65536"
+
+depend() {{
+    need localmount
+    use net
+    after network-online firewall
+}}
+
+start_pre() {{
+    checkpath --file --mode 0600 {log}
+}}
 """
 
 
@@ -105,3 +236,69 @@ def read_record(text: str) -> AgentService | None:
 def environment_file() -> ServiceFile:
     """Return the service's environment file. It is the only file of the service that may hold secrets."""
     return ServiceFile(ENVIRONMENT, ENVIRONMENT_TEXT, 0o600, yours=True)
+
+
+def systemd_parts(service: AgentService) -> tuple[Part, ...]:
+    """Return the files and links of the agent's systemd service, enabled at boot."""
+    unit = Unit(SERVICE)
+    return (environment_file(), ServiceFile(unit.file, format_unit(service)), ServiceLink(unit.boot_link, unit.file))
+
+
+def format_unit(service: AgentService) -> str:
+    """Return the text of the agent's systemd unit."""
+    return _UNIT.format(
+        mark=MARK,
+        unit=SERVICE,
+        record=service.record(),
+        places=" ".join(map(quote_word, (*(service.configs or DEFAULT_PLACES), service.state))),
+        environment=ENVIRONMENT,
+        command=format_command(service.command()),
+        state=_STATE if service.state == STATE else "",
+    )
+
+
+def openrc_parts(service: AgentService) -> tuple[Part, ...]:
+    """Return the files and links of the agent's OpenRC service, enabled at boot."""
+    return environment_file(), *script_parts(Script(SERVICE), format_script(service))
+
+
+def script_parts(script: Script, text: str) -> tuple[Part, ...]:
+    """Return an init script with this text, the rule that rotates its log, and the link that starts it at boot."""
+    rule = script.log_rotation()
+    return (
+        ServiceFile(script.file, text, 0o755),
+        ServiceFile(rule.path, rule.content, rule.mode, restarts=rule.restarts),
+        ServiceLink(script.boot_link, script.file),
+    )
+
+
+def format_script(service: AgentService) -> str:
+    """Return the text of the init script."""
+    program, *arguments = service.command()
+    return _SCRIPT.format(
+        mark=MARK,
+        record=service.record(),
+        daemon=Script(SERVICE).format_daemon(shlex.quote(program), arguments),
+        log=log_file(SERVICE),
+        state=shlex.quote(service.state),
+        run=RUN,
+        environment=ENVIRONMENT,
+    )
+
+
+def relay_systemd_parts(service: RelayService) -> tuple[Part, ...]:
+    """Return the files and links of the relay's systemd service, enabled at boot."""
+    unit = Unit(RELAY)
+    text = _RELAY_UNIT.format(
+        mark=MARK, service=RELAY, record=service.record(), command=format_command(service.command())
+    )
+    return (ServiceFile(unit.file, text), ServiceLink(unit.boot_link, unit.file))
+
+
+def relay_openrc_parts(service: RelayService) -> tuple[Part, ...]:
+    """Return the files and links of the relay's OpenRC service, enabled at boot."""
+    program, *arguments = service.command()
+    script = Script(RELAY)
+    daemon = script.format_daemon(shlex.quote(program), arguments)
+    text = _RELAY_SCRIPT.format(mark=MARK, record=service.record(), daemon=daemon, log=log_file(RELAY))
+    return script_parts(script, text)

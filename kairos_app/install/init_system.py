@@ -6,10 +6,8 @@ from abc import ABC, abstractmethod
 from dataclasses import replace
 from pathlib import Path
 
-from kairos_app.install import relay_service
-from kairos_app.install.definition import SERVICE, AgentService, Part, RelayService
-from kairos_app.install.openrc_script import openrc_parts
-from kairos_app.install.systemd_unit import systemd_parts
+from kairos_app.install import definition
+from kairos_app.install.definition import RELAY, SERVICE, AgentService, Part, RelayService
 from kairos_core.errors import ServiceError
 from kairos_sdk.host.commands import START_STOP_TIMEOUT, Command
 from kairos_sdk.service.definition import log_file
@@ -77,8 +75,8 @@ class SystemdInit(Init):
 
     def parts(self, service: AgentService | RelayService) -> tuple[Part, ...]:
         if isinstance(service, RelayService):
-            return relay_service.relay_systemd_parts(service)
-        return systemd_parts(service)
+            return definition.relay_systemd_parts(service)
+        return definition.systemd_parts(service)
 
     def reload(self) -> None:
         _run(RELOAD)
@@ -113,8 +111,8 @@ class OpenRcInit(Init):
 
     def parts(self, service: AgentService | RelayService) -> tuple[Part, ...]:
         if isinstance(service, RelayService):
-            return relay_service.relay_openrc_parts(service)
-        return openrc_parts(service)
+            return definition.relay_openrc_parts(service)
+        return definition.openrc_parts(service)
 
     def reload(self) -> None:
         """Do nothing: OpenRC detects changed scripts by their modification times."""
@@ -134,15 +132,15 @@ class OpenRcInit(Init):
 class SystemdRelay(SystemdInit):
     """Controls the relay's service with systemctl."""
 
-    service, program, definition = relay_service.NAME, "relay", Unit(relay_service.NAME).file
+    service, program, definition = RELAY, "relay", Unit(RELAY).file
     blank = RelayService(("kairos",))
 
 
 class OpenRcRelay(OpenRcInit):
     """Controls the relay's service with rc-service."""
 
-    service, program, definition = relay_service.NAME, "relay", Script(relay_service.NAME).file
-    blank, log = RelayService(("kairos",)), log_file(relay_service.NAME)
+    service, program, definition = RELAY, "relay", Script(RELAY).file
+    blank, log = RelayService(("kairos",)), log_file(RELAY)
 
 
 _INITS: dict[InitSystem, type[Init]] = {InitSystem.SYSTEMD: SystemdInit, InitSystem.OPENRC: OpenRcInit}

@@ -47,6 +47,7 @@ from kairos_core.node.reconciler import Sources
 from kairos_core.node.state_machine import DEPARTURE_TIME, LOOK_AT_ADDRESSES, PureNode
 from kairos_core.registry.builtin_names import wants_firewall
 from kairos_core.registry.registry import PluginRegistry
+from kairos_core.runtime.admin_requests import obey_leave_requests
 from kairos_core.runtime.belongings import inherited_address, publish_set_aside_data
 from kairos_core.runtime.clock import SystemClock
 from kairos_core.runtime.connectivity import publish_reach
@@ -60,7 +61,6 @@ from kairos_core.runtime.node_ip import wanted_addresses
 from kairos_core.runtime.peer_services import PeerServices
 from kairos_core.runtime.plugin_hosts import NodeCallbacks, NodeDiscoveryHost, NodeTransportHost, SharedResources
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
-from kairos_core.runtime.remote_leave import obey_leave_requests
 from kairos_core.runtime.restarts import SafeRestarts
 from kairos_core.runtime.sessions import Sessions
 from kairos_core.version import __version__

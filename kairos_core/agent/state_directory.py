@@ -9,7 +9,7 @@ orders-<network>     the signed orders; see `trust.signed_orders`. They hold the
 operators-<network>  the operator keys that this machine has trusted, if `p2p.operator` has named one
 roll-<network>       the known members; see `trust.known_members`
 machine              the fingerprint of the machine with this identity; see `host.fingerprint`
-leased-address       this machine's VPN address; see `runtime.last_lease`
+leased-address       this machine's VPN address; see `runtime.leases`
 holders-<network>    the VPN addresses of all machines that this node has seen; see `runtime.leases`
 lan-address          the LAN address that Kubernetes uses; see `runtime.node_ip`
 left                 unix seconds, and `revoked` if it was: this machine has left permanently; no other state remains

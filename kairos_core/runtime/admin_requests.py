@@ -1,16 +1,20 @@
-"""Handles an administrator's unsigned requests: elect a new cluster, join another cluster, or leave."""
+"""Handles admin requests: elect a new cluster, join another cluster, or leave (`cluster.leave_requests`)."""
 
 from __future__ import annotations
 
-from kairos_core.cluster import roles
+import logging
+
+from kairos_core.cluster import leave_requests, roles
 from kairos_core.cluster.durable_state import Leaving
 from kairos_core.cluster.fencing import CONFIRM, stronger
 from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import View
-from kairos_core.errors import ControlError, StoreError
-from kairos_core.model import PeerId
+from kairos_core.errors import ControlError, KairosError, StoreError
+from kairos_core.model import PeerId, Role
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
+
+logger = logging.getLogger(__name__)
 
 NEEDS_ORDER = "needs a signed order in this network. Run this where the operator's key is:"
 
@@ -115,3 +119,26 @@ async def request_adoption(reconciler: ReconcilerDriver, cluster_id: str) -> Non
             f"{node.name if node else rival.init.short}"
         )
     await reconciler.adopt(known[cluster_id])
+
+
+async def obey_leave_requests(driver: GossipDriver, reconciler: ReconcilerDriver) -> None:
+    """Make this machine leave the network when an administrator removes it. A refused request is tried again."""
+    logged = ""
+    async for _ in driver.changes():
+        if reconciler.view.wish_of(driver.me) is not Role.NONE:
+            continue
+        view = reconciler.look()
+        machine = leave_requests.requested(view, reconciler.actions.decision).get(driver.me)
+        if machine is None or reconciler.actions.local.durable.leaving:
+            continue
+        try:
+            # Masters never delete a node whose name another machine uses, so this machine must not wait for that.
+            is_shared = machine.node != leave_requests.deletable_name(view, machine)
+            await request_leave(reconciler, at_once=is_shared or driver.me in view.replacements)
+        except KairosError as error:
+            if logged != str(error):
+                logged = str(error)
+                logger.error("an administrator has removed this machine, but it cannot leave yet: %s", error)
+        else:
+            logger.warning("an administrator has removed this machine, so it leaves. To rejoin later: kairos join")
+            return

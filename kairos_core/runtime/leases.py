@@ -46,6 +46,9 @@ COPIES = 2
 
 _EVERYWHERE = IPv4Network("0.0.0.0/0")
 
+FILE = "leased-address"
+"""The file with this node's VPN address. The lease in the ledger expires if the machine is off for a day."""
+
 
 class Leases:
     """Tracks which machine holds each VPN address. `run` also publishes the holders, to settle address conflicts."""
@@ -368,3 +371,26 @@ def _load(file: Path | None) -> tuple[Holding, ...]:
         return leases.decode_holdings(file.read_bytes()) if file else ()
     except OSError:
         return ()
+
+
+class LastLease:
+    """The file that stores the VPN address that this node last held."""
+
+    def __init__(self, state: Path, me: PeerId) -> None:
+        self._file, self._me = state / FILE, me
+
+    def load(self) -> IPv4Address | None:
+        """Return the saved VPN address, or None if the file is missing, damaged or from another node identity."""
+        try:
+            address, peer = self._file.read_text().split()
+            return IPv4Address(address) if peer == str(self._me) else None
+        except (OSError, ValueError):
+            return None
+
+    def save(self, address: IPv4Address) -> None:
+        """Save the VPN address to the file. A failure is only logged, since the network works without the file."""
+        if address != self.load():
+            try:
+                write_whole(self._file, f"{address} {self._me}\n".encode())
+            except OSError as error:
+                logger.warning("cannot save this node's VPN address in %s: %s", self._file, error.strerror)

@@ -31,8 +31,7 @@ from kairos_core.model import Address, PeerId, PodNetworks
 from kairos_core.net.drops import Drop
 from kairos_core.node.replica import INTRODUCTION
 from kairos_core.runtime.gossip_driver import GossipDriver
-from kairos_core.runtime.last_lease import LastLease
-from kairos_core.runtime.leases import Leases
+from kairos_core.runtime.leases import LastLease, Leases
 
 if TYPE_CHECKING:
     from kairos_core.trust.approvals import Approvals

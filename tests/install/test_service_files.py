@@ -13,10 +13,18 @@ from pathlib import Path
 
 import pytest
 
-from kairos_app.install.definition import AgentService, Part, RelayService, ServiceFile, read_record
-from kairos_app.install.openrc_script import openrc_parts
-from kairos_app.install.relay_service import relay_openrc_parts, relay_systemd_parts
-from kairos_app.install.systemd_unit import format_unit, systemd_parts
+from kairos_app.install.definition import (
+    AgentService,
+    Part,
+    RelayService,
+    ServiceFile,
+    format_unit,
+    openrc_parts,
+    read_record,
+    relay_openrc_parts,
+    relay_systemd_parts,
+    systemd_parts,
+)
 
 GOLDEN = Path(__file__).parent / "golden"
 PLAIN = AgentService(("/opt/kairos/bin/kairos",))

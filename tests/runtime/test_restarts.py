@@ -9,8 +9,7 @@ from pathlib import Path
 import pytest
 
 from kairos_core import EngineState, EngineStatus, Job, NodePlan, Role, SecretStr, ServiceSettings
-from kairos_core.runtime.restarts import SafeRestarts
-from kairos_core.runtime.startup import STABLE, TIMEOUT, Startup
+from kairos_core.runtime.restarts import STABLE, TIMEOUT, SafeRestarts, Startup
 from kairos_sdk.service.apply import WantedService, converge_service
 from kairos_sdk.service.definition import File, Home
 from kairos_sdk.service.installed_files import Disk

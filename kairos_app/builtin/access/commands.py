@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shlex
 import stat
 import sys
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
+from typing import Any, TypeVar
 
 import click
 
@@ -16,18 +19,22 @@ from kairos_app.api.client import ApiClient
 from kairos_app.builtin.access import connection
 from kairos_app.builtin.access.accounts import Access, AccessRequest, Accounts
 from kairos_app.builtin.access.records import record_issue, record_revocation
-from kairos_app.builtin.access.retries import DEFAULT_WAIT, RetryingAccounts
 from kairos_app.cli.kubeconfig import fetch_kubeconfig
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json, printable
-from kairos_app.cli.progress import wait_option
-from kairos_core import ControlError, load_yaml
+from kairos_app.cli.progress import Progress, wait_option
+from kairos_core import ApiServerUnavailableError, ControlError, load_yaml
 
 DEFAULT_ROLE, DEFAULT_TTL = "view", 30 * 86400
 
 CLOCK_TOLERANCE = 300
 """Seconds by which a token may expire earlier than requested without a warning, because clocks differ."""
 
+
+DEFAULT_WAIT = 60.0
+"""Seconds for which a command waits for the API server. The restart of an agent takes less."""
+
+_T = TypeVar("_T")
 _wait_option = wait_option(DEFAULT_WAIT, "How long to retry while the API server is unavailable.")
 
 
@@ -154,3 +161,27 @@ def _is_expired(granted: Access, after: float = 0) -> bool:
 def _row(granted: Access) -> tuple[str, ...]:
     namespaces = ",".join(granted.namespaces) or ("all" if granted.role else "")
     return granted.user, granted.role, namespaces, granted.expires + (" (expired)" if _is_expired(granted) else "")
+
+
+class RetryingAccounts:
+    """Runs operations on the accounts of users, and retries each operation for up to `wait` seconds."""
+
+    def __init__(self, client: ApiClient, kubeconfig: str, wait: float) -> None:
+        self._client, self._accounts, self._wait = client, Accounts(kubeconfig), wait
+
+    def run(self, operation: Callable[[Accounts], Coroutine[Any, Any, _T]], outcome: str) -> _T:
+        """Return the result of an operation, which must be safe to repeat.
+
+        Raises ControlError when the wait is over. Its message ends with `outcome`, which describes the user's access.
+        """
+        progress = Progress(self._wait)
+        while True:
+            try:
+                return asyncio.run(operation(self._accounts))
+            except ApiServerUnavailableError as error:
+                if progress.is_over:
+                    raise ControlError(f"{error}. {outcome}") from None
+                progress.report(f"Retrying for up to {self._wait:g} s: {error}")
+            progress.pause()
+            with suppress(ControlError):  # the server's address may have changed
+                self._accounts = Accounts(fetch_kubeconfig(self._client))

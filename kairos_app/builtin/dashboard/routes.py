@@ -45,7 +45,7 @@ def page_routes() -> list[Route]:
 
 
 async def _overview(call: Call) -> EventStream:
-    from kairos_app.builtin.dashboard.overview_feed import overview_events  # noqa: PLC0415 - unused on most agents
+    from kairos_app.builtin.dashboard.overview import overview_events  # noqa: PLC0415 - unused on most agents
 
     return EventStream(overview_events(call.control), call.stopping)
 

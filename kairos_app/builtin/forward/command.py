@@ -11,8 +11,8 @@ import click
 from click.core import ParameterSource
 
 from kairos_app.api.client import ApiClient
+from kairos_app.builtin.forward.client import ForwardRequest, Report, listen_on, run_forward
 from kairos_app.builtin.forward.manifest import ForwardingPod
-from kairos_app.builtin.forward.session import ForwardRequest, Report, listen_on, run_forward
 from kairos_app.cli.bridge import joining_options
 from kairos_app.cli.options import api_option
 from kairos_app.cli.output import printable

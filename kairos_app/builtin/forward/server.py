@@ -2,21 +2,29 @@
 
 from __future__ import annotations
 
+import logging
 import socket
 import time
 from functools import partial
 
-from kairos_app.builtin.forward.access_log import AccessLog
 from kairos_app.builtin.forward.channel import Channel
 from kairos_app.builtin.forward.multiplexer import MAX_CHANNELS, Multiplexer
 from kairos_app.builtin.forward.wire import DIAL, Frame, FrameKind, Reason, encode_control
 from kairos_core import Drop, JobHost, PeerId, PortRanges, ProtocolError, Stream
+
+logger = logging.getLogger(__name__)
 
 MAX_CALLERS = 64
 """Maximum concurrent forwarding streams, about 1 MB each. Leaves most of the transport's streams to the gossip."""
 
 MAX_CONNECTIONS = 512
 """Connections of all callers. Stops members from using up our file descriptors (1024 is a usual limit)."""
+
+INTERVAL = 600.0
+"""Seconds in which a caller, port and outcome are logged only once."""
+
+MAX_LINES, MAX_LINES_PER_CALLER = 100, 10
+"""Maximum log lines in one interval. The second limit keeps one caller from hiding the others."""
 
 
 class ForwardServer:
@@ -79,3 +87,27 @@ class ForwardServer:
             return Reason.BUSY
         multiplexer.add(frame.channel, connection).connect(address, frame.number)
         return None
+
+
+class AccessLog:
+    """Logs incoming port forwards, once per interval for each combination of connecting peer, port and outcome."""
+
+    def __init__(self) -> None:
+        self._logged: dict[PeerId, set[tuple[int | None, Reason | None]]] = {}
+        self._lines, self._until = 0, 0.0
+
+    def record(self, peer: PeerId, name: str, port: int | None, refusal: Reason | None, now: float) -> None:
+        """Log a forwarded connection. `port` is None if the connecting peer was refused before it named a port."""
+        if now >= self._until:
+            self._logged, self._lines, self._until = {}, 0, now + INTERVAL
+        logged = self._logged.get(peer, set())
+        if (port, refusal) in logged or len(logged) >= MAX_LINES_PER_CALLER or self._lines >= MAX_LINES:
+            return
+        self._logged[peer] = logged = logged | {(port, refusal)}
+        self._lines += 1
+        text = f"forward from {name[:64]!a} ({peer})" + (f" to port {port}" if port else "")
+        text += ": allowed" if refusal is None else f": refused ({refusal.name.lower().replace('_', ' ')})"
+        if self._lines == MAX_LINES or len(logged) == MAX_LINES_PER_CALLER:
+            whose = "any caller" if self._lines == MAX_LINES else "this caller"
+            text += f"; no more forwards of {whose} are logged for {self._until - now:.0f} s"
+        logger.log(logging.INFO if refusal is None else logging.WARNING, "%s", text)
