@@ -12,7 +12,6 @@ answers, it is the original after a hardware change, such as a new network inter
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -22,6 +21,7 @@ from kairos_core.host.fingerprint import FingerprintFile
 from kairos_core.host.lan_addresses import lan_addresses
 from kairos_core.ledger.buckets import PEERS
 from kairos_core.ledger.entry import Entry
+from kairos_core.runtime.clock import wait_until_set
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.yaml.tree import printable
 
@@ -89,9 +89,7 @@ class CloneDetection:
         )
         while not lan_addresses():  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(ANSWER_DELAY)
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(SEARCH_TIME):
-                await self.is_copy.wait()
+        await wait_until_set(self.is_copy, SEARCH_TIME)
 
     async def _answer(self) -> None:
         answered = ""
@@ -112,10 +110,7 @@ class CloneDetection:
     async def _notice(self) -> None:
         """Wait for a ledger entry from a clone. When the clone stops writing, republish the entries it overwrote."""
         while not self._is_noticed.is_set():
-            try:
-                async with asyncio.timeout(None if self._entry is None else CLONE_LIFETIME):
-                    await self._is_noticed.wait()
-            except TimeoutError:
+            if not await wait_until_set(self._is_noticed, None if self._entry is None else CLONE_LIFETIME):
                 self._entry = None
                 self._introduce()
                 self._driver.republish()

@@ -1,7 +1,8 @@
-"""Reads the clocks of this machine for network time."""
+"""Reads the clocks of this machine for network time, and waits for events with a time limit."""
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable
 
@@ -18,3 +19,13 @@ class SystemClock(NetworkTime):
     def now(self) -> float:
         """Return the wall time (unix seconds) that this node uses."""
         return self.read(self._wall(), time.monotonic())
+
+
+async def wait_until_set(event: asyncio.Event, seconds: float | None) -> bool:
+    """Wait for an event, for at most `seconds` (None: no limit). Return False if the time has run out."""
+    try:
+        # Not wait_for: in Python 3.11 it loses a cancellation that coincides with the event, and the agent never exits.
+        async with asyncio.timeout(seconds):
+            return await event.wait()
+    except TimeoutError:
+        return False

@@ -15,6 +15,7 @@ from kairos_core.cluster.local_state import Restore
 from kairos_core.errors import EngineError
 from kairos_core.interfaces import Engine
 from kairos_core.model import Address, EngineState, EngineStatus, NodePlan, PodNetworks, Role
+from kairos_core.runtime.clock import wait_until_set
 
 if TYPE_CHECKING:
     from kairos_core.interfaces.datastore import Datastore, Snapshot
@@ -183,7 +184,7 @@ class EngineRunner:
                 self._new_plan.clear()
                 if not await self._execute():
                     await self._observe()
-                    await self._pause(APPLY_AGAIN)
+                    await wait_until_set(self._new_plan, APPLY_AGAIN)
                     self._new_plan.set()
                     continue
             if self._plan is None:
@@ -196,7 +197,8 @@ class EngineRunner:
                 await self._observe()
             is_steady = self.status.state in (EngineState.READY, EngineState.STOPPED)
             slowest = max(0.9 * slowest, time.monotonic() - began)
-            await self._pause(LOOK_RUNNING if is_steady else min(LOOK_RUNNING, max(LOOK_STARTING, REST * slowest)))
+            pause = LOOK_RUNNING if is_steady else min(LOOK_RUNNING, max(LOOK_STARTING, REST * slowest))
+            await wait_until_set(self._new_plan, pause)
 
     async def _observe(self) -> None:
         if self.restarts and self._plan is not None:
@@ -317,12 +319,6 @@ class EngineRunner:
             if failure != self.status:
                 logger.exception("the engine failed")
             return failure
-
-    async def _pause(self, seconds: float) -> None:
-        """Sleep for a while, but wake up early if a new Kubernetes configuration arrives."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._new_plan.wait()
 
     def _set(self, status: EngineStatus) -> None:
         if status != self.status:

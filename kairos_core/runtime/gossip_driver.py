@@ -11,7 +11,7 @@ import logging
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any, Protocol
 
 from kairos_core.errors import StoreError
@@ -23,7 +23,7 @@ from kairos_core.node.dialer import Dial
 from kairos_core.node.ready import Ready
 from kairos_core.node.reconciler import SMALL_NETWORK
 from kairos_core.node.replica import HOUSEKEEPING, Replica
-from kairos_core.runtime.clock import SystemClock
+from kairos_core.runtime.clock import SystemClock, wait_until_set
 
 logger = logging.getLogger(__name__)
 
@@ -212,9 +212,7 @@ class GossipDriver:
         with self._listening() as listener:
             while (delay := next_timer() - time.monotonic()) > 0.0:
                 listener.clear()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(max(delay, 0.001)):
-                        await listener.wait()
+                await wait_until_set(listener, max(delay, 0.001))
 
     @contextmanager
     def _listening(self) -> Iterator[asyncio.Event]:
@@ -291,14 +289,9 @@ class GossipDriver:
             self._timer.clear()
             due = self._timer_due = max(self.replica.next_timer(), time.monotonic())
             delay = due - time.monotonic()
-            try:
-                # Always yield to the event loop, so that other tasks cannot starve. Avoid wait_for: in Python 3.11 it
-                # loses a cancellation that coincides with a change, and the agent then never exits.
-                async with asyncio.timeout(min(max(delay, 0.001), 3600.0)):
-                    await self._timer.wait()
+            # Always yield to the event loop, so that other tasks cannot starve.
+            if await wait_until_set(self._timer, min(max(delay, 0.001), 3600.0)):
                 continue
-            except TimeoutError:
-                pass
             self._lag += (max(0.0, time.monotonic() - due) - self._lag) / 4
             self.tick()
             self.replica.handle_timer()

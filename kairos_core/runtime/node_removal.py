@@ -12,6 +12,7 @@ from kairos_core.cluster.node_removal import NodeRemoval, with_secrets_of
 from kairos_core.cluster.view import RemovalStatus, shortened
 from kairos_core.errors import EngineError
 from kairos_core.interfaces import Engine
+from kairos_core.runtime.clock import wait_until_set
 from kairos_core.settings import SecretStr
 
 logger = logging.getLogger(__name__)
@@ -54,11 +55,8 @@ class NodeRemovalDriver:
 
     async def run(self) -> None:
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(
-                    REVOKED_CHECK_INTERVAL * sum(each.is_revoked for each in self._wanted) or None
-                ):
-                    await self._changed.wait()
+            revoked = sum(each.is_revoked for each in self._wanted)
+            await wait_until_set(self._changed, REVOKED_CHECK_INTERVAL * revoked or None)
             self._changed.clear()
             async with asyncio.TaskGroup() as tasks:
                 self._round = tasks.create_task(self._remove_all())

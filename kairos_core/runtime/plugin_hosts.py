@@ -30,6 +30,7 @@ from kairos_core.ledger.buckets import LEASES
 from kairos_core.model import Address, PeerId, PodNetworks
 from kairos_core.net.drops import Drop
 from kairos_core.node.replica import INTRODUCTION
+from kairos_core.runtime.clock import wait_until_set
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.leases import LastLease, Leases
 
@@ -298,7 +299,7 @@ class NodeNetworkHost(NetworkHost):
     async def lease(self, pool: IPv4Network, wanted: IPv4Address | None = None, *, guest: str = "") -> IPv4Address:
         self._leases.pool = pool
         self._is_static = self._is_static if guest else wanted is not None
-        await self._wait_for_first_sync()
+        await wait_until_set(self._driver.introduced, INTRODUCTION)  # the first sync shows the existing leases
         if not guest and not self._claimed(pool, guest):  # leases are not visible while pending approval
             await self._driver.admitted.wait()
         pause = LEASE_PAUSE
@@ -351,12 +352,6 @@ class NodeNetworkHost(NetworkHost):
         if dead is None or not pool[0] < dead.address < pool[-1]:
             return None
         return dead.address if self.leases(pool).get(dead.address) in (None, dead.peer, self._driver.me) else None
-
-    async def _wait_for_first_sync(self) -> None:
-        """Wait for the first ledger sync with a peer, so that this node sees the existing address leases."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(INTRODUCTION):
-                await self._driver.introduced.wait()
 
     def _candidate(self, pool: IPv4Network, wanted: IPv4Address | None, guest: str) -> IPv4Address:
         """Return the next VPN address that this node should try to lease. Raises NetworkError.
