@@ -20,6 +20,7 @@ from kairos_app.cli.options import config_option
 from kairos_app.cli.rootless import make_run_directory, needs_root, unprivileged
 from kairos_app.cli.run_node import run_node
 from kairos_app.cli.start import DEFAULT_RUN, Documents, read_config
+from kairos_core.errors import ConfigError
 
 if TYPE_CHECKING:
     from kairos_core.config import Config
@@ -144,8 +145,6 @@ def bridge(run_dir: Path | None, api: str | None, lease_dir: Path | None, **give
 
 def read_operator_config(command: str, given: dict[str, Any], flags: dict[str, Any], plugins: PluginRegistry) -> Config:
     """Read the configuration files that the command's options name, and apply `flags` on top. Raises ConfigError."""
-    from kairos_core.errors import ConfigError
-
     paths = given["paths"]
     if not given["token"] and not paths:
         raise ConfigError(
@@ -190,7 +189,6 @@ def _p2p(given: dict[str, Any]) -> Iterator[tuple[str, Any]]:
 def _subnet_in(token: str) -> str:
     """Return the VPN address pool that `kairos create-config` has stored in the token, or "" if there is none."""
     from kairos_core.crypto.token import parse_token
-    from kairos_core.errors import ConfigError
 
     try:
         terms = parse_token(token).kairos

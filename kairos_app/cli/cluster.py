@@ -7,7 +7,9 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.group import SuggestingGroup
 from kairos_app.cli.options import api_option, complete_nodes, json_option
-from kairos_app.cli.output import print_json, printable
+from kairos_app.cli.output import print_json, print_result, printable
+from kairos_app.cli.plugin_commands import find_plugin_command, plugin_command_names
+from kairos_app.cli.signing import Signer
 from kairos_core.errors import ControlError
 
 WHAT_IT_DOES = """\
@@ -22,13 +24,9 @@ class _ClusterGroup(SuggestingGroup):
     """The command group `kairos cluster`, including the subcommands that plugins register as `cluster.NAME`."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        from kairos_app.cli.plugin_commands import plugin_command_names
-
         return sorted({*super().list_commands(ctx), *plugin_command_names("cluster")})
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        from kairos_app.cli.plugin_commands import find_plugin_command
-
         if (builtin := super().get_command(ctx, cmd_name)) is not None:
             return builtin
         offer = find_plugin_command(f"cluster.{cmd_name}")
@@ -47,8 +45,6 @@ def cluster() -> None:
 @json_option
 def new_generation(yes: bool, force: bool, api: str | None, as_json: bool) -> None:
     """Abandon the cluster and create a new, empty one. Use this if `kairos restore` has no backup."""
-    from kairos_app.cli.signing import Signer
-
     client = ApiClient(api)
     signer = Signer.find(client, "begin a new generation")
     draft = client.post({"force": force}, "drafts", "cluster") if signer else {}
@@ -87,8 +83,6 @@ def _confirm(client: ApiClient, masters: str) -> None:
 @api_option
 def confirm(node: str, api: str | None) -> None:
     """Confirm that NODE's cluster is the valid one. Name a machine that you trust: other clusters are fenced off."""
-    from kairos_app.cli.signing import Signer
-
     signer = Signer.require(ApiClient(api), "confirm a cluster")
     draft = signer.subject(node)["cluster"]
     if draft is None:
@@ -107,9 +101,5 @@ def adopt(cluster_id: str, api: str | None, as_json: bool) -> None:
     Workloads of the old cluster on this machine stop. If it was a master, the old cluster's data stays on its disk.
     """
     answer = ApiClient(api).post({"cluster_id": cluster_id}, "cluster", "adopt")
-    if as_json:
-        print_json(answer)
-    else:
-        click.echo(
-            f"This machine is joining the cluster {printable(answer['cluster_id'])}. Watch it: kairos status --watch"
-        )
+    text = f"This machine is joining the cluster {printable(answer['cluster_id'])}. Watch it: kairos status --watch"
+    print_result(answer, text, as_json=as_json)

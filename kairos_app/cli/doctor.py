@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +15,6 @@ from kairos_core.errors import ConfigError, ControlError, KairosError
 from kairos_core.model import Finding, Severity
 
 _MARKS = {"ok": "ok", "note": "note", "wrong": "WRONG"}
-_STATE = Path("/var/lib/kairos")
 
 
 @click.command()
@@ -111,51 +109,11 @@ def _machine(paths: tuple[Path, ...], *, has_agent: bool) -> list[dict[str, Any]
         documents = with_applied(read_documents(paths))
     except ConfigError as error:
         return [_document(Finding("configuration", Severity.WRONG, str(error), sudo_command(error) or ""))]
-    return [_document(finding) for finding in _check_machine(documents, has_agent=has_agent)] if documents else []
+    if not documents:
+        return []
+    from kairos_app.doctor.host_checks import examine_host
 
-
-def _check_machine(documents: list[tuple[str, str]], *, has_agent: bool) -> Iterator[Finding]:
-    from kairos_app.doctor.host_checks import (
-        examine_health,
-        examine_kubernetes_ports,
-        examine_machine,
-        examine_peer_ports,
-        examine_plugins,
-        examine_service,
-        examine_traffic,
-        look,
-        possible_previews,
-    )
-    from kairos_app.doctor.kairos_image import examine_image
-    from kairos_app.doctor.network_conflicts import examine_host_networks
-    from kairos_core.agent.standalone import with_network
-    from kairos_core.config import parse_config
-    from kairos_core.registry.registry import load_plugins
-
-    plugins = load_plugins()
-    try:
-        config = with_network(parse_config(documents, plugins.sections()), plugins)
-    except ConfigError as error:
-        yield from (Finding("configuration", Severity.WRONG, line) for line in str(error).splitlines())
-        return
-    if config.p2p is None:
-        remedy = "copy the p2p block from another node. For a new network: kairos create-config"
-        yield Finding("configuration", Severity.WRONG, "the configuration has no p2p block", remedy)
-        return
-    warnings = [Finding("configuration", Severity.NOTE, warning) for warning in config.warnings]
-    files = "1 file is" if len(documents) == 1 else f"{len(documents)} files are"
-    yield from warnings or [Finding("configuration", Severity.OK, f"{files} valid")]
-    previews, machine = possible_previews(config, plugins), look(documents, _STATE)
-    yield from examine_machine(machine, config, previews)
-    yield from examine_kubernetes_ports(machine, config, plugins, previews)
-    yield from examine_traffic(machine, config, previews)
-    yield from examine_host_networks(config, plugins)
-    yield from examine_image(Path(name) for name, _ in documents)
-    yield examine_peer_ports(config)
-    yield from examine_plugins(config, plugins)
-    yield from examine_service(previews)
-    if not has_agent:
-        yield from examine_health(config, plugins)
+    return [_document(finding) for finding in examine_host(documents, has_agent=has_agent)]
 
 
 def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]], api: str | None) -> None:

@@ -4,20 +4,29 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
 from kairos_app.cli.options import PLACES, config_option, state_option
+from kairos_app.cli.plugin_commands import find_plugin_command
+from kairos_app.cli.run_node import Listening
+from kairos_app.doctor.file_permissions import public_documents, secrecy
+from kairos_app.doctor.host_checks import examine_service, possible_previews
+from kairos_app.doctor.kairos_image import examine_image, lasting_directory
+from kairos_app.install.definition import AgentService, RelayService
+from kairos_app.install.executable import foreign_owner, program_in, running_program
+from kairos_app.install.init_system import Init, find_init, running_init
+from kairos_app.install.installer import Installation, Outcome
+from kairos_core.agent.assembly import network_block
+from kairos_core.agent.standalone import with_network
+from kairos_core.config import parse_config
 from kairos_core.errors import ConfigError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from kairos_app.install.definition import AgentService, RelayService
-    from kairos_app.install.init_system import Init
-    from kairos_app.install.installer import Outcome
+from kairos_core.host.files import DEFAULT_DIRECTORIES, read_documents
+from kairos_core.model import Severity
+from kairos_core.registry.builtin_names import RELAY_COMMAND, RELAY_DISTRIBUTION
+from kairos_core.registry.registry import load_plugins
 
 HERE = Path("/")
 
@@ -43,9 +52,6 @@ def install(  # noqa: PLR0913, PLR0917 - one for each option
     Checks the configuration first. The service uses systemd or OpenRC, and runs this installation of Kairos. Running
     the command again changes nothing; with different options, it updates the service and restarts the agent.
     """
-    from kairos_app.install.definition import AgentService, RelayService
-    from kairos_app.install.init_system import find_init
-
     now = now and root == HERE
     init = find_init(root, must_run=now)
     if relay:
@@ -66,17 +72,12 @@ def install(  # noqa: PLR0913, PLR0917 - one for each option
 
 
 def _install(init: Init, service: AgentService | RelayService, root: Path, *, now: bool) -> None:
-    from kairos_app.install.init_system import running_init
-    from kairos_app.install.installer import Installation
-
     is_live = root == HERE and running_init() is not None
     _report(Installation(init, root, is_live=is_live).install(service, now=now), init)
 
 
 def _program(root: Path) -> tuple[str, ...]:
     """Return the command line that runs this installation, as seen from inside `root`. Raises ServiceError."""
-    from kairos_app.install.executable import foreign_owner, program_in, running_program
-
     running = running_program(os.path.abspath(sys.argv[0]), sys.executable)
     program = program_in(root, running)
     if owned := foreign_owner(running[0]):
@@ -86,9 +87,6 @@ def _program(root: Path) -> tuple[str, ...]:
 
 def _check_relay(options: tuple[str, ...]) -> None:
     """Reject options that would make `kairos relay` fail at every boot. Raises ConfigError, click.UsageError."""
-    from kairos_app.cli.plugin_commands import find_plugin_command
-    from kairos_core.registry.builtin_names import RELAY_COMMAND, RELAY_DISTRIBUTION
-
     offer = find_plugin_command(RELAY_COMMAND)
     if offer is None:
         raise ConfigError(
@@ -110,17 +108,6 @@ def _absolute(path: Path, root: Path, option: str) -> Path:
 
 def _check_configuration(configs: Sequence[Path], root: Path, api: str) -> None:
     """Reject a configuration that would make `kairos start` fail at every boot. Raises ConfigError."""
-    from kairos_app.cli.run_node import Listening
-    from kairos_app.doctor.file_permissions import public_documents, secrecy
-    from kairos_app.doctor.host_checks import examine_service, possible_previews
-    from kairos_app.doctor.kairos_image import examine_image, lasting_directory
-    from kairos_core.agent.assembly import network_block
-    from kairos_core.agent.standalone import with_network
-    from kairos_core.config import parse_config
-    from kairos_core.host.files import DEFAULT_DIRECTORIES, read_documents
-    from kairos_core.model import Severity
-    from kairos_core.registry.registry import load_plugins
-
     Listening(Path(), api or None)
     places = [root / path.relative_to("/") for path in configs]
     documents = read_documents(places, [root / path.relative_to("/") for path in DEFAULT_DIRECTORIES])

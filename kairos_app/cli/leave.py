@@ -8,7 +8,7 @@ import click
 
 from kairos_app.api.client import ApiClient, HungAgentError
 from kairos_app.cli.options import api_option, json_option, state_option
-from kairos_app.cli.output import print_json, printable
+from kairos_app.cli.output import print_result, printable
 from kairos_app.cli.progress import Progress, duration_option
 from kairos_core.errors import ControlError
 
@@ -28,10 +28,8 @@ def leave(force: bool, timeout: float, api: str | None, as_json: bool) -> None:
     client = ApiClient(api)
     answer = client.post({"force": force}, "leave")
     wait_until_left(client, Progress(timeout))
-    if as_json:
-        print_json(answer)
-    else:
-        click.echo("This machine has left the network. To remove the agent: kairos uninstall. To rejoin: kairos join")
+    text = "This machine has left the network. To remove the agent: kairos uninstall. To rejoin: kairos join"
+    print_result(answer, text, as_json=as_json)
 
 
 def wait_until_left(client: ApiClient, progress: Progress) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any
 
 import click
@@ -67,12 +67,9 @@ def delete_entry(bucket: str, key: str, api: str | None) -> None:
 @json_option
 def watch_entries(bucket: str | None, api: str | None, as_json: bool) -> None:
     """Print each change in BUCKET, or in all buckets, until Ctrl-C."""
-    with closing(ApiClient(api).changes(bucket)) as changes:
-        try:
-            for change in changes:
-                _print_change(change, as_json)
-        except KeyboardInterrupt:
-            return  # Ctrl-C ends the command
+    with suppress(KeyboardInterrupt), closing(ApiClient(api).changes(bucket)) as changes:  # Ctrl-C ends the command
+        for change in changes:
+            _print_change(change, as_json)
 
 
 def _print_change(change: dict[str, Any], as_json: bool) -> None:

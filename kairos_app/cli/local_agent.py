@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from kairos_app.api.agent_address import user_sockets
+from kairos_app.api.client import ApiClient
 from kairos_app.cli.run_node import Listening
 from kairos_core.errors import ControlError
 
@@ -43,8 +44,6 @@ class LocalAgent:
     @classmethod
     def find(cls) -> LocalAgent | None:
         """Return this machine's agent, or None if the machine is not a node."""
-        from kairos_app.api.client import ApiClient
-
         try:
             return cls(ApiClient(f"unix://{AGENT_SOCKET}", {}).get("status"))
         except ControlError:

@@ -11,7 +11,7 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.operator_key import ensure_key, key_files, parse_phrase, read_keys, read_phrase, save_key
 from kairos_app.cli.options import api_option, json_option
-from kairos_app.cli.output import format_columns, print_json, printable
+from kairos_app.cli.output import format_columns, print_json, print_result, printable
 from kairos_app.cli.rotate import find_row, plan_rotation, rotate
 from kairos_app.cli.signing import Signer, read_book
 from kairos_app.cli.status_text import machine_names
@@ -32,10 +32,7 @@ def operator() -> None:
 def create(as_json: bool = False) -> None:
     """Create the operator key if there is none. Prints the configuration that adds it to an existing network."""
     key = str(ensure_key().peer_id)
-    if as_json:
-        print_json({"p2p": {"operator": key}})
-    else:
-        click.echo(f"p2p:\n  operator: {key}")
+    print_result({"p2p": {"operator": key}}, f"p2p:\n  operator: {key}", as_json=as_json)
 
 
 @operator.command()
@@ -48,11 +45,8 @@ def show(as_json: bool = False) -> None:
             f"there is no operator key at {key_files()[0]}. Create one with `kairos operator create`, or restore "
             "yours with `kairos operator recover`."
         )
-    if as_json:
-        print_json([{"key": str(key.peer_id), "file": str(file)} for file, key in keys.items()])
-        return
-    for file, key in keys.items():
-        click.echo(f"{key.peer_id}  {file}")
+    rows = [{"key": str(key.peer_id), "file": str(file)} for file, key in keys.items()]
+    print_result(rows, "\n".join(f"{row['key']}  {row['file']}" for row in rows), as_json=as_json)
 
 
 @operator.command()

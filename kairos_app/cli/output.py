@@ -71,3 +71,8 @@ def _cell(value: object) -> Colored:
 def print_json(value: Any, *, indent: int | None = 2) -> None:
     """Print a value as JSON. With `indent=None` the value takes one line, which suits streams of values."""
     click.echo(json.dumps(value, indent=indent))
+
+
+def print_result(value: Any, text: str, *, as_json: bool) -> None:
+    """Print a command's result: the value as JSON, or else the text."""
+    click.echo(json.dumps(value, indent=2) if as_json else text)

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from kairos_app.cli.options import PLACES, json_option
 from kairos_app.cli.output import print_json
+from kairos_app.doctor.network_conflicts import examine_host_networks
+from kairos_app.install.network_files import with_applied
+from kairos_core.agent.plan_preview import possible_roles, preview_roles
+from kairos_core.agent.standalone import with_network
+from kairos_core.config import Config, parse_config
 from kairos_core.errors import ConfigError
+from kairos_core.host.files import read_documents
 from kairos_core.model import NodePlan, Preview, Role, StepKind
-
-if TYPE_CHECKING:
-    from kairos_core.config import Config
-    from kairos_core.registry.registry import PluginRegistry
+from kairos_core.registry.builtin_names import wants_firewall
+from kairos_core.registry.registry import PluginRegistry, load_plugins
+from kairos_sdk.firewall.port_filter import port_filter_of
 
 _HEADS = {StepKind.ARGUMENT: "arguments", StepKind.VARIABLE: "environment", StepKind.FILE: "files"}
 
@@ -31,12 +36,6 @@ def plan(files: tuple[Path, ...], role: str | None, as_json: bool) -> None:
     the command, environment and files, each with its reason. Secrets are shown as ***. Values that are known only at
     run time are shown in angle brackets.
     """
-    from kairos_app.doctor.network_conflicts import examine_host_networks
-    from kairos_core.agent.plan_preview import possible_roles, preview_roles
-    from kairos_core.registry.builtin_names import wants_firewall
-    from kairos_core.registry.registry import load_plugins
-    from kairos_sdk.firewall.port_filter import port_filter_of
-
     plugins = load_plugins()
     config = _read(files, plugins)
     roles = (Role(role),) if role else possible_roles(config, plugins)
@@ -57,11 +56,6 @@ def plan(files: tuple[Path, ...], role: str | None, as_json: bool) -> None:
 
 
 def _read(files: tuple[Path, ...], plugins: PluginRegistry) -> Config:
-    from kairos_app.install.network_files import with_applied
-    from kairos_core.agent.standalone import with_network
-    from kairos_core.config import parse_config
-    from kairos_core.host.files import read_documents
-
     documents = read_documents(files) if files else with_applied(read_documents())
     if not documents:
         raise ConfigError(f"there is no configuration in {PLACES}. Name the configuration files to preview.")
@@ -80,11 +74,5 @@ def _lines(node: NodePlan, preview: Preview) -> Iterator[str]:
         steps = [step for step in preview.steps if step.kind is kind]
         if steps:
             yield f"  {head}"
-            yield from _columns((step.text, step.why) for step in steps)
-
-
-def _columns(rows: Iterable[tuple[str, str]]) -> Iterator[str]:
-    listed = list(rows)
-    width = min(48, max(len(text) for text, _ in listed))
-    for text, why in listed:
-        yield f"    {text:<{width}}  {why}"
+            width = min(48, max(len(step.text) for step in steps))
+            yield from (f"    {step.text:<{width}}  {step.why}" for step in steps)

@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import secrets
+from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
 from kairos_app.cli.command_table import ALIASES, COMMANDS
 from kairos_app.cli.options import config_option, json_option
 from kairos_app.cli.output import print_json, print_table
+from kairos_app.install.third_party import plugin_location
+from kairos_core.config import Config, parse_config
+from kairos_core.crypto.token import format_token, new_token
 from kairos_core.errors import PluginError
-
-if TYPE_CHECKING:
-    from kairos_core.config import Config
-    from kairos_core.registry.loader import Record
-    from kairos_core.registry.registry import PluginRegistry
+from kairos_core.host.files import read_documents
+from kairos_core.registry.loader import Record
+from kairos_core.registry.providers import Kind
+from kairos_core.registry.registry import PluginRegistry, load_plugins
+from kairos_core.registry.selection import selected_names
 
 KINDS = (
     *("discovery", "transport", "ledger_store", "network", "engine", "job", "peer_service"),
@@ -37,8 +40,6 @@ def list_plugins(paths: tuple[Path, ...], as_json: bool) -> None:
 
     STATE is loaded, failed, refused (by the plugin itself) or disabled (by the configuration); REASON says why.
     """
-    from kairos_core.registry.registry import load_plugins
-
     installed = load_plugins()
     config = _config(paths, installed)
     installed = installed.without_disabled(config)
@@ -55,10 +56,6 @@ def list_plugins(paths: tuple[Path, ...], as_json: bool) -> None:
 
 
 def _config(paths: tuple[Path, ...], installed: PluginRegistry) -> Config:
-    from kairos_core.config import parse_config
-    from kairos_core.crypto.token import format_token, new_token
-    from kairos_core.host.files import read_documents
-
     if paths:
         return parse_config(read_documents(paths), installed.sections())
     text = f"p2p: {{network_token: {format_token(new_token(secrets.choice))}}}"
@@ -66,9 +63,6 @@ def _config(paths: tuple[Path, ...], installed: PluginRegistry) -> Config:
 
 
 def _rows(installed: PluginRegistry, config: Config) -> tuple[list[dict[str, str | bool]], list[str]]:
-    from kairos_core.registry.providers import Kind
-    from kairos_core.registry.selection import selected_names
-
     used: set[tuple[str, str]] = set()
     warnings = []
     for kind in Kind:
@@ -82,19 +76,11 @@ def _rows(installed: PluginRegistry, config: Config) -> tuple[list[dict[str, str
 
 
 def _row(record: Record, is_used: bool) -> dict[str, str | bool]:
-    row: dict[str, str | bool] = {
-        "kind": record.kind,
-        "name": record.name,
-        "plugin": record.plugin,
-        "distribution": record.distribution,
-        "version": record.version,
-        "state": record.state,
-        "chosen": is_used and record.state == "loaded",
-        "reason": record.reason,
-    }
+    row, is_chosen = asdict(record), is_used and record.state == "loaded"
+    reason = row.pop("reason")
     if record.kind == "commands" and (record.name in COMMANDS or record.name in ALIASES):
-        return {**row, "chosen": False, "reason": "a built-in command has this name"}
-    return row
+        is_chosen, reason = False, "a built-in command has this name"
+    return {**row, "chosen": is_chosen, "reason": reason}
 
 
 def _rank(kind: str) -> int:
@@ -108,8 +94,6 @@ def install_plugins(sources: tuple[str, ...]) -> None:
 
     SOURCE is what pip accepts: a name, a wheel, a directory or a URL. pip's configuration and variables apply.
     """
-    from kairos_app.install.third_party import plugin_location
-
     names = plugin_location().install(sources)
     click.echo(f"installed the plugins {', '.join(names)}. Restart the agent to use the change.")
 
@@ -118,8 +102,6 @@ def install_plugins(sources: tuple[str, ...]) -> None:
 @click.argument("distributions", nargs=-1, required=True, metavar="DISTRIBUTION...")
 def remove_plugins(distributions: tuple[str, ...]) -> None:
     """Remove third-party plugins."""
-    from kairos_app.install.third_party import plugin_location
-
     plugin_location().remove(distributions)
     click.echo(f"removed the plugins {', '.join(distributions)}. Restart the agent to use the change.")
 

@@ -6,7 +6,7 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, checked_network, complete_nodes, json_option, network_option
-from kairos_app.cli.output import format_columns, print_json, printable
+from kairos_app.cli.output import format_columns, print_json, print_result, printable
 from kairos_app.cli.status_text import machine_names
 from kairos_app.health.words import machine_words
 from kairos_core.errors import ControlError
@@ -65,12 +65,10 @@ def set_role(node: str, wish: str, network_id: str | None, api: str | None, as_j
             _refuse_second_master(client, peer)  # the agent refuses too, but only after the order has taken effect
         signer.send(signer.sign(ROLE, peer, {"role": "" if wish == "auto" else wish}))
     answer = client.put({"role": wish}, "roles", node)  # also sent with a key: older versions read only this
-    if as_json:
-        print_json(answer)
-    elif wish == "auto":
-        click.echo(f"The role of {printable(node)} is now chosen automatically.")
-    else:
-        click.echo(f"{printable(node)}: role set to {wish}")
+    text = f"{printable(node)}: role set to {wish}"
+    if wish == "auto":
+        text = f"The role of {printable(node)} is now chosen automatically."
+    print_result(answer, text, as_json=as_json)
 
 
 def _refuse_second_master(client: ApiClient, peer: str) -> None:

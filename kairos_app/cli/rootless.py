@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from kairos_app.api.agent_address import user_run_directory
 from kairos_app.cli.start import DEFAULT_RUN
 from kairos_core.errors import ConfigError
 
@@ -41,8 +42,6 @@ def make_run_directory(named: Path | None) -> Path:
 
     Raises ConfigError.
     """
-    from kairos_app.api.agent_address import user_run_directory
-
     directory = named or DEFAULT_RUN
     if named is None and not os.access(DEFAULT_RUN if DEFAULT_RUN.exists() else DEFAULT_RUN.parent, os.W_OK):
         directory = user_run_directory(os.environ) or directory

@@ -14,6 +14,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING
 
 from kairos_app.cli.output import printable
+from kairos_core.errors import ConfigError, StoreError
+from kairos_core.model import Address
 
 if TYPE_CHECKING:
     from kairos_core.agent.agent import Node
@@ -31,9 +33,6 @@ class Listening:
 
     def __init__(self, run_dir: Path, tcp: str | None) -> None:
         """Parse the API addresses. `:PORT` means all IPv4 addresses, as in EdgeVPN scripts. Raises ConfigError."""
-        from kairos_core.errors import ConfigError
-        from kairos_core.model import Address
-
         self.run_dir = run_dir
         if tcp and tcp.startswith(":") and tcp[1:].isdecimal():
             tcp = f"0.0.0.0{tcp}"  # noqa: S104 - requested; beyond loopback each request needs the token
@@ -123,7 +122,6 @@ def _enter_network(config: Config, plugins: PluginRegistry, state: Path, kind: s
     from kairos_app.install.trial import Trial, TrialStep
     from kairos_core.agent.standalone import with_network
     from kairos_core.agent.state_directory import StateDirectory
-    from kairos_core.errors import StoreError
 
     if kind != "node" or with_network(config, plugins).p2p is None:  # the agent refuses the latter
         return

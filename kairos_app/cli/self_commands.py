@@ -7,14 +7,12 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
+from kairos_app.install import activation
+from kairos_app.install.versions import Versions, home_of, running_tree
 from kairos_core.errors import ServiceError
-
-if TYPE_CHECKING:
-    from kairos_app.install.versions import Versions
 
 _DIRECTORY = click.Path(path_type=Path, file_okay=False, resolve_path=True)
 
@@ -47,8 +45,6 @@ def activate(directory: Path | None, prefix: Path | None, test: bool, restart: b
 
     To roll back, run: /opt/kairos/previous/bin/kairos self activate
     """
-    from kairos_app.install import activation
-
     with _versions(directory, prefix) as (versions, tree):
         for line in activation.activate(versions, tree, test=test, restart=restart):
             click.echo(line)
@@ -77,8 +73,6 @@ def deactivate(context: click.Context, prefix: Path | None) -> None:
 @contextmanager
 def _versions(directory: Path | None, prefix: Path | None) -> Iterator[tuple[Versions, Path]]:
     """Yield the installed Kairos versions and the running version's directory. Turns OSError into ServiceError."""
-    from kairos_app.install.versions import Versions, home_of, running_tree
-
     tree = running_tree()
     if tree is None:
         raise ServiceError(

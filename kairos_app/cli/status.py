@@ -12,7 +12,7 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, complete_nodes, json_option, watch_option
-from kairos_app.cli.output import print_colored, print_json
+from kairos_app.cli.output import print_colored, print_result
 from kairos_app.cli.status_text import Document, format_machine, format_status, format_verbose_status, machines_of
 from kairos_core.cluster.machine_names import unknown_name_message
 from kairos_core.errors import ControlError
@@ -88,10 +88,7 @@ def _find_machine(document: Document, node: str) -> Document:
 def uuid(api: str | None, as_json: bool, state: Path | None) -> None:
     """Print the peer id of this machine."""
     peer = _stored_peer(state) if state else _peer(api)
-    if as_json:
-        print_json({"peer": peer})
-    else:
-        click.echo(peer)
+    print_result({"peer": peer}, peer, as_json=as_json)
 
 
 def _peer(api: str | None) -> str:

@@ -10,8 +10,9 @@ from pathlib import Path
 
 import click
 
+from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import json_option
-from kairos_app.cli.output import print_json
+from kairos_app.cli.output import print_result
 from kairos_app.cli.progress import WholeSeconds
 from kairos_core.crypto.token import VERSION_WITH_SECRETS, Terms, Token, format_token, new_token
 from kairos_core.model import PeerId
@@ -39,11 +40,8 @@ def generate_token(interval: int, nodes: int | None, as_json: bool) -> None:
     the nodes may differ by up to that interval.
     """
     token = _token(interval, nodes)
-    if as_json:
-        quorum = token.kairos.quorum if token.kairos else None
-        print_json({"token": format_token(token), "interval": interval, "quorum": quorum})
-    else:
-        click.echo(format_token(token))
+    text, quorum = format_token(token), token.kairos.quorum if token.kairos else None
+    print_result({"token": text, "interval": interval, "quorum": quorum}, text, as_json=as_json)
 
 
 @click.command("create-config", short_help="Print a cloud-config with a new token.")
@@ -110,7 +108,6 @@ def _config_lines(token: Token, nodes: int, pool: IPv4Network | None = None) -> 
 
 
 def _print_renewed(file: Path) -> None:
-    from kairos_app.api.client import ApiClient
     from kairos_app.cli.renew_config import renewed_config
 
     context = click.get_current_context()

@@ -7,15 +7,20 @@ import contextlib
 import os
 import shutil
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
+from kairos_app.cli.engine import configuration, configured_engine
+from kairos_app.cli.start import DEFAULT_RUN
+from kairos_app.install import trial_service
+from kairos_app.install.definition import AgentService
+from kairos_app.install.init_system import installed_init, running_init
+from kairos_app.install.installer import Installation
+from kairos_app.install.purge import Leftovers, remove_all
+from kairos_core.agent.assembly import make_engine, make_networks, remove_jobs
+from kairos_core.agent.state_directory import DEFAULT_STATE
 from kairos_core.errors import ControlError, KairosError
-
-if TYPE_CHECKING:
-    from kairos_app.install.definition import AgentService
-    from kairos_app.install.installer import Installation
+from kairos_sdk.firewall.port_filter import remove_port_filter
 
 WHAT_IT_DOES = """\
 This permanently removes from this machine:
@@ -48,10 +53,6 @@ def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: boo
     Kubernetes keeps running, and the identity and ledger are kept, so a reinstalled agent is the same node. --purge
     deletes them too. Running the command again changes nothing.
     """
-    from kairos_app.install import trial_service
-    from kairos_app.install.init_system import installed_init, running_init
-    from kairos_app.install.installer import Installation
-
     if purge and root != HERE:
         raise click.UsageError("--purge cannot be used with --root: an image has no state and no Kubernetes yet.")
     if purge and relay:
@@ -88,8 +89,6 @@ def uninstall(purge: bool, yes: bool, state: Path | None, root: Path, relay: boo
 
 def _stop_without_kairos(agent: AgentService | None) -> str:
     """Return the init system's command that stops and disables Kubernetes, or "" if there is no Kubernetes."""
-    from kairos_app.cli.engine import configured_engine
-
     try:
         engine = configured_engine(agent.configs if agent else ())
         service = asyncio.run(engine.service()) if engine else None
@@ -112,21 +111,11 @@ def _confirm(state: Path) -> None:
 
 def _remove_jobs(agent: AgentService | None, state: Path) -> list[str]:
     """Undo the changes of the firewall and of plugin jobs; return the steps done. Raises KairosError."""
-    from kairos_app.cli.engine import configuration
-    from kairos_core.agent.assembly import remove_jobs
-    from kairos_sdk.firewall.port_filter import remove_port_filter
-
     return asyncio.run(remove_port_filter(state)) + remove_jobs(*configuration(agent.configs if agent else ()))
 
 
 def _purge(installation: Installation | None, agent: AgentService | None, state: Path, log: Path | None) -> list[str]:
     """Remove the service, the state and Kubernetes from this machine; return the steps done. Raises KairosError."""
-    from kairos_app.cli.engine import configuration
-    from kairos_app.cli.start import DEFAULT_RUN
-    from kairos_app.install.purge import Leftovers, remove_all
-    from kairos_core.agent.assembly import make_engine, make_networks
-    from kairos_core.agent.state_directory import DEFAULT_STATE
-
     config, plugins = configuration(agent.configs if agent else ())
     engine, networks = make_engine(config, plugins), make_networks(config, plugins)
     remains = Leftovers(installation, engine, state, DEFAULT_RUN, (log,) if log else (), networks)

@@ -9,7 +9,11 @@ import click
 
 from kairos_app.cli.options import PLACES, json_option
 from kairos_app.cli.output import print_json
+from kairos_app.install.network_files import with_applied
+from kairos_core.config import config_schema, parse_config
 from kairos_core.errors import ConfigError
+from kairos_core.host.files import read_documents
+from kairos_core.registry.registry import load_plugins
 
 
 @click.command()
@@ -21,11 +25,6 @@ def validate(files: tuple[Path, ...], as_json: bool) -> None:
     Files are merged in the order given; the files of a directory are merged in name order. Prints each error on one
     line, with its file and line number, and exits with status 1 if there is any.
     """
-    from kairos_app.install.network_files import with_applied
-    from kairos_core.config import parse_config
-    from kairos_core.host.files import read_documents
-    from kairos_core.registry.registry import load_plugins
-
     names: list[str] = []
     errors: list[str] = []
     warnings: tuple[str, ...] = ()
@@ -38,20 +37,15 @@ def validate(files: tuple[Path, ...], as_json: bool) -> None:
     except ConfigError as error:
         errors = str(error).splitlines()
     if as_json:
-        result = {"valid": not errors, "files": names, "errors": errors, "warnings": warnings}
-        print_json(result)
+        print_json({"valid": not errors, "files": names, "errors": errors, "warnings": warnings})
     else:
-        _print(errors, warnings)
+        for error_line in errors:
+            click.echo(f"Error: {error_line}", err=True)
+        for warning in warnings:
+            click.echo(f"Warning: {warning}", err=True)
+        if not errors:
+            click.echo("valid")
     sys.exit(1 if errors else 0)
-
-
-def _print(errors: list[str], warnings: tuple[str, ...]) -> None:
-    for error in errors:
-        click.echo(f"Error: {error}", err=True)
-    for warning in warnings:
-        click.echo(f"Warning: {warning}", err=True)
-    if not errors:
-        click.echo("valid")
 
 
 @click.command()
@@ -62,7 +56,4 @@ def schema(as_json: bool = True) -> None:
     Point an editor to it: write it to a file, and begin the cloud-config with
     `# yaml-language-server: $schema=FILE`.
     """
-    from kairos_core.config import config_schema
-    from kairos_core.registry.registry import load_plugins
-
     print_json(config_schema(load_plugins().sections()))

@@ -10,7 +10,7 @@ from importlib.metadata import entry_points
 import click
 
 from kairos_app.cli.options import json_option
-from kairos_app.cli.output import print_json
+from kairos_app.cli.output import print_result
 from kairos_core.version import __version__, commit
 
 
@@ -27,8 +27,4 @@ def version(as_json: bool) -> None:
         "sqlite": sqlite3.sqlite_version,
         "kernel": f"{platform.system()} {platform.release()} {platform.machine()}",
     }
-    if as_json:
-        print_json(versions)
-        return
-    for name, text in versions.items():
-        click.echo(f"{name} {text}")
+    print_result(versions, "\n".join(f"{name} {text}" for name, text in versions.items()), as_json=as_json)

@@ -14,10 +14,14 @@ from typing import Any
 
 from kairos_app.doctor.file_permissions import Document, public_documents, secrecy
 from kairos_app.doctor.forwarding import examine_forwarding
+from kairos_app.doctor.kairos_image import examine_image
+from kairos_app.doctor.network_conflicts import examine_host_networks
 from kairos_app.doctor.route_conflicts import examine_routes
 from kairos_core.agent.assembly import make_engine
 from kairos_core.agent.plan_preview import plans_of, possible_roles, preview_roles
-from kairos_core.config import Config
+from kairos_core.agent.standalone import with_network
+from kairos_core.agent.state_directory import DEFAULT_STATE
+from kairos_core.config import Config, parse_config
 from kairos_core.errors import ConfigError, KairosError
 from kairos_core.host.lan_addresses import LanAddress, attachment_of, is_linked, lan_addresses
 from kairos_core.interfaces import Engine
@@ -30,7 +34,7 @@ from kairos_core.registry.builtin_names import (
     wants_firewall,
 )
 from kairos_core.registry.providers import Kind
-from kairos_core.registry.registry import PluginRegistry
+from kairos_core.registry.registry import PluginRegistry, load_plugins
 from kairos_core.registry.selection import selected_names
 from kairos_core.runtime.node_ip import saved_node_ip
 from kairos_sdk.firewall.iptables import read_all_rules
@@ -69,6 +73,34 @@ class MachineFacts:
     has_nft: bool = field(default=True, kw_only=True)
     has_carrier: bool = field(default=True, kw_only=True)
     lost_node_ip: str = field(default="", kw_only=True)  # the saved node IP, if no interface has it any more
+
+
+def examine_host(documents: Sequence[Document], *, has_agent: bool) -> Iterator[Finding]:
+    """Validate this machine's configuration files, run all checks on this machine, and yield the findings."""
+    plugins = load_plugins()
+    try:
+        config = with_network(parse_config(documents, plugins.sections()), plugins)
+    except ConfigError as error:
+        yield from (Finding("configuration", Severity.WRONG, line) for line in str(error).splitlines())
+        return
+    if config.p2p is None:
+        remedy = "copy the p2p block from another node. For a new network: kairos create-config"
+        yield Finding("configuration", Severity.WRONG, "the configuration has no p2p block", remedy)
+        return
+    warnings = [Finding("configuration", Severity.NOTE, warning) for warning in config.warnings]
+    files = "1 file is" if len(documents) == 1 else f"{len(documents)} files are"
+    yield from warnings or [Finding("configuration", Severity.OK, f"{files} valid")]
+    previews, machine = possible_previews(config, plugins), look(documents, DEFAULT_STATE)
+    yield from examine_machine(machine, config, previews)
+    yield from examine_kubernetes_ports(machine, config, plugins, previews)
+    yield from examine_traffic(machine, config, previews)
+    yield from examine_host_networks(config, plugins)
+    yield from examine_image(Path(name) for name, _ in documents)
+    yield examine_peer_ports(config)
+    yield from examine_plugins(config, plugins)
+    yield from examine_service(previews)
+    if not has_agent:
+        yield from examine_health(config, plugins)
 
 
 def look(documents: Sequence[Document], state: Path) -> MachineFacts:

@@ -278,6 +278,6 @@ def test_the_advice_at_a_package_removal_needs_no_kairos(
         return SimpleNamespace(name="k3s")
 
     monkeypatch.delenv("SUDO_USER", raising=False)
-    monkeypatch.setattr("kairos_app.cli.engine.configured_engine", lambda _: SimpleNamespace(service=service))
+    monkeypatch.setattr("kairos_app.cli.uninstall.configured_engine", lambda _: SimpleNamespace(service=service))
     monkeypatch.setattr("shutil.which", lambda _: init)
     assert _stop_without_kairos(None).partition(";")[0] == command
