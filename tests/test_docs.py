@@ -270,7 +270,7 @@ def _documented_keys() -> set[str]:
         walk(model, section)
     environment = {f"p2p.vpn.env.{name}" for name in ("ADDRESS", "DHCP", "ROUTER")}
     old = {"p2p.ha", "p2p.vpn.auto"}
-    words = import_module("kairos_core.config.aliases")
+    words = import_module("kairos_core.config.migration")
     old |= {".".join((*path, "enabled")) for path in words.ENABLE} | {
         ".".join((*path, "enable")) for path in words.ENABLED
     }

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from typing import NoReturn
 from urllib.parse import unquote
 
@@ -96,19 +97,15 @@ def build_app(
     return AuthMiddleware(app, guard)
 
 
+@dataclass(frozen=True, slots=True)
 class _Endpoint:
     """An ASGI app that serves all methods of one path."""
 
-    def __init__(
-        self,
-        control: Control,
-        guard: Authenticator,
-        stopping: asyncio.Event,
-        limit: ConcurrencyLimit,
-        methods: Mapping[str, Route],
-    ) -> None:
-        self._control, self._guard, self._stopping, self._methods = control, guard, stopping, methods
-        self._limit = limit
+    control: Control
+    guard: Authenticator
+    stopping: asyncio.Event
+    limit: ConcurrencyLimit
+    methods: Mapping[str, Route]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(scope, receive)
@@ -119,27 +116,27 @@ class _Endpoint:
         except Refusal as refusal:
             response = error_response(refusal)
         except KairosError as error:
-            response = error_response(_refusal(error, self._control.insert_names(str(error))))
+            response = error_response(_refusal(error, self.control.insert_names(str(error))))
         except Exception:
             log.exception("%s %s failed because of a bug in Kairos or a plugin", request.method, scope["path"])
             response = error_response(Refusal(500, "defect", "internal error in the agent; see its log"))
         try:
-            async with self._limit.slot(response, is_local=is_local(scope)):
+            async with self.limit.slot(response, is_local=is_local(scope)):
                 await response(scope, receive, send)
         except Refusal as refusal:  # nothing has been sent yet
             await error_response(refusal)(scope, receive, send)
 
     async def _answer(self, request: Request) -> ASGIApp:
-        operation = self._methods["GET" if request.method == "HEAD" else request.method]
-        caller = sign_in.identify(self._guard.sessions, request, operation)
+        operation = self.methods["GET" if request.method == "HEAD" else request.method]
+        caller = sign_in.identify(self.guard.sessions, request, operation)
         if not caller.is_local and caller.grant is None:
-            self._guard.check_token(operation, request.headers)
+            self.guard.check_token(operation, request.headers)
         call = Call(
-            self._control,
+            self.control,
             {name: _unquote(text) for name, text in request.path_params.items()},
             dict(request.query_params),
             await _read(request, operation.max_body or MAX_REQUEST_BODY) if operation.takes_body else b"",
-            self._stopping,
+            self.stopping,
             is_remote=is_remote(request),
             caller=caller,
         )
@@ -160,7 +157,7 @@ def _unquote(segment: str) -> str:
         raise Refusal(400, "bad_path", f"the path segment {segment!r} is not UTF-8") from None
 
 
-async def _read(request: Request, limit: int = MAX_REQUEST_BODY) -> bytes:
+async def _read(request: Request, limit: int) -> bytes:
     """Read the request body. Raises Refusal if it is too slow or too large; Content-Length is checked first."""
     announced = request.headers.get("content-length", "0")
     if len(announced) > 9 or int(announced) > limit:
@@ -177,7 +174,7 @@ async def _read(request: Request, limit: int = MAX_REQUEST_BODY) -> bytes:
     return bytes(body)
 
 
-def _refuse_size(limit: int = MAX_REQUEST_BODY) -> NoReturn:
+def _refuse_size(limit: int) -> NoReturn:
     raise Refusal(413, "too_large", f"the body is larger than {limit} bytes")
 
 

@@ -58,9 +58,8 @@ class Authenticator:
             allowed = ", ".join(sorted(self.hosts))
             raise Refusal(403, "bad_host", f"the Host header {', '.join(names)!r} is not one of {allowed}")
         origin = headers.get("origin")
-        if origin is not None and origin != f"http://{headers['host']}":
-            raise Refusal(403, "cross_site", "requests from a page of another site are refused")
-        if headers.get("sec-fetch-site", "none") not in ("none", "same-origin") and not is_visit:
+        is_cross_site = headers.get("sec-fetch-site", "none") not in ("none", "same-origin")
+        if origin not in (None, f"http://{headers['host']}") or (is_cross_site and not is_visit):
             raise Refusal(403, "cross_site", "requests from a page of another site are refused")
 
     def _is_ours(self, name: str) -> bool:

@@ -117,7 +117,6 @@ class ApiClient:
         with closing(connection):
             try:
                 response = self._send(connection, endpoint, "GET", _path(segments))
-                self._expect_success(response, endpoint)
                 while piece := response.read(1 << 18):
                     yield piece
             except (OSError, HTTPException) as error:
@@ -136,9 +135,7 @@ class ApiClient:
         connection, endpoint = self._open(EVENTS_TIMEOUT)
         with closing(connection):
             try:
-                response = self._send(connection, endpoint, method, path, body)
-                self._expect_success(response, endpoint)
-                for line in response:
+                for line in self._send(connection, endpoint, method, path, body):
                     if line.startswith(b"data: "):
                         yield json.loads(line.removeprefix(b"data: "))
             except (OSError, HTTPException, ValueError) as error:
@@ -156,9 +153,7 @@ class ApiClient:
         connection, endpoint = self._open(timeout)
         with closing(connection):
             try:
-                response = self._send(connection, endpoint, method, path, body)
-                self._expect_success(response, endpoint)
-                return response.read(), endpoint
+                return self._send(connection, endpoint, method, path, body).read(), endpoint
             except TimeoutError:
                 raise HungAgentError(
                     f"the agent at {endpoint} has not answered for {timeout:.0f} s: it is hung or busy. "
@@ -186,11 +181,10 @@ class ApiClient:
         if denied:
             message = f"this user has no permission to open the agent's socket {denied.filename}."
             raise AgentError(message, "sudo kairos status") from denied
-        if len(self._endpoints) > 1 and os.path.exists(
-            LEFT_MARK
-        ):  # the default endpoints are in use, so the agent would be on this machine
+        is_default = len(self._endpoints) > 1  # so the agent would be on this machine
+        if is_default and os.path.exists(LEFT_MARK):
             raise left_error(Path(LEFT_MARK))
-        if len(self._endpoints) > 1 and is_laptop():
+        if is_default and is_laptop():
             message = "no agent answers: this machine reaches the cluster through a bridge, and none is running."
             raise AgentError(f"{message} Start it, and leave it running: kairos bridge", "kairos bridge")
         advice = "Is `kairos start` or `kairos bridge` running here? Set its endpoint with --api or $KAIROS_API."
@@ -204,7 +198,9 @@ class ApiClient:
         connection.request(method, path, body, headers)
         if sys.stderr.isatty():
             _report_slow_answer(connection.sock, endpoint)
-        return connection.getresponse()
+        response = connection.getresponse()
+        self._expect_success(response, endpoint)
+        return response
 
     def _token(self, endpoint: Endpoint) -> str | None:
         """Return the bearer token for TCP requests. The token file is used only if the agent is on this machine."""

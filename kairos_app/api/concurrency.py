@@ -39,7 +39,8 @@ class ConcurrencyLimit:
                 yield
         elif isinstance(answer, EventStream) and not is_local:
             if self._streams >= STREAMS:
-                raise _busy(f"{STREAMS} event streams are already open", "use the unix socket, or close one of them")
+                advice = "use the unix socket, or close one of them"
+                raise Refusal(503, "busy", f"{STREAMS} event streams are already open", advice)
             self._streams += 1
             try:
                 yield
@@ -55,12 +56,8 @@ async def _held(free: asyncio.Semaphore) -> AsyncIterator[None]:
         async with asyncio.timeout(WAIT):
             await free.acquire()
     except TimeoutError:
-        raise _busy("too many large responses are in progress", "try again in a few seconds") from None
+        raise Refusal(503, "busy", "too many large responses are in progress", "try again in a few seconds") from None
     try:
         yield
     finally:
         free.release()
-
-
-def _busy(message: str, advice: str) -> Refusal:
-    return Refusal(503, "busy", message, advice)

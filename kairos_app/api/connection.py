@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import socket
-from collections.abc import Iterator
 from typing import cast
 
 import h11
@@ -39,7 +38,8 @@ class Connection(H11Protocol):
             # The kernel buffers megabytes for a stalled client, so a quiet event stream would only pause after days.
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(SLOW_READER * 1000))  # tcp(7)
         self._watch_request()
-        if not self.is_local and sum(not each.is_local for each in self._others()) >= MAX_CONNECTIONS:
+        others = (each for each in self.connections if isinstance(each, Connection) and each is not self)
+        if not self.is_local and sum(not each.is_local for each in others) >= MAX_CONNECTIONS:
             transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -90,9 +90,6 @@ class Connection(H11Protocol):
     def is_local(self) -> bool:
         """True if this connection came through the unix socket."""
         return self.app_state["local"] is True
-
-    def _others(self) -> Iterator[Connection]:
-        return (each for each in self.connections if isinstance(each, Connection) and each is not self)
 
     def _watch_request(self) -> None:
         if self._deadline is None:

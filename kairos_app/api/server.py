@@ -24,6 +24,7 @@ from kairos_app.api.route import Route
 from kairos_app.api.sessions import Sessions
 from kairos_app.control.interface import Control
 from kairos_core.errors import ControlError
+from kairos_core.host.files import write_whole
 
 __all__ = ["serve_http"]
 
@@ -172,14 +173,9 @@ def _open(listen: Listen, stack: ExitStack) -> list[socket.socket]:
 
 def _write_token(path: Path, token: str) -> None:
     """Write the API token atomically to a file that only the current user can read."""
-    fresh = path.with_name(f".{path.name}.{os.getpid()}")
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        fresh.unlink(missing_ok=True)
-        descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW, 0o600)
-        with open(descriptor, "w") as file:
-            file.write(token + "\n")
-        fresh.rename(path)
+        write_whole(path, f"{token}\n".encode())
     except OSError as error:
         raise ControlError(f"cannot write the API token to {path}: {error.strerror}. Give another path.") from None
 

@@ -31,9 +31,9 @@ class EventStream:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Send the events to the client as an HTTP response."""
-        tasks: list[asyncio.Task[bytes | None]] = [
+        tasks: list[asyncio.Task[Any]] = [
             asyncio.create_task(wait_for_disconnect(receive)),
-            asyncio.create_task(_set(self._stopping)),
+            asyncio.create_task(self._stopping.wait()),
         ]
         try:
             # Subscribe before sending the headers: a generator only starts at its first `anext`.
@@ -49,7 +49,7 @@ class EventStream:
             await asyncio.gather(*tasks, return_exceptions=True)
             await _close(self._events)
 
-    async def _send_all(self, tasks: list[asyncio.Task[bytes | None]], send: Send) -> None:
+    async def _send_all(self, tasks: list[asyncio.Task[Any]], send: Send) -> None:
         await _send(send, b": changes from now on\n\n")
         while True:
             done, _ = await asyncio.wait(tasks, timeout=KEEPALIVE, return_when=asyncio.FIRST_COMPLETED)
@@ -91,10 +91,6 @@ async def wait_for_disconnect(receive: Receive) -> None:
     """Return when the client has closed the connection."""
     while (await receive())["type"] != "http.disconnect":
         pass
-
-
-async def _set(event: asyncio.Event) -> None:
-    await event.wait()
 
 
 async def _close(changes: AsyncIterator[object]) -> None:

@@ -135,13 +135,17 @@ async def _doctor(call: Call) -> Response:
     return json_response([finding_document(finding) for finding in call.control.doctor()])
 
 
-async def _new_generation(call: Call) -> Response:
+def _is_forced(call: Call) -> bool:
     match read_body(call):
         case {"force": bool(force), **others} if not others:
-            return json_response({"generation": await call.control.new_generation(force=force)})
+            return force
         case {**others} if not others:
-            return json_response({"generation": await call.control.new_generation(force=False)})
+            return False
     raise Refusal(400, "bad_body", 'the body must be {"force": true} or {"force": false}')
+
+
+async def _new_generation(call: Call) -> Response:
+    return json_response({"generation": await call.control.new_generation(force=_is_forced(call))})
 
 
 async def _adopt(call: Call) -> Response:
@@ -153,14 +157,7 @@ async def _adopt(call: Call) -> Response:
 
 
 async def _leave(call: Call) -> Response:
-    match read_body(call):
-        case {"force": bool(force), **others} if not others:
-            pass
-        case {**others} if not others:
-            force = False
-        case _:
-            raise Refusal(400, "bad_body", 'the body must be {"force": true} or {"force": false}')
-    await call.control.leave(at_once=force)
+    await call.control.leave(at_once=_is_forced(call))
     return json_response({"peer": str(call.control.status().me.peer)})
 
 

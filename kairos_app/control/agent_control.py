@@ -12,7 +12,6 @@ from kairos_app.control.guests import await_inheritance, guests_of
 from kairos_app.control.interface import NO_KEY, Control, NodeStatus
 from kairos_app.control.kubeconfig import admin_kubeconfig
 from kairos_app.control.node_report import NodeReport
-from kairos_app.control.node_report import figures as figures  # noqa: PLC0414 - released here
 from kairos_app.control.ping import ping
 from kairos_app.load_balancer.failover import failover_of
 from kairos_core.agent.agent import Node

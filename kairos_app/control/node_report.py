@@ -71,7 +71,7 @@ class NodeReport:
             quorum=self._reconciler.spec.rules.quorum,
             needed=largest_needed_to_start(view, self._reconciler.spec.rules),
             expected=self._reconciler.spec.rules.expected or 0,
-            nat=next((finding.message for finding in self._of_discoveries() if finding.check == _NAT), ""),
+            nat=next((each.message for each in _findings_of(self._node.parts.discoveries) if each.check == _NAT), ""),
             facts={label: text for each in self._ask_jobs(lambda job: job.facts()) for label, text in each.items()},
         )
 
@@ -118,7 +118,7 @@ class NodeReport:
 
     def _warnings(self, situation: Situation, of_machines: Sequence[Finding]) -> list[str]:
         clock = self._driver.clock.warning
-        found = map(as_warning, (*of_machines, *left_out(situation, self._of_jobs())))
+        found = map(as_warning, (*of_machines, *left_out(situation, _findings_of(self._node.parts.jobs))))
         return [*self._node.parts.warnings, *([clock] if clock else []), *found, *self._errors()]
 
     def _of_machines(self) -> Sequence[Finding]:
@@ -135,12 +135,6 @@ class NodeReport:
         among += tuple(examine_namesakes(replace(situation, deleted=reported.deleted)))
         rotation = node.enrollment.examine() if node.enrollment else ()
         return (*rotation, *among, *around, *([quota] if quota else ()), *node.leases.examine())
-
-    def _of_jobs(self) -> Iterator[Finding]:
-        return (each for name, job in self._node.parts.jobs.items() for each in _findings_of(name, job))
-
-    def _of_discoveries(self) -> Iterator[Finding]:
-        return (each for name, way in self._node.parts.discoveries.items() for each in _findings_of(name, way))
 
     def _quota_warning(self) -> Finding | None:
         nodes = self._reconciler.look().nodes
@@ -164,24 +158,25 @@ class NodeReport:
 
     def doctor(self) -> tuple[Finding, ...]:
         if waiting := self._pending_approval:
-            return (waiting, *self._of_discoveries())
+            return (waiting, *_findings_of(self._node.parts.discoveries))
         facts = self.cluster_facts()
         findings = self._findings(facts, self._of_machines())
         verdict = judge(facts.situation, findings)
         # A network that is not attached runs its slower preflight checks instead.
-        rest = () if self._is_attached else (each for name in self.networks for each in self._findings_of(name))
+        rest = () if self._is_attached else _findings_of(self.networks)
         paths = find_paths(self._node, map(self.state, self.networks))
         named = ((facts.view.nodes[peer].name, path) for peer, path in paths.items())
-        ways = (*self._of_discoveries(), *examine_paths(named))
+        ways = (*_findings_of(self._node.parts.discoveries), *examine_paths(named))
         return tuple(map(self._named, (verdict, *findings, *rest, *ways)))
 
     def _findings(self, facts: ClusterFacts, of_machines: Sequence[Finding]) -> tuple[Finding, ...]:
         """Return the results of the network health checks. They are fast enough to run for every status request."""
-        names = self.networks if self._is_attached else ()
+        networks = self.networks if self._is_attached else {}
         restarts = self._reconciler.engine and self._reconciler.engine.restarts
-        found = (*examine(facts), *of_machines, *(restarts.examine() if restarts else ()), *self._of_jobs())
+        of_jobs = _findings_of(self._node.parts.jobs)
+        found = (*examine(facts), *of_machines, *(restarts.examine() if restarts else ()), *of_jobs)
         of_others = examine_reach(facts.situation, read_reaches(self._driver, facts.view))
-        return (*found, *(finding for name in names for finding in self._findings_of(name)), *of_others)
+        return (*found, *_findings_of(networks), *of_others)
 
     @property
     def _is_attached(self) -> bool:
@@ -205,23 +200,21 @@ class NodeReport:
             deleted=read_master_reports(self._driver, Situation(view, reconciler.actions.decision)).deleted,
         )
 
-    def _findings_of(self, name: str) -> Sequence[Finding]:
-        return _findings_of(name, self.networks[name])
-
     @property
     def _pending_approval(self) -> Finding | None:
         """Return the finding that explains why this machine still awaits approval. It replaces the health summary."""
         return self._node.enrollment.waiting if self._node.enrollment else None
 
 
-def _findings_of(name: str, provider: Network | Discovery | Job) -> Sequence[Finding]:
-    try:
-        return provider.examine()
-    except Exception as error:  # a bug in a plugin must not hide the other findings
-        logger.exception("the health checks of the plugin %s failed", name)
-        return [
-            Finding(name, Severity.WRONG, f"the plugin's health check failed with {error!r}", "see the agent's log")
-        ]
+def _findings_of(providers: Mapping[str, Network | Discovery | Job]) -> Iterator[Finding]:
+    for name, provider in providers.items():
+        try:
+            findings = provider.examine()
+        except Exception as error:  # a bug in a plugin must not hide the other findings
+            logger.exception("the health checks of the plugin %s failed", name)
+            message = f"the plugin's health check failed with {error!r}"
+            findings = [Finding(name, Severity.WRONG, message, "see the agent's log")]
+        yield from findings
 
 
 def figures(state: Mapping[str, Any]) -> dict[str, float]:

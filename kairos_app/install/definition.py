@@ -238,8 +238,10 @@ def environment_file() -> ServiceFile:
     return ServiceFile(ENVIRONMENT, ENVIRONMENT_TEXT, 0o600, yours=True)
 
 
-def systemd_parts(service: AgentService) -> tuple[Part, ...]:
-    """Return the files and links of the agent's systemd service, enabled at boot."""
+def systemd_parts(service: AgentService | RelayService) -> tuple[Part, ...]:
+    """Return the files and links of the agent's or relay's systemd service, enabled at boot."""
+    if isinstance(service, RelayService):
+        return relay_systemd_parts(service)
     unit = Unit(SERVICE)
     return (environment_file(), ServiceFile(unit.file, format_unit(service)), ServiceLink(unit.boot_link, unit.file))
 
@@ -257,8 +259,10 @@ def format_unit(service: AgentService) -> str:
     )
 
 
-def openrc_parts(service: AgentService) -> tuple[Part, ...]:
-    """Return the files and links of the agent's OpenRC service, enabled at boot."""
+def openrc_parts(service: AgentService | RelayService) -> tuple[Part, ...]:
+    """Return the files and links of the agent's or relay's OpenRC service, enabled at boot."""
+    if isinstance(service, RelayService):
+        return relay_openrc_parts(service)
     return environment_file(), *script_parts(Script(SERVICE), format_script(service))
 
 
@@ -288,10 +292,8 @@ def format_script(service: AgentService) -> str:
 
 def relay_systemd_parts(service: RelayService) -> tuple[Part, ...]:
     """Return the files and links of the relay's systemd service, enabled at boot."""
-    unit = Unit(RELAY)
-    text = _RELAY_UNIT.format(
-        mark=MARK, service=RELAY, record=service.record(), command=format_command(service.command())
-    )
+    unit, command = Unit(RELAY), format_command(service.command())
+    text = _RELAY_UNIT.format(mark=MARK, service=RELAY, record=service.record(), command=command)
     return (ServiceFile(unit.file, text), ServiceLink(unit.boot_link, unit.file))
 
 

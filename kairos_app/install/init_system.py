@@ -6,8 +6,7 @@ from abc import ABC, abstractmethod
 from dataclasses import replace
 from pathlib import Path
 
-from kairos_app.install import definition
-from kairos_app.install.definition import RELAY, SERVICE, AgentService, Part, RelayService
+from kairos_app.install.definition import RELAY, SERVICE, AgentService, Part, RelayService, openrc_parts, systemd_parts
 from kairos_core.errors import ServiceError
 from kairos_sdk.host.commands import START_STOP_TIMEOUT, Command
 from kairos_sdk.service.definition import log_file
@@ -74,9 +73,7 @@ class SystemdInit(Init):
         return SystemdRelay()
 
     def parts(self, service: AgentService | RelayService) -> tuple[Part, ...]:
-        if isinstance(service, RelayService):
-            return definition.relay_systemd_parts(service)
-        return definition.systemd_parts(service)
+        return systemd_parts(service)
 
     def reload(self) -> None:
         _run(RELOAD)
@@ -110,9 +107,7 @@ class OpenRcInit(Init):
         return OpenRcRelay()
 
     def parts(self, service: AgentService | RelayService) -> tuple[Part, ...]:
-        if isinstance(service, RelayService):
-            return definition.relay_openrc_parts(service)
-        return definition.openrc_parts(service)
+        return openrc_parts(service)
 
     def reload(self) -> None:
         """Do nothing: OpenRC detects changed scripts by their modification times."""

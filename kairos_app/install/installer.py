@@ -63,7 +63,7 @@ class Installation:
 
     def restart_if_required(self) -> bool:
         """Restart a running service that needs a restart, and return whether it did. Raises ServiceError."""
-        return self._is_live and self._is_restart_pending() and self._init.is_running() and bool(self._start())
+        return self._is_live and self._mark.exists() and self._init.is_running() and bool(self._start())
 
     def install(self, service: AgentService | RelayService, *, now: bool) -> Outcome:
         """Write the service files. If `now` is set, also (re)start the service. Idempotent. Raises ServiceError."""
@@ -75,7 +75,7 @@ class Installation:
         if stale and self._is_live:
             self._init.reload()
         started = self._start() if now and self._is_live else ""
-        return Outcome(tuple(str(self._disk.path(part.path)) for part in stale), started, self._is_restart_pending())
+        return Outcome(tuple(str(self._disk.path(part.path)) for part in stale), started, self._mark.exists())
 
     def uninstall(self, *, purge: bool) -> list[str]:
         """Stop and remove the service; return the steps done. Idempotent. Raises ServiceError.
@@ -98,7 +98,7 @@ class Installation:
         return [f"stopped the {self._init.program}"]
 
     def _start(self) -> str:
-        is_pending, was_running = self._is_restart_pending(), self._init.is_running()
+        is_pending, was_running = self._mark.exists(), self._init.is_running()
         self._init.start(afresh=is_pending)
         self._mark.unlink(missing_ok=True)
         return "restarted" if is_pending else "" if was_running else "started"
@@ -109,9 +109,6 @@ class Installation:
             self._mark.touch(mode=0o600)
         except OSError as error:
             raise ServiceError(f"cannot write {self._mark}: {error.strerror}. Run as root.") from None
-
-    def _is_restart_pending(self) -> bool:
-        return self._mark.exists()
 
 
 def _needs_restart(part: Part) -> bool:

@@ -64,13 +64,12 @@ def merge_kubeconfig(existing: str, ours: str, name: str, *, replace: bool = Fal
         before = _content(root)
         if not replace:
             _require_same(root, new, name)
-        others = {section: _without(root, section, name) for section in SECTIONS}
         for section, body in SECTIONS.items():
             records = _records(root, section)
             at = next((n for n, each in enumerate(records) if _text(each, "name") == name), len(records))
             if body == "context" and at < len(records) and (namespace := _text(records[at], body, "namespace")):
                 new[section][0][body].setdefault("namespace", namespace)
-            kept = others[section]
+            kept = [each for each in records if _text(each, "name") != name]
             _set(root, section, SequenceNode(_LIST, [*kept[:at], *map(_node, new[section]), *kept[at:]]))
         _set(root, "current-context", _node(name))
         if _content(root) == before:
@@ -181,10 +180,6 @@ def _records(root: Node, section: str) -> list[Node]:
     if not all(isinstance(each, MappingNode) or each.tag == _NULL for each in records.value):
         raise NotAKubeconfig(f"an entry of its {section} is not a mapping")
     return list(records.value)
-
-
-def _without(root: Node, section: str, name: str) -> list[Node]:
-    return [record for record in _records(root, section) if _text(record, "name") != name]
 
 
 def _node(value: Any) -> Node:

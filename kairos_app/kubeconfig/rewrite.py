@@ -10,7 +10,7 @@ import re
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from ipaddress import ip_address
-from typing import Any, NoReturn
+from typing import Any
 from urllib.parse import SplitResult, urlsplit
 
 import yaml
@@ -48,9 +48,10 @@ def yaml_errors() -> Iterator[None]:
         yield
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark
-        _refuse(f"it is not YAML (line {mark.line + 1}, column {mark.column + 1})" if mark else "it is not YAML")
+        place = f" (line {mark.line + 1}, column {mark.column + 1})" if mark else ""
+        raise NotAKubeconfig(f"it is not YAML{place}") from None
     except (yaml.YAMLError, ValueError, RecursionError):
-        _refuse("it is not YAML")
+        raise NotAKubeconfig("it is not YAML") from None
 
 
 class _Loader(yaml.SafeLoader):
@@ -120,13 +121,13 @@ def _target(server: str) -> SplitResult:
 def parse(text: str) -> dict[str, Any]:
     """Read a kubeconfig. Raises NotAKubeconfig."""
     if len(text) > MAX_KUBECONFIG:
-        _refuse(f"it has {len(text)} characters, more than {MAX_KUBECONFIG}")
+        raise NotAKubeconfig(f"it has {len(text)} characters, more than {MAX_KUBECONFIG}")
     with yaml_errors():
         config = yaml.load(text, _Loader)  # noqa: S506 - a safe loader
     if not isinstance(config, dict):
-        _refuse("it is not a mapping")
+        raise NotAKubeconfig("it is not a mapping")
     if config.get("kind") != "Config":
-        _refuse("it does not say 'kind: Config'")
+        raise NotAKubeconfig("it does not say 'kind: Config'")
     return config
 
 
@@ -134,23 +135,23 @@ def records_of(config: dict[str, Any], section: str, body: str) -> list[dict[str
     """Return a kubeconfig's list of clusters, users or contexts, after checking its format. Raises NotAKubeconfig."""
     records = config.get(section) or []
     if not isinstance(records, list):
-        _refuse(f"its {section} are not a list")
+        raise NotAKubeconfig(f"its {section} are not a list")
     for record in records:
         named = isinstance(record, dict) and isinstance(record.get("name"), str)
         if not named or not isinstance(record.get(body), dict):
-            _refuse(f"an entry of its {section} has no name or no {body}")
+            raise NotAKubeconfig(f"an entry of its {section} has no name or no {body}")
     return records
 
 
 def _redirected(server: object, target: SplitResult, masters: Collection[str]) -> str:
     if not isinstance(server, str):
-        _refuse("a cluster has no server")
+        raise NotAKubeconfig("a cluster has no server")
     try:
         current = urlsplit(server)
         port = target.port or current.port
         host = current.hostname or ""
     except ValueError:
-        _refuse("the server of a cluster is not a URL")
+        raise NotAKubeconfig("the server of a cluster is not a URL") from None
     if not _is_loopback(host) and host not in masters:
         return server
     bracketed = f"[{target.hostname}]" if ":" in (target.hostname or "") else target.hostname
@@ -175,7 +176,7 @@ def _rename(config: dict[str, Any], name: str) -> None:
         records = records_of(config, section, body)
         old = references.get(body, records[0]["name"] if records else None)
         if old != name and any(record["name"] == name for record in records):
-            _refuse(f"one of its {section} is already called {name!r}, and is not the current one")
+            raise NotAKubeconfig(f"one of its {section} is already called {name!r}, and is not the current one")
         for record in records:
             if record["name"] == old:
                 record["name"] = name
@@ -189,8 +190,4 @@ def _rename(config: dict[str, Any], name: str) -> None:
 def require_cluster(config: dict[str, Any]) -> None:
     """Raise NotAKubeconfig if a kubeconfig has no cluster."""
     if not records_of(config, "clusters", "cluster"):
-        _refuse("it names no cluster")
-
-
-def _refuse(why: str) -> NoReturn:
-    raise NotAKubeconfig(why) from None
+        raise NotAKubeconfig("it names no cluster")

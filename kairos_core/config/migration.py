@@ -1,9 +1,21 @@
-"""Moves keys in a configuration tree, and collects the resulting warnings and errors."""
+"""Moves alternative spellings and misplaced keys to where the settings models expect them, and collects warnings."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+
 from kairos_core.config.error_messages import Problem, dotted
+from kairos_core.config.introspection import Model, fields
+from kairos_core.yaml.characters import PLAIN_SPACES, plain_flags
+from kairos_core.yaml.loader import FIX_ADVICE
 from kairos_core.yaml.tree import Path, YamlNode, leaves, with_node, without_node
+
+ENABLE = (("p2p", "auto"), ("p2p", "auto", "ha"), ("kubevip",))
+"""Blocks whose key is `enable`; `enabled` is accepted too."""
+
+ENABLED = (("k3s",), ("k3s-agent",), ("k0s",), ("k0s-worker",))
+"""Blocks whose key is `enabled`; `enable` is accepted too."""
 
 
 class Migration:
@@ -38,3 +50,83 @@ class Migration:
     def warn_of_old(self, node: YamlNode, old: Path, new: str) -> None:
         """Warn that a key is deprecated, and name its replacement."""
         self.warnings.append(f"{node.mark}: {dotted(old)} is deprecated; use {new}.")
+
+
+def unify_enable_keys(tree: Migration) -> None:
+    """Rewrite `enable` and `enabled` to the spelling that each block uses, as newer upstream Kairos does."""
+    for paths, known, other in ((ENABLE, "enable", "enabled"), (ENABLED, "enabled", "enable")):
+        for path in paths:
+            tree.move((*path, other), (*path, known))
+
+
+def nest_unindented_keys(tree: Migration, blocks: Mapping[str, Sequence[str]], foreign: frozenset[str]) -> None:
+    """Move keys that the user forgot to indent into the empty block above them. Known top-level keys are not moved.
+
+    `blocks` maps each of our blocks to its keys. A top-level `network_token` always moves to `p2p`.
+    """
+    above, file = "", -1
+    for key, node in tree.root.children.items():
+        if key in blocks:
+            above, file = (key if node.value is None else ""), node.mark.order
+            continue
+        below = blocks[above] if above and node.mark.order == file and key not in foreign else ()
+        block = "p2p" if key == "network_token" else above if key in below else ""
+        if block:
+            tree.move((key,), (block, key))
+            where = f"{key} is not indented, and is read as {block}.{key}"
+            tree.warnings.append(f"{node.mark}: {where}. Indent it by two spaces under {block}.")
+
+
+def nest_misplaced_keys(tree: Migration, sections: Mapping[str, Model]) -> None:
+    """Move misplaced keys one level down, to where a plugin's settings class expects them (`Settings.STRAYS`)."""
+    for section, model in sections.items():
+        path = tuple(section.split("."))
+        block = tree.root.at(path)
+        for target, names in getattr(model, "STRAYS", {}).items():
+            for key, node in (block.children if block is not None else {}).items():
+                if key.lower() in names and key not in fields(model):
+                    tree.move((*path, key), (*path, target, key))
+                    there = dotted((*path, target, key))
+                    tree.warnings.append(f"{node.mark}: {dotted((*path, key))} is read as {there}. Move it there.")
+
+
+def repair_arguments(tree: Migration, blocks: Sequence[str]) -> None:
+    """In `args` lists, replace unusual Unicode spaces with plain spaces, and typographic dashes with hyphens."""
+    for block in blocks:
+        path = (block, "args")
+        arguments = tree.root.at(path)
+        if arguments is None or not isinstance(arguments.value, list):
+            continue
+        items = [_repaired(tree, item, dotted((*path, number))) for number, item in enumerate(arguments.value)]
+        tree.root = with_node(tree.root, path, replace(arguments, value=items))
+
+
+def _repaired(tree: Migration, item: YamlNode, name: str) -> YamlNode:
+    if not isinstance(item.value, str) or item.value.isascii():
+        return item
+    spaced = item.value.translate(PLAIN_SPACES)
+    if spaced != item.value:
+        where = f"{item.mark}: {name} has no-break spaces or invisible characters"
+        tree.warnings.append(f"{where}; they were replaced by plain spaces or removed. Retype the argument.")
+    text = plain_flags(spaced)
+    if text != spaced:
+        where = f"{item.mark}: {name} has typographic dashes before a flag"
+        tree.warnings.append(f"{where}; they are read as hyphens. Write -- instead.")
+    return item if text == item.value else replace(item, value=text, text=text)
+
+
+def repair_warnings(root: YamlNode, blocks: Sequence[str]) -> Iterator[str]:
+    """Yield a warning for each value in the Kairos blocks that the YAML reader had to repair."""
+    for block in blocks:
+        node = root.at((block,))
+        if node is not None:
+            yield from _remarks(node, (block,))
+
+
+def _remarks(node: YamlNode, path: tuple[str | int, ...]) -> Iterator[str]:
+    if node.remark:
+        yield f"{node.mark}: {dotted(path)}: {node.remark}. {FIX_ADVICE}"
+    for key, child in node.children.items():
+        yield from _remarks(child, (*path, key))
+    for number, item in enumerate(node.value if isinstance(node.value, list) else ()):
+        yield from _remarks(item, (*path, number))

@@ -14,17 +14,17 @@ from typing import Any, TypeAlias
 
 from pydantic import TypeAdapter, ValidationError
 
-from kairos_core.config.aliases import (
+from kairos_core.config.error_messages import Problem, from_validation, nearest, raise_any, unknown_key
+from kairos_core.config.introspection import Model, fields, is_open, models, select
+from kairos_core.config.legacy import LEGACY_BLOCKS, apply_edgevpn_env, modernise
+from kairos_core.config.migration import (
+    Migration,
     nest_misplaced_keys,
     nest_unindented_keys,
     repair_arguments,
     repair_warnings,
     unify_enable_keys,
 )
-from kairos_core.config.error_messages import Problem, from_validation, nearest, raise_any, unknown_key
-from kairos_core.config.introspection import Model, fields, is_open, models, select
-from kairos_core.config.legacy import LEGACY_BLOCKS, apply_edgevpn_env, modernise
-from kairos_core.config.migration import Migration
 from kairos_core.config.sections import CloudConfig, Config
 from kairos_core.config.warnings import config_warnings, unused_engine_warnings, wants_kubernetes
 from kairos_core.errors import ConfigError

@@ -10,9 +10,9 @@ from typing import Any
 from pydantic import TypeAdapter
 from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
 
-from kairos_core.config.aliases import ENABLE, ENABLED
 from kairos_core.config.introspection import Model, is_open
 from kairos_core.config.legacy import INSTALLER_KEYS, LEGACY_KEYS
+from kairos_core.config.migration import ENABLE, ENABLED
 from kairos_core.config.sections import CloudConfig
 
 DIALECT = "https://json-schema.org/draft/2020-12/schema"

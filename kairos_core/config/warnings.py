@@ -30,7 +30,8 @@ def config_warnings(config: CloudConfig, root: YamlNode) -> Iterator[str]:
     if config.p2p is not None:
         yield from _control_plane(config.p2p)
         yield from _vpn(config.p2p, root)
-        yield from _unsupported(config.p2p)
+        if config.p2p.dynamic_roles:  # a setting of upstream Kairos
+            yield "p2p.dynamic_roles has no effect: a role stays with its node until `kairos role set` changes it."
     if config.kubevip.enable and config.kubevip.eip is None:
         yield "kubevip.enable is true, but there is no elastic IP: kube-vip stays off. Set kubevip.eip."
     yield from overlap_warnings(config)
@@ -119,9 +120,3 @@ def _node_names(config: CloudConfig) -> Iterator[str]:
                 f"{block}: {name[:64]!r} is not a valid Kubernetes node name: use letters, digits, - and . only, with "
                 "a letter or digit at both ends. Change or remove --node-name."
             )
-
-
-def _unsupported(p2p: P2P) -> Iterator[str]:
-    """Warn about settings of upstream Kairos that have no effect in this implementation."""
-    if p2p.dynamic_roles:
-        yield "p2p.dynamic_roles has no effect: a role stays with its node until `kairos role set` changes it."

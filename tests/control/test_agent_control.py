@@ -5,7 +5,8 @@ import pytest
 
 from kairos_app.api.route import Call
 from kairos_app.builtin.edgevpn_api.routes import OPERATIONS
-from kairos_app.control.agent_control import AgentControl, as_json, figures
+from kairos_app.control.agent_control import AgentControl, as_json
+from kairos_app.control.node_report import figures
 from kairos_core.agent.agent import Node
 from kairos_core.cluster.controller import Actions, LocalState
 from kairos_core.cluster.paxos import Decision

@@ -11,7 +11,9 @@ import re
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import asdict
+from ipaddress import ip_network
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -19,7 +21,8 @@ from kairos_app.api.schema import machine_document
 from kairos_app.api.sse import encode_event
 from kairos_app.control.interface import Control, MachineStatus, NodeStatus
 from kairos_app.health.words import machine_words
-from kairos_core import Finding, Severity
+from kairos_core import MAX_ROUTES, Finding, JobHost, Severity
+from kairos_sdk.overlay.entries import VPN_TOPIC
 
 Document = dict[str, Any]
 
@@ -197,3 +200,15 @@ async def overview_events(control: Control) -> AsyncIterator[bytes]:
             yield encode_event("overview", changed)
             sent_at = time.monotonic()
         await asyncio.sleep(SAMPLE_INTERVAL)
+
+
+def advertised_routes(host: JobHost) -> Iterator[dict[str, Any]]:
+    """Yield each machine that advertises a valid subnet route, or is an exit node. Needs no VPN tunnel."""
+    for peer, entry in sorted(host.published(VPN_TOPIC).items()):
+        is_exit_node, routes = entry.get("exit") is True, []
+        for text in found[:MAX_ROUTES] if isinstance(found := entry.get("routes"), list) else ():
+            with suppress(ValueError):
+                if (network := ip_network(str(text).partition("%")[0])).prefixlen or not is_exit_node:
+                    routes.append(str(network))
+        if routes or is_exit_node:
+            yield {"peer": str(peer), "routes": routes, "is_exit_node": is_exit_node}

@@ -51,7 +51,7 @@ async def _overview(call: Call) -> EventStream:
 
 
 async def _subnet_routes(call: Call) -> Response:
-    from kairos_app.builtin.dashboard.subnet_routes import advertised_routes  # noqa: PLC0415 - unused on most agents
+    from kairos_app.builtin.dashboard.overview import advertised_routes  # noqa: PLC0415 - unused on most agents
 
     host = call.control.job_host()
     return json_response(list(advertised_routes(host)) if host else [])

@@ -59,10 +59,8 @@ def forward(remote: Address, listen: Address | None, **given: Any) -> None:
         raise click.UsageError("--image and --name apply only to a manifest. Add --manifest, or leave them out")
     listen = listen or Address("127.0.0.1", remote.port)
     if given["manifest"]:
-        config, name = (
-            RootlessMember("forward", given).cloud_config(),
-            given["name"] or remote.host.removesuffix(".kairos"),
-        )
+        config = RootlessMember("forward", given).cloud_config()
+        name = given["name"] or remote.host.removesuffix(".kairos")
         click.echo(ForwardingPod(name, given["image"] or "", remote, listen.port).manifest(config), nl=False)
         return
     has_wait = click.get_current_context().get_parameter_source("wait") is not ParameterSource.DEFAULT

@@ -94,9 +94,8 @@ class Multiplexer:
                 if message := item if isinstance(item, bytes) else item.pull(buffer):
                     await self._stream.send(message)
                     unbroken += len(message)
-                if (
-                    unbroken >= FRAME_SIZE
-                ):  # `send` does not yield while the peer keeps up, and gossip must keep running
+                # `send` does not yield while the peer keeps up, and gossip must keep running.
+                if unbroken >= FRAME_SIZE:
                     unbroken = 0
                     await asyncio.sleep(0)
             self._has_work.clear()
