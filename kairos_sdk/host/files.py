@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 import tempfile
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -14,6 +15,7 @@ from kairos_core.host.files import sync_to_disk
 __all__ = [
     "commit",
     "create_file",
+    "damaged_path",
     "file_digest",
     "make_directory",
     "private",
@@ -79,6 +81,15 @@ def replacing(path: Path) -> Iterator[Path]:
         with suppress(OSError):
             draft.unlink()
         raise
+
+
+def damaged_path(path: Path) -> Path:
+    """Return an unused path, `PATH.damaged-DATE`, at which to keep a damaged file."""
+    name = f"{path.name}.damaged-{time.strftime('%Y-%m-%dT%H-%M-%SZ', time.gmtime())}"
+    aside, number = path.with_name(name), 2
+    while aside.exists():
+        aside, number = path.with_name(f"{name}-{number}"), number + 1
+    return aside
 
 
 def read_or_empty(path: Path) -> str:

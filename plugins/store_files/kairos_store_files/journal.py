@@ -16,8 +16,8 @@ from __future__ import annotations
 
 import hashlib
 import struct
-from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from io import BytesIO
 
 from kairos_core import StoreBatch
 
@@ -140,28 +140,16 @@ def _is_record(data: bytes, at: int, mark: bytes) -> bool:
 
 
 def _apply(changes: bytes, entries: dict[Place, bytes]) -> None:
-    for kind, place, signed in _decode_changes(changes):
+    """Apply the changes of one record. The caller must have verified the checksum."""
+    stream = BytesIO(changes)
+    while head := stream.read(_CHANGE.size):
+        kind, *lengths = _CHANGE.unpack(head)
+        bucket, key, signed = map(stream.read, lengths)
+        place = bucket.decode(), key.decode()
         if kind == _PUT:
             entries[place] = signed
         else:
             entries.pop(place, None)
-
-
-def _decode_changes(changes: bytes) -> Iterator[tuple[int, Place, bytes]]:
-    """Yield (kind, (bucket, key), entry) for each change. The caller must have verified the checksum."""
-    at = 0
-    while at < len(changes):
-        kind, *lengths = _CHANGE.unpack_from(changes, at)
-        at += _CHANGE.size
-        bucket, key, signed = _parts(changes, at, lengths)
-        at += sum(lengths)
-        yield kind, (bucket.decode(), key.decode()), signed
-
-
-def _parts(data: bytes, at: int, lengths: Iterable[int]) -> Iterator[bytes]:
-    for length in lengths:
-        yield data[at : at + length]
-        at += length
 
 
 def _record(mark: bytes, changes: bytes) -> bytes:

@@ -21,8 +21,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from kairos_core import LedgerStore, StoreBatch, StoreError
-from kairos_store_files.file import JournalFile, sync_directory
+from kairos_core import LedgerStore, StoreBatch, StoreError, sync_to_disk
+from kairos_sdk.host.files import damaged_path, private
+from kairos_store_files.file import JournalFile
 from kairos_store_files.journal import FORMAT, Damage, NewerFormat
 
 logger = logging.getLogger(__name__)
@@ -153,7 +154,7 @@ class FilesStore(LedgerStore):
 
         With this order, if the agent is killed in between, the next start finds the damage again instead of no journal.
         """
-        aside = self._free_name(time.strftime("%Y-%m-%dT%H-%M-%SZ", time.gmtime()))
+        aside = damaged_path(self.path)
         try:
             _copy(self.path, aside)
             self._file = JournalFile.create(self.path, damage.entries)
@@ -167,14 +168,6 @@ class FilesStore(LedgerStore):
             f"{remaining} and gets the rest from its peers. Check the disk."
         )
 
-    def _free_name(self, date: str) -> Path:
-        aside = self.path.with_name(f"{self.path.name}.damaged-{date}")
-        number = 2
-        while aside.exists():
-            aside = self.path.with_name(f"{self.path.name}.damaged-{date}-{number}")
-            number += 1
-        return aside
-
     def _advise_restart(self, damage: Damage) -> StoreError:
         return StoreError(
             f"the ledger {self.path} is damaged ({damage}). Restart the agent: it renames the damaged file, keeps the "
@@ -187,9 +180,7 @@ def _copy(source: Path, target: Path) -> None:
     try:
         os.link(source, target)
     except OSError:
-        handle = os.open(target, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o600)
-        with source.open("rb") as whole, open(handle, "wb") as copy:
+        with source.open("rb") as whole, open(target, "xb", opener=private) as copy:
             shutil.copyfileobj(whole, copy)
-            copy.flush()
-            os.fsync(copy.fileno())
-    sync_directory(target.parent)
+        sync_to_disk(target)
+    sync_to_disk(target.parent)

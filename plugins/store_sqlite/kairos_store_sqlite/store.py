@@ -12,12 +12,12 @@ from __future__ import annotations
 import os
 import shutil
 import sqlite3
-import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 from kairos_core import LedgerStore, StoreBatch, StoreError
+from kairos_sdk.host.files import damaged_path
 
 FORMAT = 1
 """The schema version (SQLite's user_version). Newer versions are rejected."""
@@ -70,19 +70,13 @@ class SqliteStore(LedgerStore):
         self._write(batch, is_all=True)
 
     def _write(self, batch: StoreBatch, *, is_all: bool = False) -> None:
-        with self._explained("saved", damaged=self._advise_restart):
-            connection = self._open()
-            try:
-                connection.execute("begin immediate")
-                if is_all:
-                    connection.execute("delete from entry")
-                connection.executemany("delete from entry where bucket = ? and key = ?", batch.delete)
-                connection.executemany("insert or replace into entry values (?, ?, ?)", batch.put)
-                connection.execute("commit")
-            except BaseException:
-                with suppress(sqlite3.Error):  # on a full disk, SQLite has already rolled back
-                    connection.execute("rollback")
-                raise
+        # Leaving the connection's block commits, or rolls back after an error.
+        with self._explained("saved", damaged=self._advise_restart), self._open() as connection:
+            connection.execute("begin immediate")
+            if is_all:
+                connection.execute("delete from entry")
+            connection.executemany("delete from entry where bucket = ? and key = ?", batch.delete)
+            connection.executemany("insert or replace into entry values (?, ?, ?)", batch.put)
 
     def close(self) -> None:
         """Close the database. The next read or write opens it again."""
@@ -121,11 +115,8 @@ class SqliteStore(LedgerStore):
         for suffix in ("-wal", "-shm"):
             Path(f"{self.path}{suffix}").unlink(missing_ok=True)
         os.close(os.open(unfinished, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
-        connection = _connect(unfinished)
-        try:
+        with closing(_connect(unfinished)) as connection:
             connection.executescript(_CREATE)
-        finally:
-            connection.close()
         unfinished.replace(self.path)
 
     def _check_format(self, connection: sqlite3.Connection) -> None:
@@ -171,7 +162,7 @@ class SqliteStore(LedgerStore):
 
     def _set_aside(self, why: str) -> StoreError:
         self.close()
-        aside = self._free_name(time.strftime("%Y-%m-%dT%H-%M-%SZ", time.gmtime()))
+        aside = damaged_path(self.path)
         for suffix in ("-wal", "-shm", ""):
             side = Path(f"{self.path}{suffix}")
             if side.exists():
@@ -180,14 +171,6 @@ class SqliteStore(LedgerStore):
             f"the ledger {self.path} is damaged ({why}) and was renamed to {aside.name}. The agent continues with an "
             "empty ledger and restores it from its peers. Check the disk."
         )
-
-    def _free_name(self, date: str) -> Path:
-        aside = self.path.with_name(f"ledger.db.damaged-{date}")
-        number = 2
-        while aside.exists():
-            aside = self.path.with_name(f"ledger.db.damaged-{date}-{number}")
-            number += 1
-        return aside
 
     def _advise_restart(self, why: str) -> StoreError:
         self.close()
