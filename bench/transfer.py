@@ -29,10 +29,9 @@ from typing import TYPE_CHECKING
 
 import click
 from kairos_fleet.backup.client import BackupClient
-from kairos_fleet.blobs.store import Blob
 from kairos_fleet.rollout import kinds
-from kairos_fleet.rollout.action import Action
 from kairos_fleet.rollout.client import Options, Proposal, RolloutClient
+from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.rules import Need
 
@@ -40,6 +39,7 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli import main as kairos
 from kairos_app.cli.output import format_columns
 from kairos_core import KairosError, PeerId
+from kairos_sdk.blobs.store import Blob
 from kairos_testing.agents import CONFIG, SOCKET, Agent, Network, install_engine, until
 from kairos_testing.lab import Lab, LabError, Machine
 from kairos_testing.lab.site import add_neighbour, add_site

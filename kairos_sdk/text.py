@@ -1,6 +1,6 @@
-"""Formats sizes and peers' text for messages."""
+"""Formats sizes, ages and peers' text for messages."""
 
-__all__ = ["clean", "format_size"]
+__all__ = ["clean", "format_age", "format_size"]
 
 
 def clean(value: object, limit: int = 80) -> str:
@@ -12,3 +12,12 @@ def format_size(size: int) -> str:
     """Format a number of bytes, such as "2.5 MB"."""
     unit, name = (1e9, "GB") if size >= 1e9 else (1e6, "MB") if size >= 1e6 else (1e3, "kB")
     return f"{size / unit:.1f} {name}"
+
+
+def format_age(seconds: float) -> str:
+    """Format the time since an event, such as "12 min ago"."""
+    if seconds < 60:
+        return "less than a minute ago"
+    if seconds < 2 * 3600:
+        return f"{seconds // 60:.0f} min ago"
+    return f"{seconds // 3600:.0f} h ago" if seconds < 2 * 86400 else f"{seconds // 86400:.0f} days ago"

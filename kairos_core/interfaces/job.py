@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -224,6 +224,12 @@ class JobHost(ABC):
     @abstractmethod
     def changes(self) -> AsyncIterator[None]:
         """Yield immediately, then whenever the job's data may have changed. Several changes may cause one yield."""
+
+    async def wait_until(self, condition: Callable[[], object]) -> None:
+        """Return once `condition` is true. It is checked now, and after each of the `changes`."""
+        async for _ in self.changes():
+            if condition():
+                return
 
     async def open_stream(self, peer: PeerId, service: str) -> Stream:
         """Open a stream to a `PeerService` of another member; the caller closes it.

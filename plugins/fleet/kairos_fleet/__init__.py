@@ -29,9 +29,9 @@ def register_peer_service(register: Register[PeerService]) -> None:
 @hookimpl
 def register_routes(register: Register[Sequence[object]]) -> None:
     register(NAME, lambda: import_module("kairos_fleet.routes").ROUTES)
-    register("rollouts", lambda: import_module("kairos_fleet.rollout.routes").ROUTES)
-    register("fleet-remote", lambda: import_module("kairos_fleet.remote.routes").ROUTES)
-    register("fleet-restore", lambda: import_module("kairos_fleet.restore.routes").ROUTES)
+    register("rollouts", lambda: import_module("kairos_fleet.routes").ROLLOUT_ROUTES)
+    register("fleet-remote", lambda: import_module("kairos_fleet.routes").REMOTE_ROUTES)
+    register("fleet-restore", lambda: import_module("kairos_fleet.routes").RESTORE_ROUTES)
 
 
 @hookimpl

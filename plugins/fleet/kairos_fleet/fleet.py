@@ -13,11 +13,8 @@ from kairos_core import APPLIED_SETTINGS, Finding, JobHost, Stream
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.backup.mirror import keep_mirror, mirror_findings
-from kairos_fleet.blobs.store import BlobStore
-from kairos_fleet.blobs.transfer import Blobs
 from kairos_fleet.certificates.renewal import Renewal
 from kairos_fleet.definition.backups import BackupDefinition
-from kairos_fleet.definition.inheritance import serve_master_settings
 from kairos_fleet.definition.keeper import Definitions
 from kairos_fleet.errors import FleetError
 from kairos_fleet.etcd.watch import EtcdWatch
@@ -25,15 +22,16 @@ from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.keys.holders import KeyHolders
 from kairos_fleet.messages import Message
 from kairos_fleet.reachability import answer_ping
+from kairos_fleet.rollout.cordons import DrainLosses
 from kairos_fleet.rollout.driver import Rollouts
 from kairos_fleet.rollout.kinds import Actions
 from kairos_fleet.settings import BackupSettings, FleetSettings
+from kairos_fleet.storage import Blobs, BlobStore
 from kairos_fleet.turns.local_turns import LocalTurns
 
 if TYPE_CHECKING:
     from kairos_fleet.inventory.usage import Usage
     from kairos_fleet.remote.relay import Relay
-    from kairos_fleet.rollout.drain_losses import DrainLosses
 
 POLL_TIME = 5.0
 """Seconds that an API request waits for a long operation. It must be below the timeout of the API client."""
@@ -61,6 +59,7 @@ class Fleet:
         self.rollouts.in_force = self.definitions.in_force
         self.key_holders = KeyHolders(self.backups.holdings)
         self.turns = LocalTurns(host, self.rollouts, self.inventory)
+        self.drain_losses = DrainLosses(host, self.rollouts.view)
         self.etcd = EtcdWatch(host)
         renews = "certificates" in settings.accepts
         self.renewal = Renewal(host, self.directory, self.inventory, self.turns, is_automatic=renews)
@@ -68,7 +67,7 @@ class Fleet:
             "blob": self.blobs.serve,
             "ping": partial(answer_ping, host),
             "settings-key": lambda *call: cast("Any", self.rollouts.actions.of("settings")).serve_key(*call),
-            "master-settings": partial(serve_master_settings, host, self.definitions),
+            "master-settings": self.definitions.serve_master_settings,
             "remote": lambda stream, _: self.remote.answers.serve(stream),
             "usage": lambda *_: self.usage.of(host.me.peer),
             "drain-losses": lambda _, request: self.drain_losses.answer(request),
@@ -90,13 +89,6 @@ class Fleet:
         from kairos_fleet.inventory.usage import Usage  # noqa: PLC0415
 
         return Usage(self.host)
-
-    @cached_property
-    def drain_losses(self) -> DrainLosses:
-        """Finds out what a drain would delete. Loaded on first use."""
-        from kairos_fleet.rollout.drain_losses import DrainLosses  # noqa: PLC0415
-
-        return DrainLosses(self.host, self.rollouts)
 
     async def run(self) -> None:
         """Run the fleet plugin's background tasks until cancelled."""

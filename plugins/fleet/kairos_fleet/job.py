@@ -46,15 +46,9 @@ class FleetJob(Job):
 
     async def _wait_until(self, host: JobHost, condition: Callable[[], bool]) -> None:
         """Wait until `condition` returns True, or until an incoming request has started the fleet plugin early."""
-
-        async def watch() -> None:
-            async for _ in host.changes():
-                if condition():
-                    return
-
         if self._fleet is not None or condition():
             return
-        waits = [asyncio.create_task(watch()), asyncio.create_task(self._opened.wait())]
+        waits = [asyncio.create_task(host.wait_until(condition)), asyncio.create_task(self._opened.wait())]
         try:
             (await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED))[0].pop().result()
         finally:

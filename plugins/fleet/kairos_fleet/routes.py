@@ -13,12 +13,16 @@ from kairos_app.api.route import Call, Refusal, Route, json_response, read_body
 from kairos_core import PeerId, ProtocolError
 from kairos_fleet.errors import FleetError
 from kairos_fleet.job import fleet_of
+from kairos_fleet.restore.job import RestoreJob
+from kairos_fleet.restore.requests import TOPIC, Progress
 
 if TYPE_CHECKING:
     from kairos_fleet.backup.record import Listed
-    from kairos_fleet.blobs.store import Blob
+    from kairos_sdk.blobs.store import Blob
 
 Document = dict[str, Any]
+
+_VERSIONS = ("arch", "engine", "kubernetes", "minor_upgrade_problem")
 
 
 async def _list(call: Call) -> Response:
@@ -113,6 +117,99 @@ async def _usage(call: Call) -> Response:
     return json_response(dict(zip(map(str, peers), await asyncio.gather(*map(usage.of, peers)), strict=True)))
 
 
+async def _open_remote(call: Call) -> Response:
+    try:
+        peer = PeerId.parse(read_body(call)["peer"])
+    except (KeyError, TypeError, ValueError, AttributeError):
+        raise Refusal(400, "bad_body", "expected a JSON object with: peer (a peer ID)") from None
+    return json_response(await (await fleet_of(call.control)).remote.open(peer))
+
+
+async def _ask_remote(call: Call) -> Response:
+    if not isinstance(message := read_body(call), dict):
+        raise Refusal(400, "bad_body", "expected a JSON object")
+    return json_response(await (await fleet_of(call.control)).remote.ask(call.parameters["session"], message))
+
+
+async def _close_remote(call: Call) -> Response:
+    await (await fleet_of(call.control)).remote.close(call.parameters["session"])
+    return Response(status_code=204)
+
+
+async def _rollouts(call: Call) -> Response:
+    fleet = await fleet_of(call.control)
+    view, inventories = fleet.rollouts.view(), fleet.inventory.machines()
+    sites = {each.peer: each.site for each in fleet.host.members()}
+    reports = fleet.host.published("reports")
+    machines = [
+        {
+            "peer": str(peer),
+            "name": name,
+            "is_master": peer in view.masters,
+            "is_alive": peer in view.alive,
+            "is_ready": reports.get(peer, {}).get("engine") == "ready",
+            "site": sites.get(peer, ""),
+            "accepts": inventories[peer].accepts if peer in inventories else (),
+            **{key: getattr(inventories.get(peer), key, "") for key in _VERSIONS},
+        }
+        for peer, name in sorted(view.names.items(), key=lambda item: item[::-1])
+    ]
+    rollouts = [asdict(each) for each in fleet.rollouts.summaries()]
+    return json_response(
+        {
+            "cluster": fleet.host.me.cluster,
+            "machines": machines,
+            "rollouts": rollouts,
+            "definition": fleet.definitions.current().to_json(),
+            "differences": [asdict(each) for each in fleet.definitions.differences()],
+            "successors": {str(old): str(each.peer) for each in fleet.host.members() for old in each.predecessors},
+        }
+    )
+
+
+async def _plan_drain(call: Call) -> Response:
+    fleet, body = await fleet_of(call.control), read_body(call)
+    try:
+        name, peers = f"drain plan {body['operation']}", [PeerId.parse(each) for each in body["peers"]]
+    except (KeyError, TypeError, ValueError, AttributeError):
+        raise Refusal(400, "bad_body", "expected a JSON object with: operation (str), peers (list of IDs)") from None
+    return json_response(await fleet.poll(name, lambda: fleet.drain_losses.describe(peers)))
+
+
+async def _masters(call: Call) -> Response:
+    job = call.control.job("fleet-restore")
+    if not isinstance(job, RestoreJob) or (host := job.host) is None:
+        raise Refusal(409, "no_job", "this agent does not run the job 'fleet-restore'. See: p2p.plugins.jobs")
+    if (cluster := host.cluster) is None:
+        raise Refusal(409, "no_cluster", "this node does not know its cluster yet. See: kairos status")
+    sites, published = {member.peer: member.site for member in host.members()}, host.published(TOPIC)
+    machines = [
+        {
+            "peer": str(each.peer),
+            "name": each.name,
+            "role": each.role.value if each.role else "",
+            "site": sites.get(each.peer, ""),
+            "alive": each.alive,
+            "engine": each.engine,
+            "message": each.message,
+            "progress": asdict(Progress.from_json(published.get(each.peer, {}))),
+        }
+        for each in call.control.status().machines
+        if each.kind == "node"
+    ]
+    head = {"id": cluster.id, "generation": cluster.generation, "is_paused": cluster.is_paused}
+    return json_response(head | {"master_peers": sorted(map(str, cluster.masters)), "machines": machines})
+
+
+async def _candidates(call: Call) -> Response:
+    fleet = await fleet_of(call.control)
+    seen = fleet.backups.announcements
+    known = {row["peer"] for row in fleet.key_holders.rows()}
+    known.update(str(peer) for record in seen.newest.values() for peer in record.holders)
+    known.update(str(each.peer) for each in fleet.host.members() if fleet.host.has_join_token(each.peer))
+    return json_response({"peers": sorted(known)})
+
+
 async def _find(call: Call) -> Listed:
     for listed in await (await fleet_of(call.control)).backups.listing():
         if listed.record.id == call.parameters["id"]:
@@ -121,7 +218,7 @@ async def _find(call: Call) -> Listed:
 
 
 def _blob(call: Call, size: int) -> Blob:
-    from kairos_fleet.blobs.store import Blob  # noqa: PLC0415 - keeps the agent's start fast
+    from kairos_sdk.blobs.store import Blob  # noqa: PLC0415 - keeps the agent's start fast
 
     try:
         return Blob(call.parameters["sha256"], size)
@@ -164,4 +261,22 @@ ROUTES = (
     Route("GET", "/api/v1/key-holders", _key_holders, "The machines that have or had the cluster's keys", Document),
     Route("GET", "/api/v1/usage", _usage, "The current resource usage of machines", Document),
     Route("PUT", "/api/v1/blobs/{sha256}", _upload, "Upload a piece of a file", Document, Document, max_body=1 << 20),
+)
+
+REMOTE_ROUTES = (
+    Route("POST", "/api/v1/remote", _open_remote, "Begin a request to another machine", Document, Document),
+    Route("POST", "/api/v1/remote/{session}", _ask_remote, "Read the next page of the answer", Document, Document),
+    Route("DELETE", "/api/v1/remote/{session}", _close_remote, "End the request"),
+)
+
+ROLLOUT_ROUTES = (
+    Route("GET", "/api/v1/rollouts", _rollouts, "The last rollout of each kind", Document),
+    Route(
+        "POST", "/api/v1/rollouts/drain-plan", _plan_drain, "What draining machines would delete", Document, Document
+    ),
+)
+
+RESTORE_ROUTES = (
+    Route("GET", "/api/v1/fleet/masters", _masters, "The masters, and the progress of a restore", Document),
+    Route("GET", "/api/v1/fleet/candidates", _candidates, "The machines that a master has seen", Document),
 )

@@ -17,8 +17,8 @@ from kairos_app.install.trial import Trial, TrialStep
 from kairos_core import EngineState, KairosError, PeerId, Role
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.reachability import PROBLEMS, passed_checks
-from kairos_fleet.rollout.action import Action
 from kairos_fleet.rollout.health import require_accepted_arguments
+from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.order import Order
 from kairos_sdk.datastore.operations import finish_in_thread
 

@@ -5,11 +5,4 @@ import click
 from kairos_fleet.agent.command import agent
 from kairos_fleet.kubernetes.command import kubernetes
 
-
-@click.group("upgrade")
-def group() -> None:
-    """Upgrade all machines of the cluster, in turns."""
-
-
-group.add_command(agent)
-group.add_command(kubernetes)
+group = click.Group("upgrade", [agent, kubernetes], help="Upgrade all machines of the cluster, in turns.")

@@ -15,7 +15,6 @@ from pathlib import Path
 import pytest
 from kairos_fleet.backup import copying, master
 from kairos_fleet.backup.record import Record
-from kairos_fleet.blobs.store import Blob
 from kairos_fleet.job import FleetJob, FleetService
 from kairos_fleet.settings import BackupSettings, FleetSettings
 
@@ -31,6 +30,7 @@ from kairos_core import (
     Stream,
     TransportError,
 )
+from kairos_sdk.blobs.store import Blob
 from kairos_testing.engines import PLAN, FakeEngine
 from kairos_testing.jobs import FakeJobHost
 

@@ -18,7 +18,6 @@ from kairos_fleet.backup import master
 from kairos_fleet.backup.client import BackupClient
 from kairos_fleet.backup.commands import group
 from kairos_fleet.backup.packing import unpack
-from kairos_fleet.blobs.store import Blob
 from kairos_fleet.files import file_digest
 from kairos_fleet.job import fleet_of
 
@@ -31,6 +30,7 @@ from kairos_core.agent import assembly
 from kairos_core.agent.agent import Node
 from kairos_core.config import parse_config
 from kairos_core.registry.registry import load_plugins
+from kairos_sdk.blobs.store import Blob
 from kairos_testing.agents import Network
 from kairos_testing.database_files import read_database
 from kairos_testing.engines import FakeCluster, FakeEngine

@@ -115,7 +115,7 @@ async def test_concurrent_transfers_stay_within_the_quota(network) -> None:
 
 
 async def test_a_background_transfer_is_rate_limited(network, monkeypatch) -> None:
-    monkeypatch.setattr("kairos_fleet.blobs.transfer.BACKGROUND_SPEED", 4 * len(DATA))
+    monkeypatch.setattr("kairos_fleet.storage.BACKGROUND_SPEED", 4 * len(DATA))
     source, target = await network.add("source"), await network.add("target")
     began = time.monotonic()
     await target.blobs.fetch(source.put(DATA), [source.peer], is_temporary=False)

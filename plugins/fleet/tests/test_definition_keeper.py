@@ -3,7 +3,6 @@
 from dataclasses import replace
 
 import pytest
-from kairos_fleet.definition.inheritance import ask_masters
 from kairos_fleet.definition.keeper import TOPIC
 from kairos_fleet.definition.master_settings import Kept
 from kairos_fleet.messages import ask
@@ -48,4 +47,4 @@ async def test_only_a_master_gets_the_secrets_of_the_shared_settings(network, no
     assert "correct-horse" not in repr(network.topics)
     assert await ask(worker, boss.peer, {"request": "master-settings"}) == {}
     network.elect(boss, worker)
-    assert await ask_masters(worker, worker.fleet.definitions) == DATABASE
+    assert await worker.fleet.definitions.ask_masters() == DATABASE

@@ -6,7 +6,6 @@ from dataclasses import replace
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_fleet.blobs.store import Blob
 from kairos_fleet.definition import rules
 from kairos_fleet.definition.differences import Report, differences, findings
 from kairos_fleet.definition.record import MAX_NAME, MAX_SHARED, MAX_SHOWN, Definition, Outcome, Shared
@@ -17,6 +16,7 @@ from kairos_fleet.rollout.view import View, halt_reason
 
 from kairos_core import Identity, Severity
 from kairos_core.interfaces.cluster_settings import SettingScope
+from kairos_sdk.blobs.store import Blob
 
 MASTER, WORKER, OTHER = (Identity(bytes([each]) * 32).peer_id for each in range(3))
 NAMES = {MASTER: "master", WORKER: "worker", OTHER: "other"}

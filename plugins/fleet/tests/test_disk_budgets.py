@@ -3,8 +3,9 @@
 import shutil
 
 import pytest
-from kairos_fleet.blobs.store import Blob
 from kairos_fleet.errors import FleetError
+
+from kairos_sdk.blobs.store import Blob
 
 
 async def test_a_worker_near_the_kubelets_threshold_refuses_a_copy_and_says_so(network, monkeypatch):

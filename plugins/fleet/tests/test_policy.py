@@ -8,10 +8,10 @@ import pytest
 from kairos_fleet.backup.health import Health
 from kairos_fleet.backup.policy import DAY, WEEK, retained
 from kairos_fleet.backup.record import Record
-from kairos_fleet.blobs.store import Blob
 from kairos_fleet.inventory.versions import Machine, examine_skew, summarize
 
 from kairos_core import Identity, PeerId, ProtocolError, Snapshot
+from kairos_sdk.blobs.store import Blob
 
 MASTER = Identity(b"m" * 32)
 SNAPSHOT = Snapshot(engine="k3s", version="v1.33.4", kind="sqlite", cluster_uid="uid", node_name="boss")

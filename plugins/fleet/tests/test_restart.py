@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 from kairos_fleet.errors import FleetError
-from kairos_fleet.restart import action, machine
+from kairos_fleet.restart import action
 from kairos_fleet.restart.action import Restart
 from kairos_fleet.rollout import health
 from kairos_fleet.rollout.order import Order, key_of
@@ -37,8 +37,8 @@ class FakeMachine:
         self._patch(health, "STABLE", 0)
         self._patch(action, "restart_agent", self.restart_agent)
         self._patch(action, "run_program", self.reboot)
-        self._patch(machine, "reboot_command", tuple)
-        self._patch(machine, "boot_id", lambda: self.boot)
+        self._patch(action, "reboot_command", tuple)
+        self._patch(action, "boot_id", lambda: self.boot)
 
     @property
     def action(self) -> Restart:
@@ -46,7 +46,7 @@ class FakeMachine:
 
     def restart_agent(self) -> None:
         self.restarts += 1
-        self._patch(machine, "AGENT_RUN", f"run {self.restarts}")
+        self._patch(action, "AGENT_RUN", f"run {self.restarts}")
         raise AgentEnded
 
     async def reboot(self) -> None:
@@ -97,7 +97,7 @@ async def test_a_rolling_restart_skips_a_machine_that_has_just_rebooted(node: Fa
 
 @pytest.mark.parametrize("what", ["agent", "engine", "machine"])
 async def test_an_offline_machine_restarts_only_if_it_has_not_booted_since_the_request(node, what: str) -> None:
-    me, before_boot = key_of(node.host.me.peer), machine.start_time("1") - 5
+    me, before_boot = key_of(node.host.me.peer), action.start_time("1") - 5
     assert await node.action.prepare(order_for(what, before_boot, offline=me)) is Need.NOTHING
     assert await node.action.prepare(order_for(what, time.time() + 1, offline=me)) is not Need.NOTHING
 

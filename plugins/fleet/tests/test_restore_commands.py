@@ -7,12 +7,12 @@ import pytest
 from click.testing import CliRunner
 from kairos_fleet.backup.client import BackupClient, BackupFile
 from kairos_fleet.backup.record import Listed, Record
-from kairos_fleet.blobs.store import Blob
-from kairos_fleet.restore import commands, reminders
+from kairos_fleet.restore import commands
 from kairos_fleet.restore.requests import Progress
 
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, Identity, Snapshot
+from kairos_sdk.blobs.store import Blob
 
 MASTER, WORKER = (Identity(bytes([number]) * 32).peer_id for number in (1, 2))
 SNAPSHOT = Snapshot(engine="k3s", version="v1.33.0", kind="sqlite", cluster_uid="uid", node_name="boss")
@@ -119,7 +119,7 @@ def test_a_command_says_for_what_it_waits_while_a_request_blocks(api, monkeypatc
         if "Still waiting" in line:
             reminded.set()
 
-    monkeypatch.setattr(reminders, "INTERVAL", 0.01)
+    monkeypatch.setattr("kairos_fleet.restore.session.REMINDER", 0.01)
     monkeypatch.setattr(commands, "_say", say)
     monkeypatch.setattr(api, "get", slow_get)
     CliRunner().invoke(commands.restore, ["--yes"])

@@ -13,13 +13,13 @@ from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
+from kairos_fleet import routes
 from kairos_fleet.apply.command import _behind
 from kairos_fleet.dashboard_actions import ACTIONS
 from kairos_fleet.errors import FleetError
-from kairos_fleet.rollout import commands, drain_losses, driver, routes
-from kairos_fleet.rollout.action import Action
+from kairos_fleet.rollout import commands, cordons, driver
 from kairos_fleet.rollout.client import Options, Proposal, RolloutClient
-from kairos_fleet.rollout.kinds import Actions
+from kairos_fleet.rollout.kinds import Action, Actions
 from kairos_fleet.rollout.rules import Need, Work
 from kairos_fleet.rollout.state import TOPIC, decode
 
@@ -93,7 +93,7 @@ class Cluster:
         if route == "orders":
             orders = [{"signed": b64encode(each.raw)} for each in self.book.of("value").values()]
             return {"operator": str(self.book.operator), "network": self.book.network.hex(), "orders": orders}
-        answer = routes.ROUTES[0].handler(SimpleNamespace(control=self.nodes[0]))
+        answer = routes.ROLLOUT_ROUTES[0].handler(SimpleNamespace(control=self.nodes[0]))
         return json.loads(asyncio.run_coroutine_threadsafe(answer, self.loop).result().body)
 
     def post(self, body, *_):
@@ -354,7 +354,7 @@ async def test_a_machine_that_does_not_finish_preparing_halts_the_rollout(cluste
 @pytest.mark.parametrize(
     ("error", "reason"),
     [
-        (FleetError(""), "the step apply failed with FleetError"),
+        (FleetError(""), "the step apply failed with OperationError"),
         (KeyError("secret"), "the step apply failed with KeyError"),
         (asyncio.CancelledError(), "the step apply was interrupted"),
         (FleetError("no answer from\nhttps://user:secret@mirror"), "no answer from https://***@mirror"),
@@ -747,7 +747,7 @@ async def test_the_plan_names_only_the_pods_that_lose_something_in_a_drain(clust
 async def test_the_plan_is_short_and_has_a_general_warning_if_no_master_can_list_pods(cluster, tmp_path, capsys):
     many = await drain_plan(cluster, tmp_path, capsys, [pod(f"shell-{at}\x1b") for at in range(500)])
     assert ("and 480 more pods" in many, "\x1b" in many, len(many.splitlines())) == (True, False, 25)
-    assert drain_losses.general_warning() in await drain_plan(cluster, tmp_path, capsys, [{"metadata": 1}])
+    assert cordons.general_warning() in await drain_plan(cluster, tmp_path, capsys, [{"metadata": 1}])
     for node in cluster.nodes[:2]:
-        del node.fleet.handlers[drain_losses.REQUEST]  # as in version 0.2.0
-    assert drain_losses.general_warning() in await drain_plan(cluster, tmp_path, capsys, [pod("shell")])
+        del node.fleet.handlers[cordons.REQUEST]  # as in version 0.2.0
+    assert cordons.general_warning() in await drain_plan(cluster, tmp_path, capsys, [pod("shell")])

@@ -11,9 +11,8 @@ from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, Member, PeerId
-from kairos_names.listing import describe_names
 from kairos_names.patterns import PATTERNS
-from kairos_names.zone import DOMAIN, MAX_RECORDS, RECORDS, parse_record
+from kairos_names.zone import DOMAIN, MAX_RECORDS, RECORDS, describe_names, parse_record
 
 
 @click.group("name")

@@ -8,11 +8,11 @@ import os
 import shlex
 import shutil
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 
 from kairos_core import NetworkError
 from kairos_names.block import MARK, with_block
+from kairos_sdk.host.files import replacing
 
 _ENCODING = "latin-1"  # maps every byte to a character and back
 
@@ -105,18 +105,11 @@ class HostsFile:
 
 def _replace(path: Path, content: bytes) -> None:
     """Replace a file atomically; keep its owner, mode and extended attributes (the SELinux label)."""
-    temporary, status = path.with_name(f".{path.name}.kairos"), path.stat()
-    try:
-        with temporary.open("wb") as file:
-            os.chown(temporary, status.st_uid, status.st_gid)
-            shutil.copystat(path, temporary)  # before the write: resolvers detect a change by the modification time
-            file.write(content)
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(path)
-    finally:
-        with suppress(OSError):
-            temporary.unlink()
+    status = path.stat()
+    with replacing(path) as draft, draft.open("wb") as file:
+        os.chown(draft, status.st_uid, status.st_gid)
+        shutil.copystat(path, draft)  # before the write: resolvers detect a change by the modification time
+        file.write(content)
 
 
 def _overwrite(path: Path, content: bytes) -> None:

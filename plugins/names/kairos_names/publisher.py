@@ -23,6 +23,7 @@ from kairos_names.resolved import routing_domain
 from kairos_names.server import DnsServer
 from kairos_names.settings import NamesSettings
 from kairos_names.zone import DOMAIN, RECORDS, Zone, make_zone
+from kairos_sdk.datastore.operations import finish_in_thread
 
 logger = logging.getLogger(__name__)
 
@@ -133,11 +134,8 @@ class Publisher:
             self._findings["names"] = Finding("names", Severity.OK, f"names below .{DOMAIN}: {len(self._zone.names)}")
 
     async def _write_hosts(self) -> None:
-        writing = asyncio.create_task(asyncio.to_thread(self._hosts.write, self._zone.host_lines()))
-        try:
-            await asyncio.shield(writing)
-        finally:  # a write that finished after the job would restore the names removed on exit
-            await asyncio.gather(writing, return_exceptions=True)
+        # A write that finished after the job would restore the names removed on exit.
+        await finish_in_thread(self._hosts.write, self._zone.host_lines())
 
     async def _listen(self) -> None:
         """Bind the DNS server to this node's VPN address, and rebind it when the address or interface is replaced."""

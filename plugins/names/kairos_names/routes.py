@@ -8,8 +8,7 @@ from kairos_app.api.route import Call, Route, json_response
 
 
 async def _names(call: Call) -> Any:
-    from kairos_names.listing import describe_names  # noqa: PLC0415 - keeps the agent's start fast
-    from kairos_names.zone import RECORDS  # noqa: PLC0415
+    from kairos_names.zone import RECORDS, describe_names  # noqa: PLC0415 - keeps the agent's start fast
 
     host = call.control.job_host()
     if host is None:

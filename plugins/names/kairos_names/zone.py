@@ -7,10 +7,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from ipaddress import ip_address
+from typing import Any
 
 from kairos_core import Member
+from kairos_names.patterns import PATTERNS
 
 DOMAIN = "kairos"
 RECORDS = "names/"
@@ -71,6 +74,20 @@ def make_zone(
     return zone
 
 
+def describe_names(
+    members: Sequence[Member], cluster: str, values: Mapping[str, Any], signed: Mapping[str, Any]
+) -> tuple[list[dict[str, Any]], list[str]]:
+    """Return the `name`, `kind` and `answers` of each DNS name, and the warnings. `values` is the ledger bucket."""
+    records = {key.removeprefix(RECORDS): value for key, value in values.items() if key.startswith(RECORDS)}
+    machines = make_zone(members, {}, cluster).names.keys() - signed.keys()
+    zone = make_zone(members, records, cluster, signed=signed)
+    rows = [(f"{name}.{DOMAIN}", "machine" if name in machines else "record", at) for name, at in zone.names.items()]
+    for key, record in values.items():
+        if key.startswith(PATTERNS) and isinstance(record, dict):
+            rows.append((key.removeprefix(PATTERNS), "pattern", tuple(f"{kind} {at}" for kind, at in record.items())))
+    return [{"name": name, "kind": kind, "answers": answers} for name, kind, answers in rows], zone.faults
+
+
 def _add_records(zone: Zone, records: Mapping[str, object]) -> None:
     if len(records) > MAX_RECORDS:
         zone.faults.append(f"only the first {MAX_RECORDS} of {len(records)} records are used")
@@ -95,11 +112,9 @@ def parse_record(name: str, addresses: object) -> tuple[str, ...]:
 
 
 def _parse_address(text: object) -> str:
-    try:
+    with suppress(ValueError):
         if isinstance(text, str) and "%" not in text:  # Python accepts any text after %, even line breaks
             return str(ip_address(text))
-    except ValueError:
-        pass
     raise ValueError(f"{str(text)[:50]!a} is not a valid IP address (example: 10.1.0.50)")
 
 

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING
 from kairos_app.install.upgrades import AgentVersions, describe_installation
 from kairos_fleet.agent.archive import Archive, archive_for, release_of
 from kairos_fleet.agent.unpacking import unpack
-from kairos_fleet.blobs.store import spare_space
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.rules import Need
-from kairos_fleet.text import format_size
 from kairos_fleet.trial_action import TrialAction, on_disk
+from kairos_sdk.blobs.store import spare_space
+from kairos_sdk.text import format_size
 
 if TYPE_CHECKING:
     from kairos_fleet.fleet import Fleet

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from kairos_fleet.blobs.store import Blob
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest
+from kairos_sdk.blobs.store import Blob
 from kairos_sdk.host.checksums import parse_checksums
 
 KIND = "agent"

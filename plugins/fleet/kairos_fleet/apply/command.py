@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,8 @@ from kairos_app.cli.options import api_option
 from kairos_app.cli.output import printable
 from kairos_app.cli.signing import Signer
 from kairos_app.doctor.partial_config import read_partial_config
-from kairos_fleet.apply.effect import check_effect
+from kairos_core import PluginError, SecretStr, load_engine, load_yaml
+from kairos_core.interfaces.cluster_settings import ClusterSetting, SettingScope
 from kairos_fleet.apply.files import SettingsFile, open_layers, selects
 from kairos_fleet.apply.layers import (
     Layer,
@@ -27,9 +29,11 @@ from kairos_fleet.apply.layers import (
     with_successors,
 )
 from kairos_fleet.apply.sealing import KIND
-from kairos_fleet.definition.record import Definition
-from kairos_fleet.definition.repair import differing_machines, repair_versions
+from kairos_fleet.definition.differences import REPAIR
+from kairos_fleet.definition.master_settings import shown_text
+from kairos_fleet.definition.record import KUBERNETES, Definition
 from kairos_fleet.errors import FleetError
+from kairos_fleet.kubernetes.target import minor_of
 from kairos_fleet.rollout.client import Options, Proposal, RolloutClient, rollout_options
 from kairos_fleet.rollout.planning import Machine
 from kairos_fleet.rollout.summary import Status
@@ -76,9 +80,9 @@ def apply(file: Path | None, unset: tuple[str, ...], reset: bool, api: str | Non
     changes = {each: describe_difference(_values(old, each), _values(new, each)) for each in client.machines()}
     if is_listing := not (file or unset or reset):
         click.echo(_listing(new, client.machines()))
-        repair_versions(client, Options(**options))
+        _repair_versions(client, Options(**options))
     behind = _behind(client, is_complete=last is None or last.target == base)
-    differing = differing_machines(client, KIND)
+    differing = _differing_machines(client, KIND)
     for machine, problem in differing.items():
         changes[machine] = (*changes.get(machine, ()), f"! {problem}")
     machines = [each for each, lines in changes.items() if lines or (reset and last) or each.name in behind]
@@ -123,6 +127,50 @@ def _read(file: Path, machines: Sequence[Machine]) -> Values:
     if len(own) == len(values):
         raise FleetError(f"{file} has no setting that kairos apply can change. To remove a setting, use --unset")
     return {key: value for key, value in values.items() if key not in own}
+
+
+def check_effect(layer: Layer, definition: Definition, machines: Sequence[Machine]) -> list[str]:
+    """Raise FleetError for a setting that cannot take effect. Return a warning for each that reaches only new machines.
+
+    `machines` are all machines of the cluster.
+    """
+    engine = next((each.engine for each in machines if each.is_master and each.engine), "")
+    selected = [each for each in machines if selects(layer.selector, each)]
+    warnings = []
+    for setting in _cluster_settings(engine, layer.values, definition.shared or ()):
+        readers = [each for each in selected if setting.role is None or setting.role.is_master == each.is_master]
+        if setting.scope is SettingScope.REGISTRATION:
+            warnings += _check_registration(setting, readers, is_for_later_machines=not layer.selector.peers)
+        elif readers and len(readers) < sum(each.is_master for each in machines) and setting.role:
+            raise FleetError(f"nothing was changed, because all masters need the same {setting.name}. Select them all")
+        elif setting.scope is SettingScope.CREATION and definition.shared is not None:
+            current = definition.shared.get(setting.name)
+            if current is None or current.shown != shown_text(setting.shown):
+                raise FleetError(
+                    f"nothing was changed, because {setting.name} counts only when a cluster is created. This one was "
+                    f"created {f'with {current.shown}' if current else 'without it'}. Remove it from the file"
+                )
+    return warnings
+
+
+def _check_registration(
+    setting: ClusterSetting, readers: Sequence[Machine], *, is_for_later_machines: bool
+) -> list[str]:
+    names = ", ".join(each.name for each in readers[:5] if each.kubernetes) + (" and others" if readers[5:] else "")
+    if not any(each.kubernetes for each in readers):
+        return []
+    problem = f"{setting.name} counts only when a Node is created, so it has no effect on {names}"
+    if not is_for_later_machines:
+        raise FleetError(f"nothing was changed, because {problem}. Change the Node with kubectl")
+    return [f"{problem}. Machines that join later get it. Change the existing Nodes with kubectl"]
+
+
+def _cluster_settings(engine: str, values: Values, shared: Iterable[str]) -> Sequence[ClusterSetting]:
+    with suppress(PluginError):  # this machine lacks the engine's plugin; the machines still test the change
+        if engine and (settings := load_engine(engine).cluster_settings()):
+            settings.inherit(dict.fromkeys(shared, SecretStr("")))  # so that a default value counts as a change
+            return settings.among({".".join(key): load_yaml(each.yaml) for key, each in values.items()})
+    return ()
 
 
 def _selector(client: RolloutClient, nodes: Sequence[str], role: str | None, sites: Sequence[str]) -> Selector:
@@ -178,3 +226,30 @@ def _grouped(changes: Mapping[Machine, tuple[str, ...]]) -> list[str]:
         more = f" and {len(names) - SHOWN} more" if len(names) > SHOWN else ""
         text += [f"{', '.join(names[:SHOWN])}{more}:", *(f"  {printable(line)}" for line in lines)] if lines else []
     return text
+
+
+def _differing_machines(client: RolloutClient, kind: str) -> dict[Machine, str]:
+    """Return the machines that a rollout of this kind can repair, each with its problem."""
+    problems = {
+        each["peer"]: each["problem"] for each in client.differences if (each["kind"], each["remedy"]) == (kind, REPAIR)
+    }
+    return {each: problems[str(each.peer)] for each in client.machines() if str(each.peer) in problems}
+
+
+def _repair_versions(client: RolloutClient, options: Options) -> None:
+    """Give the cluster's version of Kubernetes to each machine that runs another one. Raises KairosError."""
+    if not (machines := _differing_machines(client, KUBERNETES)):
+        return
+    target, last = client.definition["targets"][KUBERNETES], client.orders()[KUBERNETES]
+    proposal = Proposal(
+        kind=KUBERNETES,
+        title=f"Install Kubernetes {target['version']}",
+        machines=list(machines),
+        target=target,
+        previous=last.previous if last.target == target else None,
+        details=[f"{each.name}: {problem}" for each, problem in machines.items()],
+        drained=[each for each in machines if minor_of(each.kubernetes) not in (None, minor_of(target["version"]))],
+        is_lasting=True,
+        masters_first=True,
+    )
+    client.start(proposal, options)

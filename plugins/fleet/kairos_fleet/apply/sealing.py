@@ -18,8 +18,8 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from kairos_core import Identity, PeerId, seal_for, unseal
 from kairos_fleet.apply.layers import Layer, Selector, decode_content, encode_content
-from kairos_fleet.blobs.store import Blob
 from kairos_fleet.errors import FleetError
+from kairos_sdk.blobs.store import Blob
 
 KIND = "settings"
 

@@ -10,16 +10,16 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kairos_core import Finding, KairosError, PeerId, Severity, Stream, is_signed_by
+from kairos_core import Finding, KairosError, PeerId, Severity, Stream, is_signed_by, safe_name
 from kairos_fleet.backup.health import GRACE, Health
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.backup.record import Listed, Record, request_to_sign
-from kairos_fleet.blobs.store import Blob
 from kairos_fleet.errors import FleetError
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.messages import Message, ask, number
 from kairos_fleet.settings import BackupSettings
-from kairos_fleet.text import clean, safe_name
+from kairos_sdk.blobs.store import Blob
+from kairos_sdk.text import clean
 
 if TYPE_CHECKING:
     from kairos_fleet.backup.master import MasterDuties

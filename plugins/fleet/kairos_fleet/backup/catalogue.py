@@ -15,9 +15,10 @@ from pathlib import Path
 from kairos_core import PeerId, ProtocolError
 from kairos_fleet.backup.policy import retained, without_readable
 from kairos_fleet.backup.record import Record
-from kairos_fleet.blobs.store import BlobStore, spare_space
 from kairos_fleet.errors import disk_errors
 from kairos_fleet.files import write_file
+from kairos_fleet.storage import BlobStore
+from kairos_sdk.blobs.store import spare_space
 
 logger = logging.getLogger(__name__)
 

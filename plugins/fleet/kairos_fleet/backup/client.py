@@ -20,10 +20,10 @@ from kairos_app.cli.progress import Progress
 from kairos_core import ControlError, Identity, PeerId, ProtocolError, Snapshot, unseal
 from kairos_fleet.backup import archive
 from kairos_fleet.backup.record import KEY_CONTEXT, Listed, Record, request_to_sign
-from kairos_fleet.blobs.store import Blob
 from kairos_fleet.definition.record import INVALID, read_targets
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import commit, file_digest, private
+from kairos_sdk.blobs.store import Blob
 
 PIECE = 750_000
 """Bytes per upload request. In base64, they must fit into the 1 MiB that the route accepts."""

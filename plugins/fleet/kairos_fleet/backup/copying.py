@@ -7,13 +7,12 @@ import time
 from collections.abc import Iterator
 from dataclasses import replace
 
-from kairos_core import KairosError, Member, PeerId, TransportError
+from kairos_core import KairosError, Member, PeerId, TransportError, safe_name
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.backup.policy import COPIES, needs_offsite_copy, rank_holders
 from kairos_fleet.backup.record import MAX_HOLDERS, Record
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.messages import TIMEOUT, ask
-from kairos_fleet.text import safe_name
 
 logger = logging.getLogger(__name__)
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from kairos_core import Finding, Metric, Severity
 from kairos_fleet.backup.record import Record
-from kairos_fleet.text import format_age
+from kairos_sdk.text import format_age
 
 CHECK = "backup"
 

@@ -13,8 +13,8 @@ from kairos_fleet.backup.announcements import TOPIC, Announcements
 from kairos_fleet.backup.catalogue import Catalogue
 from kairos_fleet.backup.masters import KnownMasters
 from kairos_fleet.backup.record import Record
-from kairos_fleet.blobs.transfer import Blobs
 from kairos_fleet.errors import FleetError
+from kairos_fleet.storage import Blobs
 
 logger = logging.getLogger(__name__)
 

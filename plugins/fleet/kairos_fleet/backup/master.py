@@ -19,7 +19,7 @@ from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import make_directory, write_file
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.settings import BackupSettings
-from kairos_fleet.text import format_size
+from kairos_sdk.text import format_size
 
 logger = logging.getLogger(__name__)
 

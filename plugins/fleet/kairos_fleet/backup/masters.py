@@ -29,7 +29,8 @@ class KnownMasters:
 
     def __init__(self, file: Path) -> None:
         self._file, self._cluster, self._generation = file, "", 0
-        self._known: dict[PeerId, int] = {}
+        self.generations: dict[PeerId, int] = {}
+        """The last generation in which each machine of the list was a master, or NEVER."""
         self._until: dict[PeerId, int] = {}  # for each former master, the highest serial of a valid backup
         with suppress(OSError, ValueError, LookupError, TypeError):
             saved = json.loads(file.read_bytes())
@@ -38,20 +39,15 @@ class KnownMasters:
             self._until = dict(_entries(saved.get("until")))
         self._saved = self._encode()
 
-    @property
-    def generations(self) -> Mapping[PeerId, int]:
-        """The last generation in which each machine of the list was a master, or NEVER."""
-        return self._known
-
     def trusts(self, record: Record) -> bool:
         """Return True if a backup's signer was still a master, in the backup's cluster generation or a later one."""
         is_late = record.serial > self._until.get(record.master, record.serial)
-        return not is_late and record.generation <= self._known.get(record.master, NEVER)
+        return not is_late and record.generation <= self.generations.get(record.master, NEVER)
 
     def observe(self, cluster: ClusterInfo) -> None:
         """Remember the current cluster's masters. Forget the masters of a competing cluster that this node has left."""
         if cluster.generation <= self._generation and cluster.id != self._cluster:
-            self._known = {peer: last for peer, last in self._known.items() if last < cluster.generation}
+            self.generations = {peer: last for peer, last in self.generations.items() if last < cluster.generation}
         self._cluster, self._generation = cluster.id, cluster.generation
         self._add(dict.fromkeys(cluster.masters | cluster.former_masters, cluster.generation))
 
@@ -71,13 +67,13 @@ class KnownMasters:
         limits: dict[PeerId, int] = {}
         for peer, limit in (entry for each in published for entry in _entries(each)):
             limits[peer] = max(limit, limits.get(peer, 0))
-        former = [peer for peer, last in self._known.items() if last != NEVER and peer not in cluster.masters]
+        former = [peer for peer, last in self.generations.items() if last != NEVER and peer not in cluster.masters]
         self._until = {peer: limits.get(peer, self._until.get(peer, serial)) for peer in former}
 
     def earlier(self, cluster: ClusterInfo) -> dict[str, int]:
         """Return, as JSON, the former masters that the cluster no longer lists. New nodes learn about them this way."""
         current = cluster.masters | cluster.former_masters
-        return {str(peer): generation for peer, generation in self._known.items() if peer not in current}
+        return {str(peer): generation for peer, generation in self.generations.items() if peer not in current}
 
     def limits(self) -> dict[str, int]:
         """Return, as JSON, the highest valid serial for each former master."""
@@ -91,14 +87,15 @@ class KnownMasters:
             self._saved = data
 
     def _add(self, masters: Mapping[PeerId, int]) -> None:
+        merged = dict(self.generations)
         for peer, last in masters.items():
-            if last > self._known.get(peer, NEVER):  # it has been a master again
+            if last > merged.setdefault(peer, NEVER):  # it has been a master again
+                merged[peer] = last
                 self._until.pop(peer, None)
-        merged = self._known | {peer: max(last, self._known.get(peer, NEVER)) for peer, last in masters.items()}
-        self._known = dict(sorted(merged.items(), key=lambda item: (-item[1], item[0]))[:MAX_MASTERS])
+        self.generations = dict(sorted(merged.items(), key=lambda item: (-item[1], item[0]))[:MAX_MASTERS])
 
     def _encode(self) -> bytes:
-        masters = {str(peer): generation for peer, generation in self._known.items()}
+        masters = {str(peer): generation for peer, generation in self.generations.items()}
         content = {"cluster": self._cluster, "generation": self._generation, "masters": masters}
         return json.dumps(content | {"until": self.limits()}).encode()
 

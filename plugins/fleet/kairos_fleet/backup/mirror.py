@@ -7,16 +7,13 @@ import json
 import logging
 import sys
 from itertools import islice
-from typing import TYPE_CHECKING
 
-from kairos_core import Finding, JobHost, KairosError, Severity
+from kairos_core import Finding, JobHost, KairosError, Severity, safe_name
+from kairos_fleet.backup.backups import Backups
+from kairos_fleet.backup.record import Record
 from kairos_fleet.errors import FleetError
-from kairos_fleet.text import clean, safe_name
 from kairos_sdk.service.supervisor import complete_program
-
-if TYPE_CHECKING:
-    from kairos_fleet.backup.backups import Backups
-    from kairos_fleet.backup.record import Record
+from kairos_sdk.text import clean
 
 logger = logging.getLogger(__name__)
 

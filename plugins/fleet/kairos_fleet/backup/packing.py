@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core import PeerId, Snapshot
-from kairos_fleet.blobs.store import Blob
 from kairos_fleet.errors import FleetError, disk_errors
-from kairos_fleet.text import clean
+from kairos_sdk.blobs.store import Blob
 from kairos_sdk.host.processes import child_process
+from kairos_sdk.text import clean
 
 
 async def pack(

@@ -16,10 +16,10 @@ from itertools import accumulate
 from typing import Any
 
 from kairos_core import Drop, EngineError, Identity, PeerId, ProtocolError, Snapshot, is_signed_by
-from kairos_fleet.blobs.store import Blob
 from kairos_fleet.definition.record import read_targets
 from kairos_fleet.messages import number
-from kairos_fleet.text import clean
+from kairos_sdk.blobs.store import Blob
+from kairos_sdk.text import clean
 
 MAX_TEXT, MAX_HOLDERS, MAX_OMITTED = 4096, 8, 400
 

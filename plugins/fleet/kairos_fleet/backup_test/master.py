@@ -7,23 +7,21 @@ import json
 import re
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kairos_core import Engine, EngineError, EngineState, Snapshot
 from kairos_core.interfaces.backup_test import BackupTest
 from kairos_fleet.backup.packing import unpack
 from kairos_fleet.backup_test.sandbox import NamespaceSandbox
-from kairos_fleet.blobs.store import spare_space
 from kairos_fleet.definition.master_settings import Table
 from kairos_fleet.definition.named_files import SOCKET, NamedFile, is_of_the_system, put_back
 from kairos_fleet.errors import FleetError
+from kairos_fleet.fleet import Fleet
 from kairos_fleet.restore.preparation import read_backup
-from kairos_fleet.text import clean, format_size
+from kairos_sdk.blobs.store import spare_space
 from kairos_sdk.datastore.compatibility import check_restorable
 from kairos_sdk.datastore.operations import finish_in_thread
-
-if TYPE_CHECKING:
-    from kairos_fleet.fleet import Fleet
+from kairos_sdk.text import clean, format_size
 
 MEMORY, DISK = 600_000_000, 600_000_000
 """Bytes that a test needs whatever the size of the data: for the API server; for programs and etcd's logs."""

@@ -10,18 +10,15 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from kairos_core import Certificates, EngineState, Finding, JobHost, KairosError, Metric, Severity
 from kairos_fleet.certificates import renewal_window
 from kairos_fleet.certificates.renewal_window import DAY, Expiry, expiry_of
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
+from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.rollout.health import wait_until_ready
-
-if TYPE_CHECKING:
-    from kairos_fleet.inventory.publisher import Inventory
-    from kairos_fleet.turns.local_turns import LocalTurns
+from kairos_fleet.turns.local_turns import LocalTurns
 
 logger = logging.getLogger(__name__)
 
@@ -65,9 +62,7 @@ class Renewal:
                 self._error = str(error)
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._part_of_remaining(CHECK_INTERVAL, SHORTEST_PAUSE)):
-                    async for _ in self._host.changes():
-                        if self._host.engine_state is not state:
-                            break
+                    await self._host.wait_until(lambda: self._host.engine_state is not state)  # noqa: B023
 
     def facts(self) -> Mapping[str, str]:
         """Return the `kairos status` line that shows the earliest certificate expiry in the cluster."""

@@ -15,7 +15,6 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from kairos_fleet.blobs.store import Blob, BlobStore
 from kairos_fleet.definition.keeper import Definitions
 from kairos_fleet.definition.master_settings import encode
 from kairos_fleet.definition.named_files import add_to_backup
@@ -23,6 +22,8 @@ from kairos_fleet.definition.record import KUBERNETES, Definition
 from kairos_fleet.errors import disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.kubernetes.target import Target
+from kairos_fleet.storage import BlobStore
+from kairos_sdk.blobs.store import Blob
 
 DEFINITION, SETTINGS_FILE = "kairos-definition.json", "kairos-settings.json"
 

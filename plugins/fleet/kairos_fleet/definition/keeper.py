@@ -16,27 +16,30 @@ import logging
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
-from kairos_core import ClusterInfo, Finding, JobHost, PeerId, Role, Severity
+from kairos_core import ClusterInfo, EngineState, Finding, JobHost, PeerId, Role, Severity, Stream
 from kairos_fleet.definition import rules
 from kairos_fleet.definition.differences import DATA, Difference, Report, differences, findings
+from kairos_fleet.definition.master_settings import Table, decode, encode, public
 from kairos_fleet.definition.observer import Observer
 from kairos_fleet.definition.record import INVALID, MAX_SHARED, Definition, read_shared
+from kairos_fleet.errors import FleetError
 from kairos_fleet.files import write_file
+from kairos_fleet.inventory.publisher import Inventory
+from kairos_fleet.messages import Message, ask
+from kairos_fleet.rollout.driver import Rollouts
 from kairos_fleet.rollout.state import MAX_REASON
 from kairos_fleet.rollout.view import View
-from kairos_fleet.text import clean
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from kairos_fleet.inventory.publisher import Inventory
-    from kairos_fleet.rollout.driver import Rollouts
+from kairos_sdk.text import clean
 
 logger = logging.getLogger(__name__)
 
 TOPIC = "fleet-definition"
+
+TRIES, PAUSE = 20, 0.5
+"""How often a new master asks the others for their settings, and the seconds in between. They may not know it yet."""
 
 
 class Definitions:
@@ -60,22 +63,17 @@ class Definitions:
 
     def current(self) -> Definition:
         """Return the definition in force. If no master keeps one, as with older agents, derive it from the orders."""
-        definition, cluster, orders = self._recorded(), self._host.cluster, self._rollouts.orders()
+        cluster, orders = self._host.cluster, self._rollouts.orders()
         if cluster is None:
             return Definition()
-        if definition is None or not self._is_kept(cluster):
-            definition = self._next(definition, cluster)
-        return rules.authorized(rules.with_restore(definition, orders, cluster.origin), orders)
+        return rules.authorized(rules.with_restore(self._latest(cluster), orders, cluster.origin), orders)
 
     def in_force(self, view: View) -> View:
         """Return a view of the rollouts with only the orders that are in force."""
         cluster = self._host.cluster
         if cluster is None or not view.orders:
             return view
-        definition = self._recorded()
-        if definition is None or not self._is_kept(cluster):
-            definition = self._next(definition, cluster)
-        return rules.in_force(definition, view)
+        return rules.in_force(self._latest(cluster), view)
 
     def differences(self) -> list[Difference]:
         """Return where the online machines differ from the definition."""
@@ -91,6 +89,35 @@ class Definitions:
         found = self.differences()
         return findings(found, self._rollouts.view()) if found else ()
 
+    async def ask_masters(self) -> Table | None:
+        """Fetch the shared settings from the other masters. Return None if none keeps any. Raises FleetError."""
+        host = self._host
+        for _ in range(TRIES):
+            others = sorted((host.cluster.masters if host.cluster else frozenset()) - {host.me.peer})
+            answers = await asyncio.gather(
+                *(ask(host, peer, {"request": "master-settings"}) for peer in others if host.is_alive(peer)),
+                return_exceptions=True,
+            )
+            tables = [decode(each.get("settings")) for each in answers if not isinstance(each, BaseException)]
+            shared, known = self.current().shared, [each for each in tables if each is not None]
+            if known:
+                return next((each for each in known if public(each) == shared), known[0])
+            if not others or not (tables or shared):
+                return None
+            await asyncio.sleep(PAUSE)
+        if not shared:
+            return None
+        raise FleetError("no other master has sent the settings that all masters share. See: kairos status")
+
+    async def serve_master_settings(self, stream: Stream, request: Message) -> Message:
+        """Give another master the shared settings, with their secrets. The answer is empty for any other machine."""
+        host, observer = self._host, self.observer
+        if host.cluster is None or not {stream.peer, host.me.peer} <= host.cluster.masters:
+            return {}
+        if not (observer.is_current or (host.cluster.has_data and host.engine_state is EngineState.READY)):
+            return {}
+        return {"settings": encode(await asyncio.to_thread(observer.master_settings.effective))}
+
     def _recorded(self) -> Definition | None:
         """Return the newest definition that a master of this cluster has published, or None."""
         cluster, entries = self._host.cluster, self._host.published(TOPIC)
@@ -104,10 +131,12 @@ class Definitions:
             self._newest = max(valid, key=lambda each: each.rank, default=self._newest)
         return self._newest if self._newest and self._newest.cluster == cluster.id else None
 
-    def _is_kept(self, cluster: ClusterInfo) -> bool:
-        """Return False if all masters are known to run agents that keep no definition."""
-        accepts = map(self._inventory.accepts_of, cluster.masters)
-        return any(each is None or "definition" in each for each in accepts)
+    def _latest(self, cluster: ClusterInfo) -> Definition:
+        """Return the recorded definition. Derive one if there is none, or if all masters are known to keep none."""
+        definition, accepts = self._recorded(), map(self._inventory.accepts_of, cluster.masters)
+        if definition is not None and any(each is None or "definition" in each for each in accepts):
+            return definition
+        return self._next(definition, cluster)
 
     def _next(self, definition: Definition | None, cluster: ClusterInfo) -> Definition:
         """Return the definition with the results of the rollouts, and with what the masters run."""
@@ -117,7 +146,7 @@ class Definitions:
         if me in cluster.masters and self.observer.is_current:
             definition = rules.with_restore(definition, view.orders, cluster.origin)
             if definition.origin != cluster.origin or not definition.uid:
-                definition = replace(definition, origin=cluster.origin, uid=self.observer.uid)
+                definition = replace(definition, origin=cluster.origin, uid=self.observer.entry()["uid"])
         elif me in cluster.masters:
             return definition
         masters = [reports[peer] for peer in sorted(cluster.masters, key=lambda peer: (peer != me, peer))]

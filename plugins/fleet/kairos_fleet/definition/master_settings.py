@@ -17,7 +17,7 @@ from kairos_fleet.definition.named_files import Found, find, is_of_the_system
 from kairos_fleet.definition.record import INVALID, MAX_NAME, MAX_SHARED, MAX_SHOWN, Shared
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
-from kairos_fleet.text import clean
+from kairos_sdk.text import clean
 
 MAX_KEPT, MAX_TEXT = 1000, 4096
 """Settings that a master inherits, and characters in the name of one or in a path."""

@@ -22,7 +22,7 @@ from typing import Any
 
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import commit, sync, write_file
-from kairos_fleet.text import clean, format_size
+from kairos_sdk.text import clean, format_size
 
 logger = logging.getLogger(__name__)
 

@@ -6,18 +6,15 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Protocol, cast
+from pathlib import Path
+from typing import Any, Protocol, cast
 
 from kairos_app.install.trial import Trial
 from kairos_core import APPLIED_SETTINGS, ClusterObjects, EngineError, EngineState, JobHost, KairosError
 from kairos_fleet.definition.master_settings import MasterSettings, public
 from kairos_fleet.definition.record import SETTINGS, Definition
+from kairos_fleet.rollout.driver import Rollouts
 from kairos_fleet.rollout.state import MAX_REASON
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from kairos_fleet.rollout.driver import Rollouts
 
 logger = logging.getLogger(__name__)
 
@@ -51,11 +48,6 @@ class Observer:
         """True if this master has been observed since the cluster's last restore."""
         cluster = self._host.cluster
         return cluster is not None and cluster.origin == self._origin and self._host.me.peer in cluster.masters
-
-    @property
-    def uid(self) -> str:
-        """The UID of the cluster whose data this master served when it was last observed, or ""."""
-        return str(self._master.get("uid", ""))
 
     def entry(self) -> dict[str, Any]:
         """Return this machine's part of its ledger entry."""
@@ -106,9 +98,7 @@ class Observer:
         if SETTINGS not in self._rollouts.actions.accepts:
             return
         if not (host.state_directory / APPLIED_SETTINGS).exists():
-            async for _ in host.changes():
-                if self._rollouts.orders().get(SETTINGS):
-                    break
+            await host.wait_until(lambda: self._rollouts.orders().get(SETTINGS))
         action = cast("_SettingsAction", await self._rollouts.actions.load(SETTINGS))
         while True:
             key, target = self._settings_key(), self._definition().settings
@@ -118,9 +108,7 @@ class Observer:
                 changed()
             with suppress(TimeoutError):
                 async with asyncio.timeout(FILE_CHECK):
-                    async for _ in host.changes():
-                        if self._settings_key() != key:
-                            break
+                    await host.wait_until(lambda: self._settings_key() != key)  # noqa: B023
 
     def _settings_key(self) -> object:
         cluster = self._host.cluster

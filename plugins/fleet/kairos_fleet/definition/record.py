@@ -10,11 +10,11 @@ from typing import Any
 
 from kairos_core import ProtocolError
 from kairos_core.interfaces.cluster_settings import SettingScope
-from kairos_fleet.blobs.store import Blob
 from kairos_fleet.kubernetes.target import Target
 from kairos_fleet.messages import number
 from kairos_fleet.rollout.state import MAX_KINDS, MAX_REASON
-from kairos_fleet.text import clean
+from kairos_sdk.blobs.store import Blob
+from kairos_sdk.text import clean
 
 KUBERNETES, SETTINGS = "kubernetes", "settings"
 """The kinds of rollouts that change the `targets` of a definition."""

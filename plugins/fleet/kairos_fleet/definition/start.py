@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, cast
 
 from kairos_app.install.trial import Trial
 from kairos_core import APPLIED_SETTINGS, ClusterInfo, EngineError, KairosError, NodePlan
-from kairos_fleet.definition.inheritance import ask_masters
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
@@ -64,9 +63,7 @@ async def _adopt(fleet: Fleet, cluster: ClusterInfo, plan: NodePlan) -> None:
     if staged:
         await asyncio.to_thread(put_files_back, masters, staged, replaces=True)
     if staged or (is_master and (plan.join or plan.rejoin)):
-        if (
-            theirs := staged.master_settings if staged else await ask_masters(fleet.host, fleet.definitions)
-        ) is not None:
+        if (theirs := staged.master_settings if staged else await fleet.definitions.ask_masters()) is not None:
             await asyncio.to_thread(masters.take_over, theirs)
     elif not (is_master and definition.number):  # a worker, or the master that creates a cluster
         await asyncio.to_thread(masters.forget)
@@ -87,6 +84,6 @@ async def _install_settings(fleet: Fleet, definition: Definition) -> None:
         target = order.target  # this machine has had its turn in a rollout that has not ended
     state = fleet.host.state_directory
     if target or (state / APPLIED_SETTINGS).exists() or Trial(state).is_open:  # a trial may have removed the file
-        from kairos_fleet.apply.first_start import FirstSettings  # noqa: PLC0415 - most clusters have none
+        from kairos_fleet.apply.action import FirstSettings  # noqa: PLC0415 - most clusters have none
 
         await FirstSettings(fleet).install(target)

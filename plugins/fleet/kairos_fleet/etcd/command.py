@@ -16,7 +16,7 @@ from kairos_fleet.remote.client import RemoteClient
 from kairos_fleet.remote.request import Query
 from kairos_fleet.rollout.client import RolloutClient
 from kairos_fleet.rollout.planning import Machine
-from kairos_fleet.text import format_size
+from kairos_sdk.text import format_size
 
 Step = Callable[[Machine, str], tuple[Space, Space] | None]
 """Runs a step on a master. Returns the space before and after it, or None if the master has no etcd."""

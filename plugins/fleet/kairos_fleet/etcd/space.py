@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from kairos_core import Finding, Metric, Severity
-from kairos_fleet.text import format_size
+from kairos_sdk.text import format_size
 
 LOW, FULL = 0.8, 0.95
 """The share of the quota at which the status warns, and at which ending the alarm would not last."""

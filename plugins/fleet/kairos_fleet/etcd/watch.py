@@ -8,9 +8,8 @@ from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 
-from kairos_core import Finding, JobHost, KairosError, Metric
+from kairos_core import Finding, JobHost, KairosError, Metric, safe_name
 from kairos_fleet.etcd.space import Space, examine, read_space
-from kairos_fleet.text import safe_name
 
 TOPIC = "fleet-etcd"
 

@@ -16,11 +16,11 @@ from contextlib import suppress
 from typing import Any
 
 from kairos_app.install.upgrades import describe_installation
-from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, __version__
+from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, __version__, safe_name
 from kairos_fleet.certificates.renewal_window import read_expiry
 from kairos_fleet.inventory.versions import Machine, examine_skew, summarize
-from kairos_fleet.text import clean, safe_name
 from kairos_sdk.datastore.compatibility import version_numbers
+from kairos_sdk.text import clean
 
 TOPIC = "fleet-inventory"
 
@@ -49,15 +49,15 @@ class Inventory:
             return
         with suppress(TimeoutError):
             async with asyncio.timeout(LONGEST_START):
-                await self._wait_until(is_ready=True)
+                await self._host.wait_until(self._is_ready)
         while True:
             spread = SPREAD * max(0, len(self._host.members()) - SMALL_NETWORK)
             await asyncio.sleep(random.uniform(0, spread))  # noqa: S311 - not a secret
-            is_ready = self._host.engine_state is EngineState.READY
+            is_ready = self._is_ready()
             await self._publish(is_ready=is_ready)
             if is_ready:
-                await self._wait_until(is_ready=False)
-            await self._wait_until(is_ready=True)
+                await self._host.wait_until(lambda: not self._is_ready())
+            await self._host.wait_until(self._is_ready)
 
     def add(self, name: str, value: Any) -> None:
         """Add a field to the inventory that this machine publishes."""
@@ -92,10 +92,8 @@ class Inventory:
         cluster = self._host.cluster
         return tuple(examine_skew(self.machines(), cluster.masters)) if cluster else ()
 
-    async def _wait_until(self, *, is_ready: bool) -> None:
-        async for _ in self._host.changes():
-            if (self._host.engine_state is EngineState.READY) == is_ready:
-                return
+    def _is_ready(self) -> bool:
+        return self._host.engine_state is EngineState.READY
 
     async def _publish(self, *, is_ready: bool) -> None:
         host, me = self._host, self._host.me

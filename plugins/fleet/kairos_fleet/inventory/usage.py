@@ -18,7 +18,7 @@ from typing import Any
 from kairos_core import JobHost, KairosError, PeerId, is_lan_interface
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.messages import Message, ask
-from kairos_fleet.text import clean
+from kairos_sdk.text import clean
 
 REUSE = 4.0
 """Seconds for which a result is reused. This limits the work that members and API clients can cause."""

@@ -7,11 +7,10 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 
-from kairos_core import EngineState, Finding, KairosError, PeerId, Role, Severity
+from kairos_core import EngineState, Finding, KairosError, PeerId, Role, Severity, safe_name
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.backup.masters import NEVER
 from kairos_fleet.restore.requests import PREFIX, Request, Task
-from kairos_fleet.text import safe_name
 
 logger = logging.getLogger(__name__)
 

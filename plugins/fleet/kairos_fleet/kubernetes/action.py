@@ -8,12 +8,12 @@ import platform
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kairos_core import EngineError, EngineState, KairosError, Upgrader
-from kairos_fleet.blobs.store import Blob
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
+from kairos_fleet.fleet import Fleet
 from kairos_fleet.kubernetes.target import (
     KIND,
     Target,
@@ -23,13 +23,11 @@ from kairos_fleet.kubernetes.target import (
     sort_key,
     step_problem,
 )
-from kairos_fleet.rollout.action import Action
 from kairos_fleet.rollout.health import wait_until_ready
+from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.rules import Need
-
-if TYPE_CHECKING:
-    from kairos_fleet.fleet import Fleet
+from kairos_sdk.blobs.store import Blob
 
 logger = logging.getLogger(__name__)
 

@@ -19,7 +19,7 @@ from kairos_fleet.kubernetes.release import LocalFile, ReleaseSource
 from kairos_fleet.kubernetes.target import KIND, Target, architecture_of, cluster_problems, minor_of, sort_key
 from kairos_fleet.rollout.client import Options, Proposal, RolloutClient, rollout_options
 from kairos_fleet.rollout.planning import Machine
-from kairos_fleet.text import format_size
+from kairos_sdk.text import format_size
 
 Files = Mapping[str, Mapping[str, LocalFile]]
 """By architecture and name."""

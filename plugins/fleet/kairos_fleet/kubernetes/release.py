@@ -10,13 +10,13 @@ from urllib.parse import quote
 import click
 
 from kairos_core import EngineError, ReleaseFile
-from kairos_fleet.blobs.store import Blob
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest
-from kairos_fleet.text import clean
+from kairos_sdk.blobs.store import Blob
 from kairos_sdk.host.checksums import parse_checksums
 from kairos_sdk.host.download import Downloader, DownloadError, Timeouts, TooLargeError
 from kairos_sdk.host.partial_download import InvalidReleaseError
+from kairos_sdk.text import clean
 
 TIMEOUTS = Timeouts(silence=30.0, total=math.inf, pauses=())
 """The administrator watches the download, and can interrupt or repeat it."""

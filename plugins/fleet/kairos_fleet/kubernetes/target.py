@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from kairos_fleet.blobs.store import Blob
 from kairos_fleet.inventory.versions import MAX_KUBELET_LAG
 from kairos_fleet.rollout.planning import Machine
+from kairos_sdk.blobs.store import Blob
 from kairos_sdk.datastore.compatibility import version_numbers
 
 KIND = "kubernetes"

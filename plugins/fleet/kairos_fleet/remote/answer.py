@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from typing import Any
 
-from kairos_core import JobHost, KairosError, PeerId, RateLimiter, Stream, is_signed_by
+from kairos_core import JobHost, KairosError, PeerId, RateLimiter, Stream, is_signed_by, safe_name
 from kairos_fleet.errors import FleetError
 from kairos_fleet.etcd.member import repair
 from kairos_fleet.etcd.space import read_space
@@ -20,7 +20,6 @@ from kairos_fleet.etcd.watch import EtcdWatch
 from kairos_fleet.messages import Message, receive, send
 from kairos_fleet.remote import sources
 from kairos_fleet.remote.request import REPAIRS, Query, to_sign
-from kairos_fleet.text import safe_name
 
 logger = logging.getLogger(__name__)
 
@@ -53,17 +52,15 @@ class Answers:
         finally:
             await answer.close()
 
-    async def read(self, query: Query) -> AsyncGenerator[Any, None]:
+    def read(self, query: Query) -> AsyncGenerator[Any, None]:
         """Yield the items of the answer to an authorized query. Raises KairosError."""
-        if query.subject in REPAIRS:
-            result = await repair(self.host, query.subject)
-            if self._etcd is not None:
-                self._etcd.report(read_space(result.get("after")))
-            yield result
-            return
-        async with aclosing(sources.read(self.host, query)) as items:
-            async for item in items:
-                yield item
+        return self._repair(query.subject) if query.subject in REPAIRS else sources.read(self.host, query)
+
+    async def _repair(self, step: str) -> AsyncGenerator[Any, None]:
+        result = await repair(self.host, step)
+        if self._etcd is not None:
+            self._etcd.report(read_space(result.get("after")))
+        yield result
 
     def authorize(self, caller: PeerId, challenge: str, message: Message) -> Query:
         """Verify the operator's signature on a request, log its sender, and return its query. Raises FleetError."""

@@ -8,11 +8,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
-from kairos_core import KairosError, PeerId, Stream, TransportError
+from kairos_core import KairosError, PeerId, Stream, TransportError, safe_name
 from kairos_fleet.errors import FleetError
 from kairos_fleet.messages import Message, exchange, receive, send
 from kairos_fleet.remote.answer import Answer, Answers
-from kairos_fleet.text import clean, safe_name
+from kairos_sdk.text import clean
 
 TIMEOUT = 20.0
 """Seconds that the other machine may take for one reply. It must be below the timeout of the API client."""

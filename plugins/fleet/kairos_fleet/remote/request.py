@@ -9,6 +9,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 
 from kairos_core import PeerId
@@ -51,12 +52,10 @@ class Query:
     @classmethod
     def decode(cls, text: str) -> Query:
         """Parse a request for logs or findings from the text that `encode` returns. Raises FleetError."""
-        try:
+        with suppress(TypeError, ValueError):
             query = cls(**json.loads(text))
             if query.subject in _ABILITIES and query.lines in range(MAX_LINES + 1) and type(query.follow) is bool:
                 return query
-        except (TypeError, ValueError):
-            pass
         raise FleetError("the machine's version of Kairos does not know this request. Upgrade its agent")
 
 

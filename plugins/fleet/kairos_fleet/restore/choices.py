@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from kairos_core import ControlError, PeerId, unknown_name_message
+from kairos_core import ControlError, PeerId, safe_name, unknown_name_message
 from kairos_fleet.restore.requests import Progress
-from kairos_fleet.text import safe_name
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

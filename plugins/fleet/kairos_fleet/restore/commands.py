@@ -7,17 +7,23 @@ import time
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
 
 import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_core import ControlError, PeerId
+from kairos_fleet.backup.client import BackupClient
+from kairos_fleet.errors import FleetError
+from kairos_fleet.kubernetes.target import KIND, minor_of
 from kairos_fleet.restore.choices import Machine, choose_additional, choose_target, restarted_pods
 from kairos_fleet.restore.colleagues import Colleagues
 from kairos_fleet.restore.definition import Rollback
 from kairos_fleet.restore.session import Session, Source
-from kairos_fleet.text import clean, format_age
+from kairos_fleet.rollout.client import Options, RolloutClient
+from kairos_fleet.rollout.order import Order
+from kairos_sdk.text import clean, format_age
 
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 
@@ -29,23 +35,6 @@ _PROBE = "0"
 """The origin in a dry run."""
 
 _FETCH_KUBECONFIG = "Fetch your kubeconfig again: kairos get-kubeconfig --merge"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _Consent:
-    """How a command gets the user's consent to its plan."""
-
-    yes: bool
-    dry_run: bool = False
-
-    def ask(self, lines: list[str], question: str) -> None:
-        """Print a plan, and return if the user accepts it. A dry run exits here. Raises ControlError."""
-        for line in lines:
-            _say(line)
-        if self.dry_run:
-            click.get_current_context().exit()
-        if not self.yes and not click.confirm(question, default=False, err=True):
-            raise ControlError("nothing was changed. To skip the confirmation, use --yes.")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,32 +56,40 @@ class _Choice:
 @from_option
 @yes_option
 @api_option
-def restore(  # noqa: PLR0913 - one parameter for each option
-    backup: str | None,
-    node: str | None,
-    force: bool,
-    yes: bool,
-    api: str | None,
-    *,
-    dry_run: bool = False,
-    place: str | None = None,
-) -> None:
+def restore(yes: bool, dry_run: bool, api: str | None, **choice: Any) -> None:
     """Restore the cluster after its master is lost. Workers keep their pods.
 
     This also takes a running cluster back to BACKUP, and recovers etcd without a quorum. BACKUP is an id from
     `kairos backup list`, or a downloaded file. Without it, the data of a remaining etcd member is used, or else the
     newest backup.
     """
-    choice = _Choice(backup=backup, node=node, force=force, place=place)
-    _restore(ApiClient(api), choice, _Consent(yes=yes, dry_run=dry_run))
+    _restore(ApiClient(api), _Choice(**choice), Options(yes=yes, dry_run=dry_run))
 
 
-def restore_version(client: ApiClient, backup: str, *, yes: bool, dry_run: bool) -> None:
-    """Restore a backup with the version of Kubernetes that wrote it, or else change nothing. Raises KairosError."""
-    _restore(client, _Choice(backup=backup, needs_version=True), _Consent(yes=yes, dry_run=dry_run))
+def undo_by_restore(client: RolloutClient, order: Order, options: Options) -> bool:
+    """Undo a rollout if that takes a restore, and return True. Raises KairosError.
+
+    That is so after an upgrade to a new minor version, because a master cannot go back with its data.
+    """
+    minor = minor_of(order.target["version"]) if order.kind == KIND else None
+    if minor is None or (order.previous and (minor_of(order.previous["version"]) or 0) >= minor):
+        return False
+    masters = [each for each in client.machines() if each.is_master]
+    if all(each.is_ready and (minor_of(each.kubernetes) or minor) < minor for each in masters):
+        return False  # no master has changed
+    uid = client.definition.get("uid")
+    for each in BackupClient(client.api).listing():
+        snapshot = each.record.snapshot
+        if each.copies and minor_of(snapshot.version) == minor - 1 and uid in (None, "", snapshot.cluster_uid):
+            _restore(client.api, _Choice(backup=each.record.id, needs_version=True), options)
+            return True
+    raise FleetError(
+        f"the rollout '{order.title}' cannot be undone, because no online machine has a backup from Kubernetes "
+        f"1.{minor - 1}. If you have downloaded one, run: kairos restore FILE"
+    )
 
 
-def _restore(client: ApiClient, choice: _Choice, consent: _Consent) -> None:
+def _restore(client: ApiClient, choice: _Choice, options: Options) -> None:
     session, backup, node = Session(client, "restore the cluster", _say), choice.backup, choice.node
     cluster = session.cluster
     target = cluster.find(node) if node else choose_target(cluster, session.spares, session.candidates)
@@ -106,9 +103,9 @@ def _restore(client: ApiClient, choice: _Choice, consent: _Consent) -> None:
     is_same_cluster, colleagues = True, Colleagues(session)
     if backup is None and cluster.survivors:
         survivor = target if target in cluster.survivors else cluster.survivors[0]
-        rollback = _rebuild(session, survivor, target if node else survivor, consent, choice.place)
+        rollback = _rebuild(session, survivor, target if node else survivor, options, choice.place)
     else:
-        rollback, is_same_cluster = _restore_backup(session, choice, target, consent)
+        rollback, is_same_cluster = _restore_backup(session, choice, target, options)
     _finish(session, "The cluster is restored")
     _print(colleagues.settle(is_restore=True))
     if not is_same_cluster:
@@ -120,7 +117,7 @@ def _restore(client: ApiClient, choice: _Choice, consent: _Consent) -> None:
     rollback.follow()
 
 
-def _restore_backup(session: Session, choice: _Choice, target: Machine, consent: _Consent) -> tuple[Rollback, bool]:
+def _restore_backup(session: Session, choice: _Choice, target: Machine, options: Options) -> tuple[Rollback, bool]:
     """Restore a backup. Also return True if it is known to be a backup of the current cluster."""
     backups, backup = session.backups, choice.backup
     if backup is not None and (os.path.exists(backup) or os.sep in backup or backup.endswith(".age")):
@@ -155,21 +152,21 @@ def _restore_backup(session: Session, choice: _Choice, target: Machine, consent:
         )
     elif backup is None and newest and newest.record.id != name:
         lines.append(f"- The backup {newest.record.id} is newer, but no machine that holds it answers.")
-    consent.ask(lines, "Restore the cluster?")
+    _confirm(lines, "Restore the cluster?", options)
     if path is not None:
         with session.waiting(f"the upload of {path}"):
             source = replace(source, holders=[backups.upload(path, source.blob)])
     return _hand_over(session, source, target, rollback), bool(uid) and not is_foreign
 
 
-def _rebuild(session: Session, survivor: Machine, target: Machine, consent: _Consent, place: str | None) -> Rollback:
+def _rebuild(session: Session, survivor: Machine, target: Machine, options: Options, place: str | None) -> Rollback:
     """Restore the data of a remaining master, which is newer than any backup."""
     lines = [
         f"This makes {target.name} the only master, with the data that is now on {survivor.name}.",
         f"- Changes that {survivor.name} had not received from other masters are lost. Workers keep their pods.",
         *_side_effects(session, target),
     ]
-    consent.ask(lines, "Restore the cluster?")
+    _confirm(lines, "Restore the cluster?", options)
     with session.paused():
         _say(f"Backing up the data of {survivor.name}.")
         try:
@@ -222,7 +219,7 @@ def _move(session: Session, target: Machine, place: str | None, *, yes: bool) ->
         f"- No write is lost, and workers keep their pods. Volumes on {masters[0].name} do not move.",
         *_side_effects(session, target),
     ]
-    _Consent(yes=yes).ask(lines, "Move the master?")
+    _confirm(lines, "Move the master?", Options(yes=yes))
     checked = None
     if not cluster.is_paused:
         _say(f"Checking with a backup that {target.name} can take over.")
@@ -264,7 +261,7 @@ def grow(nodes: tuple[str, ...], masters: int, yes: bool, api: str | None) -> No
             "- A backup is made first, unless the data is in an external database.",
             "- A SQLite datastore is converted to etcd, permanently; the API pauses meanwhile.",
         ]
-        _Consent(yes=yes).ask(lines, "Add the masters?")
+        _confirm(lines, "Add the masters?", Options(yes=yes))
         _say(f"Preparing {first.name} for more masters.")
         session.prepare_growth(first)
         session.order(add=[machine.peer for machine in added])
@@ -295,6 +292,16 @@ def _finish(session: Session, result: str) -> None:
     session.wait_for_masters()
     names = ", ".join(each.name for each in session.cluster.masters)
     click.echo(f"{result} on {clean(names, 500)}.")
+
+
+def _confirm(lines: list[str], question: str, options: Options) -> None:
+    """Print a plan, and return if the user accepts it. A dry run exits here. Raises ControlError."""
+    for line in lines:
+        _say(line)
+    if options.dry_run:
+        click.get_current_context().exit()
+    if not options.yes and not click.confirm(question, default=False, err=True):
+        raise ControlError("nothing was changed. To skip the confirmation, use --yes.")
 
 
 def _print(lines: list[str]) -> None:

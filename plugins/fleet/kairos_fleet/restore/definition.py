@@ -23,7 +23,7 @@ from kairos_fleet.restore.choices import Machine
 from kairos_fleet.restore.requests import NEEDS_RELEASE
 from kairos_fleet.restore.session import Session, Source
 from kairos_fleet.rollout.client import POLL, Proposal, RolloutClient, order_for
-from kairos_fleet.rollout.drain_losses import general_warning
+from kairos_fleet.rollout.cordons import general_warning
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.planning import plan_batches
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from dataclasses import asdict, replace
 
-from kairos_core import ClusterInfo, EngineState, Job, JobHost, KairosError
-from kairos_fleet.restore.rejoin import rejoin_after_restore
+from kairos_core import ClusterInfo, EngineError, EngineState, Job, JobHost, KairosError, Role
 from kairos_fleet.restore.requests import MAX_MESSAGE, PREFIX, TOPIC, Progress, Request, State, Task
 from kairos_fleet.restore.staging import Staging
 
@@ -15,6 +15,12 @@ logger = logging.getLogger(__name__)
 
 ORDER_TIMEOUT = 30.0
 """Seconds for which a decrypted backup waits for the order to restore it. A running command sends that at once."""
+
+REJOIN_WINDOW = 900.0
+"""Seconds after a restore in which a failed worker restarts. Later, an administrator may have deleted its Node."""
+
+REJOIN_CHECK, REJOIN_PAUSE = 1.0, 30.0
+"""Seconds between two checks in that time, and that a restarted Kubernetes has to register."""
 
 
 class RestoreJob(Job):
@@ -40,7 +46,7 @@ class RestoreJob(Job):
                 if origin not in (None, cluster.origin):
                     if rejoining is not None:
                         rejoining.cancel()
-                    rejoining = tasks.create_task(rejoin_after_restore(host))
+                    rejoining = tasks.create_task(_rejoin(host))
                 origin = cluster.origin
                 if (request := _request_for(host, cluster, self._request)) != self._request:
                     if work is not None and self._request is not None and self._request.task is Task.STAGE:
@@ -118,9 +124,7 @@ def _request_for(host: JobHost, cluster: ClusterInfo, current: Request | None) -
 
 
 async def _until_ordered(host: JobHost, request: Request) -> None:
-    async for _ in host.changes():
-        if host.cluster is not None and host.cluster.origin == request.id:
-            return
+    await host.wait_until(lambda: host.cluster is not None and host.cluster.origin == request.id)
 
 
 async def _clean_up(host: JobHost, staging: Staging, origin: str) -> None:
@@ -132,3 +136,24 @@ async def _clean_up(host: JobHost, staging: Staging, origin: str) -> None:
 
     await revoke_again(host)
     await staging.discard(origin)
+
+
+async def _rejoin(host: JobHost) -> None:
+    """For some time, restart Kubernetes on this worker whenever it has failed, so that its Node registers again.
+
+    A kubelet registers its Node only when it starts. The backup may be older than the machine, or have the Node of a
+    machine that this one has replaced.
+    """
+    deadline = time.monotonic() + REJOIN_WINDOW
+    while time.monotonic() < deadline:
+        await asyncio.sleep(REJOIN_CHECK)
+        if host.engine is None or host.me.role is not Role.WORKER or host.engine_state is not EngineState.FAILED:
+            continue
+        try:
+            if service := await host.engine.service():
+                logger.info("restarting Kubernetes, because it has failed after the restore")
+                await service.stop()
+                await service.start()
+        except EngineError as error:
+            logger.warning("cannot restart Kubernetes: %s", error)
+        await asyncio.sleep(REJOIN_PAUSE)

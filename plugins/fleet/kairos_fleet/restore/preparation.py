@@ -11,23 +11,21 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kairos_core import EngineError, KairosError, Snapshot
-from kairos_fleet.blobs.store import Blob
 from kairos_fleet.definition.backups import DEFINITION, SETTINGS_FILE
 from kairos_fleet.definition.master_settings import MasterSettings, Table, decode
 from kairos_fleet.definition.named_files import NamedFile, changes, put_back, read_list
 from kairos_fleet.definition.record import KUBERNETES
 from kairos_fleet.errors import FleetError
 from kairos_fleet.files import file_digest, write_file
+from kairos_fleet.fleet import Fleet
 from kairos_fleet.kubernetes.target import Target, architecture_of
 from kairos_fleet.restore.requests import NEEDS_RELEASE
 from kairos_fleet.restore.staging import data_directory
+from kairos_sdk.blobs.store import Blob
 from kairos_sdk.datastore.compatibility import check_restorable
-
-if TYPE_CHECKING:
-    from kairos_fleet.fleet import Fleet
 
 logger = logging.getLogger(__name__)
 
@@ -127,10 +125,8 @@ def _check_settings(masters: MasterSettings, backup: Staged) -> None:
 
 async def _fetch(fleet: Fleet, release: Target) -> dict[str, Path]:
     """Fetch the files of a release, if a member has them. Otherwise this machine may have kept its own copy."""
-    peers, blobs = (
-        [each.peer for each in fleet.host.members() if each.alive],
-        release.files.get(architecture_of(platform.machine()), {}),
-    )
+    peers = [each.peer for each in fleet.host.members() if each.alive]
+    blobs = release.files.get(architecture_of(platform.machine()), {})
     with suppress(FleetError):
         return {name: await fleet.blobs.fetch(blob, peers) for name, blob in blobs.items()}
     return {}

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import secrets
+import threading
 import time
 from base64 import b64encode
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -15,10 +16,9 @@ from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError, PeerId, Snapshot, seal_for
 from kairos_fleet.backup.client import BackupClient
 from kairos_fleet.backup.record import Listed
-from kairos_fleet.blobs.store import Blob
 from kairos_fleet.restore.choices import Cluster, Machine
-from kairos_fleet.restore.reminders import reminding
 from kairos_fleet.restore.requests import PREFIX, Progress, Request, State, Task
+from kairos_sdk.blobs.store import Blob
 
 POLL = 0.25
 
@@ -27,6 +27,9 @@ SILENCE = 60.0
 
 START = 600.0
 """Seconds that a command waits for new masters. They continue without the command."""
+
+REMINDER = 15.0
+"""Seconds between two reminders of what a command is waiting for."""
 
 _WORK = {
     Task.STAGE: "fetch and check the backup",
@@ -71,9 +74,23 @@ class Session:
             return set(self.client.get("fleet", "candidates")["peers"])
         return {str(peer) for each in self.backups.listing() for peer in each.record.holders}  # an older agent
 
-    def waiting(self, subject: str | Callable[[], str]) -> AbstractContextManager[None]:
-        """Remind the user regularly that the command waits for `subject`, until the block ends."""
-        return reminding(self.say, subject)
+    @contextmanager
+    def waiting(self, subject: str | Callable[[], str]) -> Iterator[None]:
+        """Say "Still waiting for SUBJECT" regularly until the block ends, also while it is blocked in a request."""
+        started, ended = time.monotonic(), threading.Event()
+
+        def remind() -> None:
+            while not ended.wait(REMINDER):
+                text = subject if isinstance(subject, str) else subject()
+                self.say(f"  Still waiting for {text} ({time.monotonic() - started:.0f} s).")
+
+        thread = threading.Thread(target=remind, daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            ended.set()
+            thread.join()
 
     def check(self, **change: Any) -> None:
         """Raise ControlError if the agent would refuse this change, for example because a node is too old."""
@@ -155,26 +172,23 @@ class Session:
 
     def wait_for_masters(self) -> None:
         """Wait until all masters are ready, and report their progress."""
-        with self.waiting(self._unready_masters):
-            self._follow_masters()
+        said: set[str] = set()
+        advice = "They keep trying; watch them with: kairos status --watch"
+        with self.waiting(self._describe_unready):
+            for _ in self._polls(START, f"the masters are not ready after {START / 60:.0f} minutes. {advice}"):
+                waiting = [each for each in self.cluster.masters if each not in self.cluster.ready_masters]
+                if self.cluster.masters and not waiting:
+                    return
+                news = {f"{m.name}: {m.message if m.engine == 'failed' else m.engine}" for m in waiting if m.engine}
+                for line in sorted(each for each in news - said if not each.endswith(": ready")):
+                    said.add(line)
+                    self.say(f"  {line}")
 
-    def _unready_masters(self) -> str:
+    def _describe_unready(self) -> str:
         cluster = self.cluster
         waiting = [each for each in cluster.masters if each not in cluster.ready_masters]
         states = [f"{m.name} ({(m.message or m.engine or 'waiting') if m.alive else 'offline'})" for m in waiting]
         return f"Kubernetes on {', '.join(states) or 'the masters'}"
-
-    def _follow_masters(self) -> None:
-        said: set[str] = set()
-        advice = "They keep trying; watch them with: kairos status --watch"
-        for _ in self._polls(START, f"the masters are not ready after {START / 60:.0f} minutes. {advice}"):
-            waiting = [each for each in self.cluster.masters if each not in self.cluster.ready_masters]
-            if self.cluster.masters and not waiting:
-                return
-            news = {f"{m.name}: {m.message if m.engine == 'failed' else m.engine}" for m in waiting if m.engine}
-            for line in sorted(each for each in news - said if not each.endswith(": ready")):
-                said.add(line)
-                self.say(f"  {line}")
 
     def _request(self, task: Task, node: Machine) -> Request:
         return Request(id=secrets.token_hex(8), task=task, node=node.peer, generation=self._generation)

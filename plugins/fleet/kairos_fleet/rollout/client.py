@@ -17,7 +17,7 @@ from kairos_app.cli.output import print_json
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError, PeerId, unknown_name_message
 from kairos_fleet.errors import FleetError
-from kairos_fleet.rollout.drain_losses import MAX_MACHINES, general_warning
+from kairos_fleet.rollout.cordons import MAX_MACHINES, general_warning
 from kairos_fleet.rollout.order import Mode, Order, key_of, prefix, read_orders
 from kairos_fleet.rollout.planning import Machine, plan_batches
 from kairos_fleet.rollout.summary import Status, Summary, exit_advice
@@ -98,6 +98,12 @@ class RolloutClient:
         self._document = client.get("rollouts")
         self._prefix = prefix(self._document["cluster"])
         self._last_output = time.monotonic()
+        self.definition: Mapping[str, Any] = self._document.get("definition") or {}
+        """The cluster's definition in JSON types. Empty if the agent knows none."""
+        self.differences: Sequence[Mapping[str, str]] = self._document.get("differences", [])
+        """Where machines differ from the cluster's definition. Each has the fields of a `Difference`."""
+        self.successors: Mapping[str, str] = self._document.get("successors", {})
+        """Maps the peer ID of each replaced machine to that of the machine that has its name now."""
 
     @cached_property
     def _values(self) -> Mapping[str, Any]:
@@ -106,21 +112,6 @@ class RolloutClient:
         They are read only once, so that later changes by other operators can be detected.
         """
         return Signer.signed_values(self.api, self._prefix)
-
-    @property
-    def definition(self) -> Mapping[str, Any]:
-        """The cluster's definition in JSON types. Empty if the agent knows none."""
-        return self._document.get("definition") or {}
-
-    @property
-    def differences(self) -> Sequence[Mapping[str, str]]:
-        """Where machines differ from the cluster's definition. Each has the fields of a `Difference`."""
-        return list(self._document.get("differences", ()))
-
-    @property
-    def successors(self) -> Mapping[str, str]:
-        """Maps the peer ID of each replaced machine to that of the machine that has its name now."""
-        return dict(self._document.get("successors", {}))
 
     def machines(self) -> list[Machine]:
         """Return the machines of the cluster, sorted by name."""

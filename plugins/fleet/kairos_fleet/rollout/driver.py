@@ -9,9 +9,11 @@ import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
-from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, Severity
+from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, Severity, safe_name
+from kairos_fleet.backup.backups import Backups
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_padded
 from kairos_fleet.rollout import cordons, lock, rules
@@ -22,14 +24,8 @@ from kairos_fleet.rollout.rules import Need, Task, Work
 from kairos_fleet.rollout.state import TOPIC, Phase, State, Step, decode, encode
 from kairos_fleet.rollout.summary import Status, Summary, cordon_findings, findings, list_names, summarize
 from kairos_fleet.rollout.view import View, still_preparing
-from kairos_fleet.text import safe_name
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from kairos_fleet.backup.backups import Backups
-    from kairos_fleet.blobs.store import Blob
-    from kairos_fleet.blobs.transfer import Blobs
+from kairos_fleet.storage import Blobs
+from kairos_sdk.blobs.store import Blob
 
 logger = logging.getLogger(__name__)
 

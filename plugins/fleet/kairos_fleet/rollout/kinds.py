@@ -1,14 +1,15 @@
-"""The kinds of rollouts. The module of each is imported only when the cluster has an order of that kind."""
+"""The kinds of rollouts, and their interface. Each is imported only when the cluster has an order of that kind."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Iterable
 from importlib import import_module
 
 from kairos_fleet.errors import FleetError
-from kairos_fleet.rollout.action import Action
 from kairos_fleet.rollout.order import Order
+from kairos_fleet.rollout.rules import Need
 
 ACTIONS = {
     "agent": "kairos_fleet.agent.action:UpgradeAgent",
@@ -17,6 +18,30 @@ ACTIONS = {
     "restart": "kairos_fleet.restart.action:Restart",
 }
 """The `Action` of each kind, as MODULE:CLASS. The class is called with the `Fleet`."""
+
+
+class Action(ABC):
+    """Carries out one kind of rollout on this machine. All methods raise KairosError with a message for the user.
+
+    A method may be interrupted at any point, also by a restart of the agent that it causes itself. It is then called
+    again with the same order.
+    """
+
+    @abstractmethod
+    async def prepare(self, order: Order) -> Need:
+        """Fetch and check everything that the rollout needs, without affecting running services."""
+
+    @abstractmethod
+    async def apply(self, order: Order) -> None:
+        """Make the change, and return when the machine is healthy. Fail if that takes too long."""
+
+    @abstractmethod
+    async def revert(self, order: Order) -> None:
+        """Roll back after `apply` has failed, and return when the machine is healthy. Fail if a rollback is unsafe."""
+
+    def files(self, order: Order) -> Collection[str]:
+        """Return the hashes of the downloaded files that this machine must keep while the rollout order exists."""
+        return ()
 
 
 class Actions:

@@ -6,6 +6,7 @@ A cluster has at most one order of each kind. It is the signed value `rollout/CL
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields
 from enum import StrEnum
 from functools import cached_property
@@ -106,9 +107,7 @@ def read_orders(values: Mapping[str, Any]) -> dict[str, Order]:
     """Parse the signed rollout orders under `prefix`. Return them by kind, oldest first. Skips unknown formats."""
     orders = []
     for kind, value in values.items():
-        try:
-            order = Order.from_json(value)
-        except (KeyError, TypeError, ValueError):
-            continue
-        orders += [order] if order.kind == kind else []
+        with suppress(KeyError, TypeError, ValueError):
+            if (order := Order.from_json(value)).kind == kind:
+                orders.append(order)
     return {order.kind: order for order in sorted(orders, key=lambda order: (order.time, order.kind))}

@@ -8,9 +8,10 @@ from enum import StrEnum
 from itertools import islice
 from typing import Any
 
-from kairos_core import PeerId
+from kairos_core import PeerId, ProtocolError
+from kairos_fleet.messages import number
 from kairos_fleet.rollout.order import Order
-from kairos_fleet.text import clean
+from kairos_sdk.text import clean
 
 TOPIC = "fleet-rollout"
 
@@ -121,12 +122,12 @@ def decode(value: Any) -> State | None:
             halts=_decode_table(value["halts"]),
             backup_for=clean(value["backup_for"]),
             turn=None if value["turn"] is None else _decode_turn(value["turn"]),
-            ticket=_count(value["ticket"]),
-            highest=_count(value["highest"]),
+            ticket=number(value, "ticket"),
+            highest=number(value, "highest"),
             is_ready=value["is_ready"] is True,
             cordon=_decode_table(value.get("cordons", {})).get("last"),
         )
-    except (KeyError, TypeError, ValueError, AttributeError):
+    except (KeyError, TypeError, ValueError, AttributeError, ProtocolError):
         return None
 
 
@@ -145,7 +146,7 @@ def _decode_table(table: Any) -> dict[str, Progress]:
     return {
         clean(kind): Progress(
             clean(each["id"]),
-            _count(each["attempt"]),
+            number(each, "attempt"),
             Step(each["step"]),
             clean(each["reason"], MAX_REASON),
             each["needs_drain"] is True,
@@ -162,11 +163,5 @@ def _encode_turn(turn: Turn) -> dict[str, Any]:
 def _decode_turn(turn: Any) -> Turn:
     machines, drained = (tuple(map(PeerId.parse, turn[name][:MAX_BATCH])) for name in ("machines", "drained"))
     return Turn(
-        Phase(turn["phase"]), clean(turn["kind"]), clean(turn["id"]), _count(turn["attempt"]), machines, drained
+        Phase(turn["phase"]), clean(turn["kind"]), clean(turn["id"]), number(turn, "attempt"), machines, drained
     )
-
-
-def _count(value: object) -> int:
-    if type(value) is not int or not 0 <= value < 1 << 53:
-        raise ValueError("not a count")
-    return value

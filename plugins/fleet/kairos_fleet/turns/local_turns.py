@@ -7,16 +7,13 @@ import logging
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import TYPE_CHECKING
 
 from kairos_core import EngineState, Finding, JobHost, PeerId, Severity
+from kairos_fleet.inventory.publisher import Inventory
+from kairos_fleet.rollout.driver import Rollouts
 from kairos_fleet.rollout.state import Phase
-from kairos_fleet.text import clean
-
-if TYPE_CHECKING:
-    from kairos_fleet.inventory.publisher import Inventory
-    from kairos_fleet.rollout.driver import Rollouts
-    from kairos_fleet.rollout.view import View
+from kairos_fleet.rollout.view import View
+from kairos_sdk.text import clean
 
 logger = logging.getLogger(__name__)
 

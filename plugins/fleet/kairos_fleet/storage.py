@@ -1,16 +1,23 @@
-"""Stores backups, and temporary files: upgrade files, settings and downloads."""
+"""Stores and transfers backups, and temporary files: upgrade files, settings and downloads.
+
+Every member may fetch them: those with secrets are encrypted.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Collection
+import math
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from kairos_core import Engine
-from kairos_sdk.blobs.store import Blob, spare_space
+from kairos_core import Engine, JobHost, PeerId
+from kairos_fleet.settings import NAME
+from kairos_sdk.blobs.store import Blob
 from kairos_sdk.blobs.store import BlobStore as Store
+from kairos_sdk.blobs.transfer import Blobs as Transfers
 
-__all__ = ["Blob", "BlobStore", "spare_space"]
+BACKGROUND_SPEED = 20_000_000
+"""Bytes per second of a backup's copy. A higher value takes more CPU and disk time from Kubernetes."""
 
 
 class BlobStore(Store):
@@ -36,3 +43,27 @@ class BlobStore(Store):
                     sizes[path.stem] = path.stat().st_size
         sizes |= {each.digest: each.size for each, kind in self.arriving.values() if kind == is_temporary}
         return sum((sizes | {blob.digest: blob.size}).values())
+
+
+class Blobs(Transfers):
+    """Files are temporary by default. The others are backups, which nobody waits for."""
+
+    store: BlobStore
+
+    def __init__(self, host: JobHost, store: BlobStore) -> None:
+        super().__init__(host, store, service=NAME, may_read=lambda *_: True)
+
+    async def fetch(
+        self,
+        blob: Blob,
+        sources: Iterable[PeerId],
+        *,
+        others: Iterable[PeerId] = (),
+        is_temporary: bool = True,
+        speed: float = math.inf,
+    ) -> Path:
+        speed = speed if is_temporary else min(speed, BACKGROUND_SPEED)
+        return await super().fetch(blob, sources, others=others, is_temporary=is_temporary, speed=speed)
+
+    async def upload(self, blob: Blob, offset: int, data: bytes, *, is_temporary: bool = True) -> int:
+        return await super().upload(blob, offset, data, is_temporary=is_temporary)

@@ -1,1 +1,0 @@
-"""The files of this plugin, on top of `kairos_sdk.blobs`."""
