@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import os
 import shutil
 import ssl
@@ -15,6 +14,7 @@ from kairos_core.host.files import sync_to_disk
 from kairos_core.interfaces.datastore import Snapshot
 from kairos_sdk.datastore import etcd, sqlite
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
+from kairos_sdk.host.files import file_digest
 
 __all__ = ["SnapshotFiles", "check_restore_space"]
 
@@ -156,7 +156,7 @@ class SnapshotFiles:
     def _seal(self) -> None:
         paths = sorted(self._directory.iterdir())
         paths.sort(key=lambda path: path == self._data)  # the data comes last, so that a truncated list lacks it
-        self.write(_CHECKSUMS, "".join(f"{_sha256(path)}  {path.name}\n" for path in paths).encode())
+        self.write(_CHECKSUMS, "".join(f"{file_digest(path)}  {path.name}\n" for path in paths).encode())
         sync_to_disk(*self._directory.iterdir(), self._directory)
 
     def _verify(self, cluster_uid: str) -> None:
@@ -164,7 +164,7 @@ class SnapshotFiles:
         present = {path.name: path for path in self._directory.iterdir()}
         listed = {name: digest for digest, _, name in (line.partition("  ") for line in lines)}
         for name in sorted({self._data.name, *listed}):
-            if name not in present or listed.get(name) != _sha256(present[name]):
+            if name not in present or listed.get(name) != file_digest(present[name]):
                 raise ValueError(f"the backup's file {name[:80]!r} is missing, truncated or altered")
         if (found := _FORMATS[self.kind].cluster_uid(self._data)) != cluster_uid:
             raise ValueError(f"the backup contains the cluster {found}, but its description names {cluster_uid}")
@@ -189,8 +189,3 @@ def _write_private(path: Path, content: bytes) -> None:
     path.unlink(missing_ok=True)
     with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         file.write(content)
-
-
-def _sha256(path: Path) -> str:
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()

@@ -22,6 +22,7 @@ from kairos_core.host.files import sync_to_disk
 from kairos_core.interfaces.upgrade import Upgrader
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.engine.kernel_checks import has_cgroup_v1
+from kairos_sdk.engine.release_names import release_name
 from kairos_sdk.host.files import replacing
 from kairos_sdk.service.definition import File, Home
 from kairos_sdk.service.installed_files import Disk
@@ -65,6 +66,8 @@ class BinaryUpgrader(Upgrader):
     """The `programs` that work with other versions too. If a version has no copy of one, the installed one stays."""
     cgroup_v1_fix = "give its kubelet the flag --fail-cgroupv1=false"
     """The change of this engine's settings that lets Kubernetes 1.35 and later run on cgroup v1."""
+    first_build = ""
+    """The suffix of a version's first release, such as `k3s1`. Upstream Kubernetes has none."""
 
     def __init__(self, disk: Disk, home: Home) -> None:
         self.disk, self._file = disk, f"{home.state}/upgrade.json"
@@ -83,6 +86,13 @@ class BinaryUpgrader(Upgrader):
     def ordered(self) -> str:
         """The version that the last upgrade or rollback installed, or "". It overrides the configured version."""
         return self._record().version
+
+    def release_name(self, version: str) -> str:
+        if name := release_name(version, self.first_build):
+            return name
+        product = self.engine if self.first_build else "Kubernetes"
+        example = release_name("1.34.3", self.first_build)
+        raise EngineError(f"{version!a} is not a valid {product} version (example: {example})")
 
     def staged(self, version: str, name: str) -> Path:
         """Return the path at which `stage` stores one binary of the given version."""

@@ -26,6 +26,7 @@ from kairos_core.host.linux import pidfd_open, spawn_in_session
 from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.service.definition import LOG_LIMIT, File, Home, Service, log_file
 from kairos_sdk.service.environment import parse_environment
+from kairos_sdk.service.installed_files import under_root
 from kairos_sdk.service.log_parser import START_MARK
 from kairos_sdk.service.supervisor import Supervisor, read_tail, tail_command
 
@@ -60,7 +61,7 @@ class ChildProcess(Supervisor):
     def files(self, service: Service, program: str) -> tuple[File, ...]:
         argv = [program, *service.arguments]
         if service.backdated:
-            backdate = replace(service, backdated=str(self._place(service.backdated))).backdate_command
+            backdate = replace(service, backdated=str(under_root(self._root, service.backdated))).backdate_command
             argv = ["/bin/sh", "-c", f'{shlex.join(backdate)}; exec "$@"', "sh", *argv]
         command = json.dumps(argv, indent=1) + "\n"
         return (
@@ -145,8 +146,8 @@ class ChildProcess(Supervisor):
                 file.parent.mkdir(parents=True, exist_ok=True)
             _rotate_log(log)
             pid_file.touch(mode=0o600)
-            argv = json.loads(self._place(f"{self._home.state}/{service}.json").read_text())
-            given = parse_environment(self._place(f"{self._home.settings}/{service}.env").read_text())
+            argv = json.loads(under_root(self._root, f"{self._home.state}/{service}.json").read_text())
+            given = parse_environment(under_root(self._root, f"{self._home.settings}/{service}.env").read_text())
             kept = {name: os.environ[name] for name in _PASSED_ON if name in os.environ}
             output = os.open(log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
             try:
@@ -170,13 +171,10 @@ class ChildProcess(Supervisor):
         return saved[0] if saved and current == saved else None
 
     def _pid_file(self, service: str) -> Path:
-        return self._place(f"/run/kairos/{service}.pid")
+        return under_root(self._root, f"/run/kairos/{service}.pid")
 
     def _log_file(self, service: str) -> Path:
-        return self._place(log_file(service))
-
-    def _place(self, path: str) -> Path:
-        return self._root / path.lstrip("/")
+        return under_root(self._root, log_file(service))
 
 
 def _identity(stat: str) -> tuple[int, int] | None:

@@ -71,6 +71,13 @@ class Disk:
                 "then writes the installed files again."
             ) from None
 
+    def installed_service(self) -> str:
+        """Return the name of the installed service, or "" if the saved state is unreadable (as without root)."""
+        try:
+            return self.state().service
+        except EngineError:
+            return ""
+
     def environment(self) -> dict[str, str]:
         """Return the environment variables of the installed service, including secrets. Raises EngineError."""
         texts = [self.read(name) or "" for name in self.state().files if name.endswith(".env")]

@@ -12,7 +12,7 @@ from kairos_core.errors import EngineError
 from kairos_core.interfaces.cluster_settings import ClusterSetting, ClusterSettings, SettingScope
 from kairos_core.settings import SecretStr
 
-__all__ = ["NestedSettings", "leaves_of", "shown_value"]
+__all__ = ["NestedSettings", "leaves_of", "shown_value", "value_at"]
 
 _SECRET_NAME = re.compile(r".*(password|secret|token|[-_]key|values)", re.IGNORECASE)
 _CREDENTIAL_PARAMETER = re.compile(r"(?<=[?&])\w*(pass|secret|token|ssl|tls)\w*=[^&]*&?", re.IGNORECASE)
@@ -89,6 +89,13 @@ def leaves_of(tree: Mapping[str, Any]) -> dict[tuple[str, ...], Any]:
         elif value is not None:
             found[str(key),] = json.loads(json.dumps(value, default=_plain))
     return found
+
+
+def value_at(tree: Any, *path: str) -> Any:
+    """Return the value at a path in a nested mapping, or None."""
+    for key in path:
+        tree = tree.get(key) if isinstance(tree, Mapping) else None
+    return tree
 
 
 def shown_value(name: str, value: Any) -> str:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from kairos_core.model import Finding, Severity
 from kairos_sdk.host.commands import START_STOP_TIMEOUT, Command
+from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.service.definition import MARK, File, Service
 from kairos_sdk.service.supervisor import Supervisor
 
@@ -163,19 +164,13 @@ def examine_drop_ins(services: Iterable[str], root: Path = Path("/")) -> Finding
     for place in (root / units / f"{service}.service.d" for service in services for units in _UNITS):
         for file in sorted(place.glob("*.conf")):
             effective.setdefault((place.name, file.name), file)
-    files = [str(file) for file in effective.values() if file.name != _OUR_DROP_IN and _sets_command(file)]
+    others = (file for file in effective.values() if file.name != _OUR_DROP_IN)
+    files = [str(file) for file in others if _COMMAND.search(read_or_empty(file))]  # maybe only root can read it
     if not files:
         return None
     message = f"{', '.join(files)}: overrides the Kubernetes command, so the arguments from Kairos are ignored"
     remedy = f"sed -i '/^ *ExecStart *=/d' {shlex.join(files)}; systemctl daemon-reload; kairos engine restart"
     return Finding("Kubernetes service", Severity.WRONG, message, remedy)
-
-
-def _sets_command(file: Path) -> bool:
-    try:
-        return _COMMAND.search(file.read_text(errors="replace")) is not None
-    except OSError:  # only root may read it, or a broken link
-        return False
 
 
 def format_unit(service: Service, program: str) -> str:

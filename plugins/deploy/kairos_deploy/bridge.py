@@ -22,6 +22,7 @@ from kairos_app.cli.output import printable
 from kairos_core import ControlError, load_yaml
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.processes import KAIROS, DeployError, own_command, run
+from kairos_sdk.host.files import read_or_empty
 
 START_TIMEOUT = 90.0
 STOP_TIMEOUT = 20.0
@@ -86,10 +87,7 @@ class Bridge:
     @property
     def is_service(self) -> bool:
         """Whether a systemd service runs `kairos bridge` for this cluster."""
-        try:
-            return _quoted(f"--config={self._config.path.resolve()}") in self._unit_file.read_text()
-        except OSError:
-            return False
+        return _quoted(f"--config={self._config.path.resolve()}") in read_or_empty(self._unit_file)
 
     @property
     def is_new(self) -> bool:

@@ -13,7 +13,7 @@ import yaml
 from kairos_app.doctor.config_summary import ConfigSummary, summarize_config
 from kairos_core import ConfigError, load_yaml
 from kairos_core.host.files import read_text_file, write_whole
-from kairos_sdk.host.files import create_file
+from kairos_sdk.host.files import create_file, read_or_empty
 
 RELEASE = re.compile(r"v\d+\.\d+\.\d+(-[0-9A-Za-z.-]+)?\+k3s[0-9A-Za-z.-]*")
 """Matches a k3s version, as opposed to the name of a release channel."""
@@ -52,10 +52,7 @@ class ConfigFile:
     @property
     def is_deployed(self) -> bool:
         """Whether `kairos deploy` has seen this file's cluster run."""
-        try:
-            return self._deployed_mark.read_bytes().strip() == self.summary.network.encode()
-        except OSError:
-            return False
+        return read_or_empty(self._deployed_mark).strip() == self.summary.network
 
     def mark_deployed(self) -> None:
         """Record beside the file that its cluster exists, unless the directory is read-only."""

@@ -210,7 +210,7 @@ class Deployment:
             doubtful, machines, open_firewall=self._options.open_firewall
         )
         if errors:
-            await on_each(machines, lambda machine: _step(machine, "discard"))
+            await on_each(machines, lambda machine: machine.ssh.step("discard"))
             raise_for(errors, UNCHANGED)
 
     async def _install(self, changing: Sequence[Machine], bridge: Bridge) -> None:
@@ -219,7 +219,7 @@ class Deployment:
         others = [machine for machine in changing if machine not in working]
         stopped = [machine for machine in self._machines if machine not in changing and not machine.status.peer]
         failure = "the service could not be started on these machines. Run the command again to continue:"
-        raise_for(await on_each(stopped, lambda machine: _step(machine, "start")), failure)
+        raise_for(await on_each(stopped, lambda machine: machine.ssh.step("start")), failure)
         for machine in working:
             raise_for(await on_each([machine], Machine.commit), failure)
             await wait_until_ready([machine], bridge, self._options.timeout)
@@ -247,7 +247,3 @@ def _is_this_machine(machine: Machine) -> bool:
     with suppress(OSError):
         return machine.facts.get("boot") == Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     return False
-
-
-async def _step(machine: Machine, name: str) -> None:
-    await machine.ssh.step(name)

@@ -136,7 +136,7 @@ class Machine:
 
 
 async def on_each(
-    machines: Sequence[Machine], work: Callable[[Machine], Awaitable[None]]
+    machines: Sequence[Machine], work: Callable[[Machine], Awaitable[object]]
 ) -> dict[Machine, KairosError]:
     """Do some work on all machines in parallel, and return the errors. One machine's error does not stop the others."""
     errors: dict[Machine, KairosError] = {}

@@ -9,16 +9,16 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import chain
-from pathlib import Path
 from random import SystemRandom
 
 from kairos_core import Address, DiscoveryHost, Finding, Reachability, Severity, interface_addresses
-from kairos_discovery_dht.contacts import MAX_FILE, Contacts, load_contacts
+from kairos_discovery_dht.contacts import load_contacts
 from kairos_discovery_dht.external_address import query_external_address
 from kairos_discovery_dht.family import BLOCKED_AFTER
 from kairos_discovery_dht.nat import REACHABILITY
 from kairos_discovery_dht.policy import Policy
 from kairos_discovery_dht.rendezvous import FEW, Rendezvous
+from kairos_sdk.host.files import read_or_empty
 
 log = logging.getLogger("kairos.discovery.dht")
 
@@ -54,7 +54,7 @@ class DhtDriver:
         self._bootstrap, self._host, self._policy, self._haste = bootstrap, beacon, policy, haste
         directory = beacon.state_directory
         self._file = directory / FILE if directory is not None else None
-        self._contacts = load_contacts(_read(self._file), bootstrap)
+        self._contacts = load_contacts(read_or_empty(self._file) if self._file else "", bootstrap)
         self._rendezvous = Rendezvous(beacon.secret, (), self._contacts, SystemRandom(), policy)
         self._timer = asyncio.Event()
         self._reported: Address | None = None  # the external address last reported to the node
@@ -78,7 +78,7 @@ class DhtDriver:
                 try:
                     await self._depart()
                 finally:
-                    _write(self._file, self._contacts, self._bootstrap)
+                    self._save_contacts()
 
     @property
     def findings(self) -> Sequence[Finding]:
@@ -171,11 +171,9 @@ class DhtDriver:
             self._flush()
             self._timer.clear()
             delay = (rendezvous.next_timer(self._now()) - self._now()) / self._haste
-            try:
+            with suppress(TimeoutError):
                 async with asyncio.timeout(min(max(delay, 0.005), CHECK_INTERVAL)):
                     await self._timer.wait()
-            except TimeoutError:
-                continue
 
     async def _follow_names(self) -> None:
         beacon, known = self._host, None
@@ -214,27 +212,19 @@ class DhtDriver:
     async def _save(self) -> None:
         while True:
             await asyncio.sleep(SAVE)
-            _write(self._file, self._contacts, self._bootstrap)
+            self._save_contacts()
+
+    def _save_contacts(self) -> None:
+        """Save the known DHT nodes. A failure is only logged: a restarted agent then uses only `p2p.bootstrap`."""
+        if self._file is None or not self._contacts:
+            return
+        new = self._file.with_name(f"{FILE}.new")
+        try:
+            new.write_text(self._contacts.saved(self._bootstrap))
+            new.replace(self._file)
+        except OSError as error:
+            log.info("cannot save %s: %s", self._file, error.strerror)
 
 
 def _own_hosts() -> set[str]:
     return {str(address.own.ip) for address in interface_addresses()}
-
-
-def _read(file: Path | None) -> str:
-    try:
-        return "" if file is None else file.read_bytes()[: MAX_FILE + 1].decode(errors="replace")
-    except OSError:
-        return ""
-
-
-def _write(file: Path | None, contacts: Contacts, bootstrap: Sequence[str]) -> None:
-    """Save the known DHT nodes. A failure is only logged: a restarted agent then uses only `p2p.bootstrap`."""
-    if file is None or not len(contacts):
-        return
-    new = file.with_name(f"{file.name}.new")
-    try:
-        new.write_text(contacts.saved(bootstrap))
-        new.replace(file)
-    except OSError as error:
-        log.info("cannot save %s: %s", file, error.strerror)

@@ -1,6 +1,7 @@
 """Kairos Kubernetes engine: k0s."""
 
-from typing import TYPE_CHECKING
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
 
 from kairos_core import Engine, Register, hookimpl
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
@@ -22,18 +23,12 @@ def register_engine(register: Register[Engine]) -> None:
     )
 
 
-def _make_engine(controller: ControllerSettings, worker: WorkerSettings) -> Engine:
-    return _engine_class()(controller, worker)
+def _make_engine(controller: ControllerSettings, worker: WorkerSettings) -> Any:
+    return __getattr__("K0sEngine")(controller, worker)
 
 
-def _engine_class() -> "type[K0sEngine]":
-    from kairos_engine_k0s.engine import K0sEngine  # noqa: PLC0415 - most nodes run k3s
-
-    return K0sEngine
-
-
-def __getattr__(name: str) -> object:
-    """Import `K0sEngine` at its first use (PEP 562)."""
+def __getattr__(name: str) -> Any:
+    """Import `K0sEngine` at its first use (PEP 562), because most nodes run k3s."""
     if name == "K0sEngine":
-        return _engine_class()
+        return import_module("kairos_engine_k0s.engine").K0sEngine
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -25,14 +25,7 @@ def _split(word: str) -> tuple[str, str, str]:
 
 
 _COMMAND_LINE = CommandLine(SWITCHES, ADDING, _split)  # pflag always uses the next word as the value
-
-
-def parse_arguments(items: Iterable[str]) -> tuple[Argument, ...]:
-    """Parse the user's arguments: `--flag=value`, `--flag value` in one item or two, `-c value`, `-d`, `--switch`.
-
-    Items are split into words as a shell does. Raises ValueError for an unclosed quote.
-    """
-    return _COMMAND_LINE.parse(items)
+parse_arguments = _COMMAND_LINE.parse
 
 
 def merge_arguments(ours: Sequence[Argument], theirs: Sequence[Argument]) -> tuple[Argument, ...]:

@@ -28,11 +28,10 @@ class K0sCertificates(RenewedAtStart):
 
     def __init__(self, disk: Disk, supervisor: Supervisor, changing: asyncio.Lock) -> None:
         super().__init__(disk, supervisor, changing, [f"pki/{name}.crt" for name in _NAMES.split()])
-        self._state = disk.state
 
     async def read(self) -> Sequence[Certificate]:
         found = await super().read()
-        is_controller = (await asyncio.to_thread(self._state)).service == "k0scontroller"
+        is_controller = (await asyncio.to_thread(self._disk.state)).service == "k0scontroller"
         return found if is_controller else [each for each in found if each.name.endswith("/pki/ca.crt")]
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from kairos_core import EngineError, Finding, Inbound
+from kairos_core import Finding, Inbound
 from kairos_engine_k0s.arguments import kubelet_value
 from kairos_engine_k0s.launch import Launch
 from kairos_engine_k0s.spec import port_of
@@ -20,7 +20,7 @@ _ETCD_CLIENTS = 2379
 
 def examine_launches(disk: Disk, launches: Sequence[Launch]) -> Finding:
     """Check whether another process uses a port that k0s needs. If k0s is set up here, check only its role's ports."""
-    here = [launch for launch in launches if launch.service == _service_on(disk)]
+    here = [launch for launch in launches if launch.service == disk.installed_service()]
     ports = dict.fromkeys(port for launch in here or launches for port in ports_of(launch))
     return check_ports("Kubernetes ports", tuple(ports), _OURS, disk.root)
 
@@ -49,11 +49,3 @@ def inbound_of(launch: Launch) -> Inbound:
         ports.append(of_provider[spec.provider])
     api = (f"{spec.api_port}/tcp", f"{spec.join_port}/tcp") if launch.is_controller else ()
     return Inbound(tuple(ports), (*spec.pod_ranges, *spec.service_ranges), api)
-
-
-def _service_on(disk: Disk) -> str:
-    """Return the name of the k0s service from the saved state, or "" if the state is unreadable (as without root)."""
-    try:
-        return disk.state().service
-    except EngineError:
-        return ""

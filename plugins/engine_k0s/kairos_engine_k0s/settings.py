@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from kairos_core import AddressRange, Role, ServiceSettings, Settings, setting
+from kairos_sdk.service.nested_settings import value_at
 
 _RANGES = (("pods", "podCIDR", "10.244.0.0/16"), ("services", "serviceCIDR", "10.96.0.0/12"))
 """Purpose, key in `spec.network`, and default. Source: docs.k0sproject.io, configuration."""
@@ -33,9 +34,7 @@ class ControllerSettings(ServiceSettings):
     @property
     def address_ranges(self) -> tuple[AddressRange, ...]:
         """The pod and Service CIDRs, which Kairos checks for overlaps with other networks."""
-        network: Any = self.config
-        for key in ("spec", "network"):
-            network = network.get(key) if isinstance(network, Mapping) else None
+        network = value_at(self.config, "spec", "network")
         given = network if isinstance(network, Mapping) else {}
         return tuple(
             AddressRange(

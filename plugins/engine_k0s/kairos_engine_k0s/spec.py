@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import ip_network
@@ -10,6 +10,7 @@ from typing import Any
 
 from kairos_core import API_PORT
 from kairos_engine_k0s.arguments import is_on
+from kairos_sdk.service.nested_settings import value_at
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,26 +37,28 @@ class Spec:
 
 def spec_of(config: Any, arguments: Sequence[str]) -> Spec:
     """Build a `Spec` from k0s.yaml and the controller's arguments. Invalid values count as unset; k0s reports them."""
-    usual, spec = Spec(), _at(config, "spec")
-    network, storage = _at(spec, "network"), _at(spec, "storage")
+    usual, spec = Spec(), value_at(config, "spec")
+    network, storage = value_at(spec, "network"), value_at(spec, "storage")
     disabled = ",".join(each.partition("=")[2] for each in arguments if each.startswith("--disable-components="))
-    provider = "custom" if "network-provider" in disabled.split(",") else _at(network, "provider") or usual.provider
-    ipv6 = _at(network, "dualStack") if _at(network, "dualStack", "enabled") else None
-    pods = parse_ranges((_at(network, "podCIDR") or "10.244.0.0/16", _at(ipv6, "IPv6podCIDR")))
-    is_routed = provider == "kuberouter" and _at(network, "kuberouter", "extraArgs", "overlay-type") != "full"
-    kind = _at(storage, "type") or ("kine" if is_on(arguments, "single") else "etcd")
-    source = str(_at(storage, "kine", "dataSource") or "sqlite:")
+    named = value_at(network, "provider") or usual.provider
+    provider = "custom" if "network-provider" in disabled.split(",") else named
+    ipv6 = value_at(network, "dualStack") if value_at(network, "dualStack", "enabled") else None
+    pods = parse_ranges((value_at(network, "podCIDR") or "10.244.0.0/16", value_at(ipv6, "IPv6podCIDR")))
+    services = parse_ranges((value_at(network, "serviceCIDR") or "10.96.0.0/12", value_at(ipv6, "IPv6serviceCIDR")))
+    is_routed = provider == "kuberouter" and value_at(network, "kuberouter", "extraArgs", "overlay-type") != "full"
+    kind = value_at(storage, "type") or ("kine" if is_on(arguments, "single") else "etcd")
+    source = str(value_at(storage, "kine", "dataSource") or "sqlite:")
     return Spec(
-        api_port=port_of(_at(spec, "api", "port"), usual.api_port),
-        join_port=port_of(_at(spec, "api", "k0sApiPort"), usual.join_port),
-        konnectivity_port=port_of(_at(spec, "konnectivity", "agentPort"), usual.konnectivity_port),
-        has_etcd=kind == "etcd" and not _at(storage, "etcd", "externalCluster"),
+        api_port=port_of(value_at(spec, "api", "port"), usual.api_port),
+        join_port=port_of(value_at(spec, "api", "k0sApiPort"), usual.join_port),
+        konnectivity_port=port_of(value_at(spec, "konnectivity", "agentPort"), usual.konnectivity_port),
+        has_etcd=kind == "etcd" and not value_at(storage, "etcd", "externalCluster"),
         has_sqlite=kind == "kine" and source.startswith(("sqlite:", "file:")),
-        peer_address=str(_at(storage, "etcd", "peerAddress") or ""),
+        peer_address=str(value_at(storage, "etcd", "peerAddress") or ""),
         provider=str(provider),
-        vxlan_port=port_of(_at(network, "calico", "vxlanPort"), usual.vxlan_port),
+        vxlan_port=port_of(value_at(network, "calico", "vxlanPort"), usual.vxlan_port),
         pod_ranges=pods,
-        service_ranges=parse_ranges((_at(network, "serviceCIDR") or "10.96.0.0/12", _at(ipv6, "IPv6serviceCIDR"))),
+        service_ranges=services,
         routed_ranges=pods if is_routed else (),
     )
 
@@ -72,9 +75,3 @@ def parse_ranges(values: Iterable[Any]) -> tuple[str, ...]:
 def port_of(value: Any, usual: int) -> int:
     """Convert a value to a port number. If the value is not a number, return the default, `usual`."""
     return int(value) if str(value).isdecimal() else usual
-
-
-def _at(tree: Any, *path: str) -> Any:
-    for key in path:
-        tree = tree.get(key) if isinstance(tree, Mapping) else None
-    return tree

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kairos_core import EngineError, ReleaseFile
+from kairos_core import ReleaseFile
 from kairos_engine_k0s.binary import find_program, program_version
 from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
-from kairos_sdk.engine.release_names import release_name
 
 BEFORE_ETCD_3_6 = "v1.33.8+k0s.1"
 """The first release of k0s 1.33 with etcd 3.5.26 or later. From an older etcd, removed members can come back in etcd
@@ -22,12 +21,8 @@ class K0sUpgrader(BinaryUpgrader):
     """Replaces the k0s binary. k0s migrates its data when it starts."""
 
     engine, url, programs = "k0s", "https://github.com/k0sproject/k0s/releases/download", ("k0s",)
+    first_build = "k0s.0"
     cgroup_v1_fix = "add --kubelet-extra-args=--fail-cgroupv1=false to k0s.args and k0s-worker.args"
-
-    def release_name(self, version: str) -> str:
-        if not (name := release_name(version, "k0s.0")):
-            raise EngineError(f"{version!a} is not a valid k0s version (example: v1.34.3+k0s.0)")
-        return name
 
     def release_files(self, version: str, architecture: str) -> Sequence[ReleaseFile]:
         sums, suffix = f"{version}/sha256sums.txt", f"{version}-{architecture}"

@@ -41,6 +41,11 @@ def copy_verified(file: Path, draft: Path, assets: Assets, stopped: threading.Ev
         draft.parent.mkdir(parents=True, exist_ok=True)
         check_disk_space(draft.parent, file.stat().st_size)
         found = _copy(file, draft, stopped)
+        if expected not in (None, found):
+            raise InvalidReleaseError(
+                f"{file} is damaged: its SHA-256 is {found}, but the checksum file {assets.sums} says {expected}. Copy "
+                "both files again."
+            )
     except OSError as error:
         _discard(draft)
         raise EngineError(
@@ -50,12 +55,6 @@ def copy_verified(file: Path, draft: Path, assets: Assets, stopped: threading.Ev
     except EngineError:
         _discard(draft)
         raise
-    if expected not in (None, found):
-        _discard(draft)
-        raise InvalidReleaseError(
-            f"{file} is damaged: its SHA-256 is {found}, but the checksum file {assets.sums} says {expected}. Copy "
-            "both files again."
-        )
 
 
 def copy_images(archive: Path, data_directory: str, disk: Disk, assets: Assets, stopped: threading.Event) -> None:

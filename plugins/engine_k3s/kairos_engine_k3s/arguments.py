@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 from kairos_engine_k3s.flags import ADDING, SECRET, SHORT, SWITCHES
 from kairos_sdk.service.arguments import Argument, CommandLine
@@ -15,19 +15,8 @@ def _split(word: str) -> tuple[str, str, str]:
 
 
 _COMMAND_LINE = CommandLine(SWITCHES, ADDING, _split, no_value=("--",))
-
-
-def parse_arguments(items: Iterable[str]) -> tuple[Argument, ...]:
-    """Parse the user's arguments: `--flag=value`, `--flag value` in one item or two, `-f`, `--switch`.
-
-    Items are split into words as a shell does. Raises ValueError for an unclosed quote.
-    """
-    return _COMMAND_LINE.parse(items)
-
-
-def merge_arguments(ours: Sequence[Argument], theirs: Sequence[Argument]) -> tuple[Argument, ...]:
-    """Merge Kairos' flags with the user's. The user's flag wins, except that repeatable flags are combined."""
-    return _COMMAND_LINE.merge(ours, theirs)
+parse_arguments = _COMMAND_LINE.parse
+merge_arguments = _COMMAND_LINE.merge
 
 
 def without_overridden(ours: Iterable[Argument], theirs: Iterable[Argument]) -> list[Argument]:

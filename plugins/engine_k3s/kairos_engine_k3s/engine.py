@@ -239,7 +239,7 @@ class K3sEngine(Engine):
         for plan in plans:
             with contextlib.suppress(EngineError, ValueError):  # an invalid plan has no requirements to check
                 launches.append(self._launch_of(plan, is_preview=True))
-        here = _service_on(self._disk)
+        here = self._disk.installed_service()
         return [launch for launch in launches if launch.service == here] or launches
 
     def preview(self, plan: NodePlan) -> Preview:
@@ -439,11 +439,3 @@ def _arguments_on(disk: Disk) -> list[str]:
         return [str(text) for text in json.loads(disk.read(ARGUMENTS) or "[]")]
     except (EngineError, ValueError):
         return []
-
-
-def _service_on(disk: Disk) -> str:
-    """Return the name of the k3s service from the saved state, or "" if the state is unreadable (as without root)."""
-    try:
-        return disk.state().service
-    except EngineError:
-        return ""

@@ -17,6 +17,7 @@ import signal
 from pathlib import Path
 
 from kairos_core import EngineError
+from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.service.supervisor import run_program
 
 MOUNTS = ("run/k3s", "var/lib/kubelet/pods", "var/lib/kubelet/plugins", "run/netns/cni-")
@@ -74,18 +75,13 @@ def _processes() -> list[int]:
 
 
 def _is_shim(pid: int, data: Path) -> bool:
-    try:
-        program = Path(f"/proc/{pid}/cmdline").read_bytes().partition(b"\0")[0].decode(errors="replace")
-    except OSError:
-        return False
+    program = read_or_empty(Path(f"/proc/{pid}/cmdline")).partition("\0")[0]
     return program.startswith(f"{data}/data/") and Path(program).name.startswith("containerd-shim")
 
 
 def _parent(pid: int) -> int:
-    try:
-        return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
-    except (OSError, IndexError, ValueError):
-        return 0
+    fields = read_or_empty(Path(f"/proc/{pid}/stat")).rpartition(")")[2].split()
+    return int(fields[1]) if fields else 0
 
 
 def _mounts(root: Path) -> list[str]:

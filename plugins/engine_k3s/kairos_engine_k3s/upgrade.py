@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kairos_core import EngineError, ReleaseFile
+from kairos_core import ReleaseFile
 from kairos_engine_k3s.binary import find_program, program_version
-from kairos_engine_k3s.release import RELEASES, assets_of, parse_version
+from kairos_engine_k3s.release import FIRST_BUILD, RELEASES, assets_of, parse_version
 from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
-from kairos_sdk.engine.release_names import release_name
 
 BEFORE_ETCD_3_6 = "v1.33.7+k3s3"
 """The first release of k3s 1.33 with etcd 3.5.26. From an older etcd, removed members can come back in etcd 3.6, which
@@ -24,12 +23,8 @@ class K3sUpgrader(BinaryUpgrader):
     """Replaces the k3s binary. k3s migrates its data when it starts."""
 
     engine, url, programs = "k3s", RELEASES, ("k3s",)
+    first_build = FIRST_BUILD
     cgroup_v1_fix = "add --kubelet-arg=fail-cgroupv1=false to k3s.args and k3s-agent.args"
-
-    def release_name(self, version: str) -> str:
-        if not (name := release_name(version, "k3s1")):
-            raise EngineError(f"{version!a} is not a valid k3s version (example: v1.34.3+k3s1)")
-        return name
 
     def release_files(self, version: str, architecture: str) -> Sequence[ReleaseFile]:
         assets = assets_of("armv7l" if architecture == "arm" else architecture)

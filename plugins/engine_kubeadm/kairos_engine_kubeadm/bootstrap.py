@@ -5,9 +5,8 @@ from __future__ import annotations
 import json
 import logging
 import shutil
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from typing import Any
 
 from kairos_core import ClusterObjects, EngineError, NodePlan, sync_to_disk
 from kairos_engine_kubeadm import etcd, paths
@@ -168,7 +167,8 @@ class Bootstrap:
         for phase in ("download-certs", "certs", "kubeconfig"):
             await run_kubeadm(self._disk, "join", "phase", "control-plane-prepare", phase, _CONFIG)
         cluster = ClusterObjects(self._disk.read(paths.ADMIN_KUBECONFIG) or "", owner="kairos")
-        pods = [pod for pod in await cluster.list("Pod", "component=etcd,tier=control-plane") if _is_system(pod)]
+        labelled = await cluster.list("Pod", "component=etcd,tier=control-plane")
+        pods = [pod for pod in labelled if pod["metadata"]["namespace"] == "kube-system"]
         hosts = [pod.get("status", {}).get("hostIP") for pod in pods if pod["spec"]["nodeName"] != plan.node_name]
         await etcd.remove_member(self._disk, [*filter(None, hosts)], plan.node_name, [plan.attachment.node_ip or ""])
 
@@ -204,7 +204,3 @@ class Bootstrap:
 async def kubeadm_version(program: str) -> str:
     """Return kubeadm's version, such as v1.34.3. Raises EngineError."""
     return (await run_program(program, "version", "--output=short"))[1].strip()
-
-
-def _is_system(pod: Mapping[str, Any]) -> bool:
-    return bool(pod["metadata"]["namespace"] == "kube-system")

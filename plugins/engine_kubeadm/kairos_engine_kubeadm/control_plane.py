@@ -52,7 +52,7 @@ async def restart_control_plane(disk: Disk) -> None:
     if not await _end(proc, ("etcd",), signal.SIGTERM):
         await _end(proc, ("etcd",), signal.SIGKILL)
     deadline = time.monotonic() + START_TIMEOUT
-    while missing := {*programs, "etcd"} - await asyncio.to_thread(_programs, proc):
+    while missing := {*programs, "etcd"} - set((await asyncio.to_thread(_programs, proc)).values()):
         if time.monotonic() > deadline:
             raise EngineError(f"the kubelet has not started {min(missing)} again. See: kairos engine logs")
         await asyncio.sleep(1)
@@ -61,19 +61,20 @@ async def restart_control_plane(disk: Disk) -> None:
 def running_program(disk: Disk, name: str) -> Path:
     """Return a path to the binary of a running static pod, in its container's files. Raises EngineError, OSError."""
     proc = disk.path("/proc")
-    for pid in _pids(proc):
-        if _program(proc, pid) == name:
+    for pid, program in _programs(proc).items():
+        if program == name:
             return proc / f"{pid}/root" / (proc / f"{pid}/exe").readlink().relative_to("/")
     raise EngineError(f"{name} does not run on this master. See: kairos status")
 
 
-def _programs(proc: Path) -> set[str]:
-    return {_program(proc, pid) for pid in _pids(proc)}
+def _programs(proc: Path) -> dict[int, str]:
+    """Return the result of `_program` for each process."""
+    return {pid: _program(proc, pid) for pid in (int(path.name) for path in proc.glob("[0-9]*"))}
 
 
 async def _end(proc: Path, programs: Collection[str], number: signal.Signals) -> bool:
     """Send a signal to these programs of the control plane. Return True when they have exited, False at the timeout."""
-    pids = [pid for pid in await asyncio.to_thread(_pids, proc) if _program(proc, pid) in programs]
+    pids = [pid for pid, program in (await asyncio.to_thread(_programs, proc)).items() if program in programs]
     for pid in pids:
         with suppress(ProcessLookupError):
             os.kill(pid, number)
@@ -81,10 +82,6 @@ async def _end(proc: Path, programs: Collection[str], number: signal.Signals) ->
     while (is_running := any(_program(proc, pid) for pid in pids)) and time.monotonic() < deadline:  # noqa: ASYNC110
         await asyncio.sleep(0.05)
     return not is_running
-
-
-def _pids(proc: Path) -> list[int]:
-    return [int(path.name) for path in proc.glob("[0-9]*")]
 
 
 def _program(proc: Path, pid: int) -> str:

@@ -44,9 +44,9 @@ class KubeadmDatastore(Datastore):
         self._bootstrap, self._member = Bootstrap(disk, settings), f"{settings.etcd_directory}/member"
 
     async def snapshot(self, directory: Path) -> Snapshot:
-        record, names = self._master(), ("ca.crt", "healthcheck-client.crt", "healthcheck-client.key")
+        record = self._master()
         async with SnapshotFiles.create(directory, "etcd") as files:
-            await files.add_running_etcd(*(self._disk.path(f"{paths.PKI}/etcd/{name}") for name in names))
+            await files.add_running_etcd(*map(self._disk.path, paths.ETCD_CLIENT))
             return await self._finish(files, record)
 
     async def final_snapshot(self, directory: Path) -> Snapshot:

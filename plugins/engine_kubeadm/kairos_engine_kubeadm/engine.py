@@ -36,7 +36,7 @@ from kairos_engine_kubeadm.health import Health
 from kairos_engine_kubeadm.kubelet import JOURNAL, SERVICE, wanted_service
 from kairos_engine_kubeadm.kubelet_config import KubeletConfig
 from kairos_engine_kubeadm.membership import Action
-from kairos_engine_kubeadm.paths import HOME, KUBELET_CONFIG, KUBELET_DROP_INS, PKI
+from kairos_engine_kubeadm.paths import ETCD_CLIENT, HOME, KUBELET_CONFIG, KUBELET_DROP_INS, PKI
 from kairos_engine_kubeadm.pod_network import PodNetwork
 from kairos_engine_kubeadm.ports import inbound
 from kairos_engine_kubeadm.preflight import examine
@@ -183,8 +183,7 @@ class KubeadmEngine(Engine):
         return KubeadmCertificates(self._disk, self._supervisor)
 
     def etcd_credentials(self) -> Sequence[Path] | None:
-        names = ("ca.crt", "healthcheck-client.crt", "healthcheck-client.key")
-        files = [self._disk.path(f"{PKI}/etcd/{name}") for name in names]
+        files = [self._disk.path(name) for name in ETCD_CLIENT]
         return files if files[1].exists() else None
 
     def kubelet_settings(self) -> tuple[dict[str, object], Sequence[str]]:

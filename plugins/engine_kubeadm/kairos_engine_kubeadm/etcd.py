@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from kairos_core import Address, EngineError
 from kairos_engine_kubeadm.https import TlsFiles, request
-from kairos_engine_kubeadm.paths import PKI
+from kairos_engine_kubeadm.paths import ETCD_CLIENT
 from kairos_sdk.service.installed_files import Disk
 
 CLIENT_PORT = 2379
@@ -41,8 +41,7 @@ async def remove_member(disk: Disk, hosts: Sequence[str], name: str, addresses: 
 
 
 async def _call(disk: Disk, host: str, verb: str, body: dict[str, Any]) -> Any:
-    names = ("ca.crt", "healthcheck-client.crt", "healthcheck-client.key")
-    files = TlsFiles(*(disk.path(f"{PKI}/etcd/{name}") for name in names))
+    files = TlsFiles(*map(disk.path, ETCD_CLIENT))
     call = request(Address(host, CLIENT_PORT), files, f"POST /v3/cluster/member/{verb}", json.dumps(body))
     async with asyncio.timeout(TIMEOUT), call as (status, reader):
         answer = json.loads(await reader.readline())

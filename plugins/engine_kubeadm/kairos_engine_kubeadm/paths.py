@@ -10,6 +10,7 @@ BOOTSTRAP_KUBECONFIG = "/etc/kubernetes/bootstrap-kubelet.conf"
 STATIC_PODS = "/etc/kubernetes/manifests"
 PKI = "/etc/kubernetes/pki"
 CA_CERTIFICATE = f"{PKI}/ca.crt"
+ETCD_CLIENT = tuple(f"{PKI}/etcd/{name}" for name in ("ca.crt", "healthcheck-client.crt", "healthcheck-client.key"))
 
 KUBELET_CONFIG = "/var/lib/kubelet/config.yaml"
 KUBELET_FLAGS = "/var/lib/kubelet/kubeadm-flags.env"

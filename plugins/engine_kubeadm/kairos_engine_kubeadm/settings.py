@@ -7,6 +7,7 @@ from ipaddress import IPv4Network
 from typing import Any, Literal
 
 from kairos_core import AddressRange, Settings, setting
+from kairos_sdk.service.nested_settings import value_at
 
 _RANGES = {"pods": ("podSubnet", "10.244.0.0/16"), "services": ("serviceSubnet", "10.96.0.0/12")}
 
@@ -34,7 +35,7 @@ class KubeadmSettings(Settings):
     def __post_init__(self) -> None:
         if "controlPlaneEndpoint" in self.cluster:
             raise ValueError("Kairos sets cluster.controlPlaneEndpoint itself; for an elastic IP, set kubevip.eip")
-        if _lookup(self.cluster, "etcd", "external") is not None:
+        if value_at(self.cluster, "etcd", "external") is not None:
             raise ValueError("cluster.etcd.external is not supported; remove it, and each master runs its own etcd")
         for each in self.address_ranges:
             try:
@@ -64,14 +65,8 @@ class KubeadmSettings(Settings):
     @property
     def etcd_directory(self) -> str:
         """The directory in which etcd creates its `member` directory."""
-        return str(_lookup(self.cluster, "etcd", "local", "dataDir") or "/var/lib/etcd")
+        return str(value_at(self.cluster, "etcd", "local", "dataDir") or "/var/lib/etcd")
 
     def _range(self, purpose: str) -> str:
         key, default = _RANGES[purpose]
-        return str(_lookup(self.cluster, "networking", key) or default)
-
-
-def _lookup(tree: Any, *path: str) -> Any:
-    for key in path:
-        tree = tree.get(key) if isinstance(tree, Mapping) else None
-    return tree
+        return str(value_at(self.cluster, "networking", key) or default)

@@ -22,7 +22,6 @@ from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
 from kairos_sdk.engine.manifests import format_manifest
-from kairos_sdk.engine.release_names import release_name
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import run_program
@@ -60,11 +59,6 @@ class KubeadmUpgrader(BinaryUpgrader):
     def __init__(self, disk: Disk, settings: KubeadmSettings, node_name: Callable[[], str]) -> None:
         super().__init__(disk, paths.HOME)
         self._settings, self._node_name = settings, node_name
-
-    def release_name(self, version: str) -> str:
-        if not (name := release_name(version)):
-            raise EngineError(f"{version!a} is not a valid Kubernetes version (example: v1.34.3)")
-        return name
 
     def release_files(self, version: str, architecture: str) -> Sequence[ReleaseFile]:
         places = {name: f"{version}/bin/linux/{architecture}/{name}" for name in self.programs}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import asynccontextmanager
 from ipaddress import IPv4Address
 
 from kairos_core import Attachment, Finding, Manifest, Network, NetworkError, NetworkHost
@@ -23,14 +23,6 @@ class KubeVip(Network):
     def __init__(self, settings: KubeVipSettings | None = None) -> None:
         self._settings = settings or KubeVipSettings()
         self._host: NetworkHost | None = None
-
-    def attach(self, host: NetworkHost) -> AbstractAsyncContextManager[Attachment]:
-        """Check the elastic IP. If one is configured, provide the API endpoint, node IP and kube-vip manifests.
-
-        Raises NetworkError on entry: another host uses the address, the configured interface is missing or
-        has no address, or the manifest cannot be fetched.
-        """
-        return self._attach(host)
 
     def preview(self) -> Attachment:
         """Return what `attach` would provide on this machine, without sending ARP probes or downloading a manifest."""
@@ -52,7 +44,12 @@ class KubeVip(Network):
         return tuple(disagreements(self._host.published(TOPIC), self._host.identity.peer_id)) if self._host else ()
 
     @asynccontextmanager
-    async def _attach(self, host: NetworkHost) -> AsyncIterator[Attachment]:
+    async def attach(self, host: NetworkHost) -> AsyncIterator[Attachment]:
+        """Check the elastic IP. If one is configured, provide the API endpoint, node IP and kube-vip manifests.
+
+        Raises NetworkError on entry: another host uses the address, the configured interface is missing or
+        has no address, or the manifest cannot be fetched.
+        """
         if not self._settings.is_enabled:
             self._retire(host)
             yield Attachment()

@@ -1,6 +1,7 @@
 """The Kairos VPN, implemented with the Linux kernel's WireGuard."""
 
-from typing import TYPE_CHECKING
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
 
 from kairos_core import Network, Register, VpnSettings, hookimpl
 
@@ -16,18 +17,12 @@ def register_network(register: Register[Network]) -> None:
     register("wireguard", _make_network, settings=VpnSettings, section="p2p.vpn", feature="overlay")
 
 
-def _make_network(settings: VpnSettings) -> Network:
-    return _network_class()(settings)
+def _make_network(settings: VpnSettings) -> Any:
+    return __getattr__("WireGuardNetwork")(settings)
 
 
-def _network_class() -> "type[WireGuardNetwork]":
-    from kairos_net_wireguard.network import WireGuardNetwork  # noqa: PLC0415 - most nodes use the network "vpn"
-
-    return WireGuardNetwork
-
-
-def __getattr__(name: str) -> object:
-    """Import `WireGuardNetwork` at its first use (PEP 562)."""
+def __getattr__(name: str) -> Any:
+    """Import `WireGuardNetwork` at its first use (PEP 562), because most nodes use the network `vpn`."""
     if name in __all__:
-        return _network_class()
+        return import_module("kairos_net_wireguard.network").WireGuardNetwork
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

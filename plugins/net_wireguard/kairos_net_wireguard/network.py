@@ -6,7 +6,7 @@ import asyncio
 import socket
 from collections.abc import AsyncIterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import asynccontextmanager
 from importlib import import_module
 from ipaddress import IPv4Address, IPv4Interface, IPv6Interface
 from pathlib import Path
@@ -53,16 +53,13 @@ class WireGuardNetwork(Network):
         networks = read_lan(self._settings.interface).networks
         return (*examine(self._settings), *check_pool(self._settings, networks))
 
-    def attach(self, host: NetworkHost) -> AbstractAsyncContextManager[Attachment]:
-        """Return a context manager that keeps the WireGuard interface up. Entering it may raise NetworkError."""
-        return self._attach(host)
-
     async def remove(self, state_directory: Path) -> None:
         await asyncio.to_thread(lambda: _kernel().remove_interfaces(_kernel().owner_of(state_directory)))
         await GuestFilter.remove(state_directory)
 
     @asynccontextmanager
-    async def _attach(self, host: NetworkHost) -> AsyncIterator[Attachment]:
+    async def attach(self, host: NetworkHost) -> AsyncIterator[Attachment]:
+        """Keep the WireGuard interface up. Entering the context may raise NetworkError."""
         settings = self._settings
         if not settings.create:
             if settings.interface in (name for _, name in socket.if_nameindex()):
