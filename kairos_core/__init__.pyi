@@ -168,7 +168,7 @@ from kairos_sdk.datastore.operations import finish_in_thread as finish_in_thread
 from kairos_sdk.engine.binary_upgrader import BinaryUpgrader as BinaryUpgrader
 from kairos_sdk.engine.drain import ClusterNode as ClusterNode
 from kairos_sdk.engine.drain import Kubectl as Kubectl
-from kairos_sdk.engine.elastic_ip import ElasticIp as ElasticIp
+from kairos_sdk.engine.health import ElasticIp as ElasticIp
 from kairos_sdk.engine.health import ask_kubelet as ask_kubelet
 from kairos_sdk.engine.health import server_health as server_health
 from kairos_sdk.engine.kernel_checks import check_kernel as check_kernel
@@ -194,6 +194,8 @@ from kairos_sdk.service.apply import converge_service as converge_service
 from kairos_sdk.service.arguments import Argument as Argument
 from kairos_sdk.service.arguments import CommandLine as CommandLine
 from kairos_sdk.service.arguments import argument_value as argument_value
+from kairos_sdk.service.arguments import encode_arguments as encode_arguments
+from kairos_sdk.service.arguments import with_arguments as with_arguments
 from kairos_sdk.service.certificates import RenewedAtStart as RenewedAtStart
 from kairos_sdk.service.certificates import read_certificates as read_certificates
 from kairos_sdk.service.definition import File as File
@@ -201,13 +203,11 @@ from kairos_sdk.service.definition import Home as Home
 from kairos_sdk.service.definition import Service as Service
 from kairos_sdk.service.detection import detect_supervisor as detect_supervisor
 from kairos_sdk.service.engine_service import SupervisedService as SupervisedService
+from kairos_sdk.service.environment import node_networks as node_networks
 from kairos_sdk.service.installed_files import Disk as Disk
 from kairos_sdk.service.installed_files import DiskState as DiskState
 from kairos_sdk.service.log_parser import LogParser as LogParser
 from kairos_sdk.service.log_parser import is_same_message as is_same_message
-from kairos_sdk.service.proxy import node_networks as node_networks
-from kairos_sdk.service.saved_arguments import encode_arguments as encode_arguments
-from kairos_sdk.service.saved_arguments import with_arguments as with_arguments
 from kairos_sdk.service.supervisor import Supervisor as Supervisor
 from kairos_sdk.service.supervisor import complete_program as complete_program
 from kairos_sdk.service.supervisor import run_program as run_program

@@ -1,15 +1,24 @@
-"""Checks the health of the Kubernetes API server (with the admin certificate) and of the kubelet (over plain HTTP)."""
+"""Checks the health of the Kubernetes API server, also at the elastic IP, and of the kubelet."""
 
 from __future__ import annotations
 
 import json
+import time
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from kairos_core.kubernetes.api_requests import NAMES, open_request, read_response, request_server, silence
-from kairos_core.kubernetes.credentials import Credentials, parse_kubeconfig
+from kairos_core.kubernetes.credentials import Credentials, parse_kubeconfig, with_server
 from kairos_core.model import Address
 
-__all__ = ["ask_kubelet", "server_health"]
+__all__ = ["ElasticIp", "ask_kubelet", "server_health"]
+
+TRUSTED = 10.0
+"""Seconds between a successful check of the elastic IP and the next check."""
+
+GRACE = 40.0
+"""Seconds for which the elastic IP may be unreachable. When its holder dies, another master takes over once kube-vip's
+15-second lease expires, and neighbours need a few more seconds to notice."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,3 +78,22 @@ async def node_names(credentials: Credentials) -> tuple[str, ...]:
         return tuple(sorted(str(item["metadata"]["name"]) for item in json.loads(text)["items"]))
     except (ValueError, KeyError, TypeError):
         return ()
+
+
+class ElasticIp:
+    """Checks from this master whether an API server answers at the control plane's elastic IP."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._answered_at = float("-inf")
+
+    async def trouble(self, kubeconfig: str, address: str) -> str:
+        """Return why nodes cannot join through the elastic IP, or "" if they can. `kubeconfig` is this master's."""
+        if self._clock() < self._answered_at + TRUSTED:
+            return ""
+        health = await server_health(with_server(kubeconfig, address))
+        if not health.trouble:
+            self._answered_at = self._clock()
+        elif self._clock() >= self._answered_at + GRACE:
+            return f"no node can join through the elastic IP {address}: {health.trouble}"
+        return ""

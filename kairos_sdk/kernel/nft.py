@@ -1,13 +1,18 @@
-"""Runs nft(8) to replace or delete one table."""
+"""Runs nft(8) to load tables, and knows from the kernel's notifications whether another program has changed them.
+
+Loading a table is one transaction, so any further transaction on it is foreign. No ruleset is ever listed or parsed.
+"""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from subprocess import PIPE
 
 from kairos_core.errors import NetworkError
 from kairos_sdk.host.nftables import find_nft
 from kairos_sdk.host.processes import child_process
+from kairos_sdk.kernel.events import NFTABLES, Subscription, transactions
 
 __all__ = ["delete_table", "run_nft"]
 
@@ -41,3 +46,64 @@ async def run_nft(commands: str) -> str:
         reason = errors.decode(errors="replace").strip().partition("\n")[0].rpartition("Error: ")[2]
         raise NetworkError(f"nft failed ({reason})")
     return output.decode(errors="replace")
+
+
+class Tables:
+    """Manages Kairos' nftables tables. Calls `wake` when a table may have changed."""
+
+    def __init__(self, wake: Callable[[], None]) -> None:
+        self.loaded: dict[str, str] = {}
+        """The commands with which each table was last loaded."""
+        self._wake = wake
+        self._transactions: dict[str, set[bytes]] = {}  # by table, since just before it was loaded
+        self._unknown: set[str] = set()  # notifications about these tables may have been lost
+        self._subscription: Subscription | None = None
+
+    def is_intact(self, name: str, commands: str) -> bool:
+        """Return True if the kernel has the table exactly as these commands create it."""
+        if self._subscription is not None:
+            self._subscription.drain()
+        return self.loaded.get(name) == commands and name not in self._unknown and not self.was_changed(name)
+
+    def was_changed(self, name: str) -> bool:
+        """Return True if another program is known to have changed or deleted the table."""
+        return len(self._transactions.get(name, ())) > 1
+
+    async def load(self, name: str, commands: str) -> None:
+        """Replace a table. Raises KairosError."""
+        try:
+            self._subscription = self._subscription or Subscription(NFTABLES, self._receive)
+        except OSError as error:
+            raise NetworkError(f"cannot watch nftables ({error.strerror})") from None
+        self._subscription.drain()
+        self.loaded[name], self._transactions[name] = "", set()
+        await replace_table(name, commands)
+        self._subscription.drain()
+        self.loaded[name] = commands
+        self._unknown.discard(name)  # otherwise a table that overflows the queue by itself would be loaded forever
+        self._transactions[name] = self._transactions[name] or {b""}
+
+    async def delete(self, name: str) -> None:
+        """Delete a table. Raises KairosError."""
+        self.loaded[name] = ""
+        self._transactions.pop(name, None)
+        await delete_table(name)
+        del self.loaded[name]
+        if not self.loaded:
+            self.close()
+
+    def close(self) -> None:
+        """Stop watching. The tables stay in the kernel."""
+        if self._subscription is not None:
+            self._subscription.close()
+        self._subscription, self._unknown = None, set(self.loaded)
+
+    def _receive(self, datagram: bytes | None) -> None:
+        for name, seen in self._transactions.items():
+            if datagram is None:
+                self._unknown.add(name)
+            elif len(seen) <= 1:
+                seen.update(transactions(datagram, name.partition(" ")[2]))
+                if len(seen) <= 1:
+                    continue
+            self._wake()

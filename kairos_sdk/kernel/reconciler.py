@@ -19,9 +19,9 @@ from kairos_core.net.prefixes import Prefix
 from kairos_sdk.kernel.contention import Contention
 from kairos_sdk.kernel.diff import Action, Change, History, describe, diff, updated_history
 from kairos_sdk.kernel.events import ROUTING, RoutingFilter, Subscription
+from kairos_sdk.kernel.nft import Tables
 from kairos_sdk.kernel.state import DesiredLink, DesiredState, ObservedState, Sysctl
 from kairos_sdk.kernel.sysctls import read_sysctl, relevant_paths, write_sysctl
-from kairos_sdk.kernel.tables import Tables
 
 __all__ = ["KernelReconciler"]
 

@@ -1,7 +1,11 @@
-"""The environment file of a service, in a format that systemd, a shell and Kairos all read the same way. No I/O.
+r"""The environment of a service: the format of its file, and the HTTP proxy that it inherits from the agent.
 
-Values are double-quoted, with `\\ " $ and the backquote escaped by a backslash. POSIX shell quoting (2.2.3) and
-EnvironmentFile= in systemd.exec(5) both accept this.
+In the file, which systemd, a shell and Kairos all read the same way, values are double-quoted, with `\ " $ and the
+backquote escaped by a backslash. POSIX shell quoting (2.2.3) and EnvironmentFile= in systemd.exec(5) both accept this.
+
+Go programs read HTTP_PROXY, HTTPS_PROXY and NO_PROXY, or else their lower-case forms. A network in NO_PROXY applies
+only to URLs with a literal address: a registry that is called by name uses the proxy, whatever its address. Source:
+golang.org/x/net/http/httpproxy.
 """
 
 from __future__ import annotations
@@ -9,8 +13,13 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
+from kairos_core.host.netlink import interface_addresses
+from kairos_core.model import Attachment
 from kairos_core.settings import SecretStr
-from kairos_sdk.service.definition import MARK
+from kairos_sdk.host.proxy import proxy_variables
+from kairos_sdk.service.definition import MARK, Service
+
+__all__ = ["node_networks"]
 
 _SPECIAL = re.compile(r'([\\"$`])')
 _ENTRY = re.compile(r'^([A-Za-z_][A-Za-z0-9_]*)="((?:[^\\"]|\\.)*)"$', re.MULTILINE | re.DOTALL)
@@ -28,3 +37,18 @@ def format_environment(environment: Mapping[str, SecretStr]) -> str:
 def parse_environment(text: str) -> dict[str, str]:
     """Parse the output of `format_environment`."""
     return {name: re.sub(r"\\(.)", r"\1", value, flags=re.DOTALL) for name, value in _ENTRY.findall(text)}
+
+
+def environment_with_proxy(service: Service, inherited: Mapping[str, str]) -> Mapping[str, SecretStr]:
+    """Return the environment of a service with its proxy variables; `inherited` is the agent's environment."""
+    if service.no_proxy is None:
+        return service.environment
+    given = {name: secret.get_secret_value() for name, secret in service.environment.items()}
+    added = proxy_variables(given, inherited, service.no_proxy)
+    return {**service.environment, **{name: SecretStr(text) for name, text in added.items()}}
+
+
+def node_networks(attachment: Attachment) -> tuple[str, ...]:
+    """Return the node's subnet and the elastic IP, which Kubernetes must reach without a proxy (`Service.no_proxy`)."""
+    subnets = (str(each.own.network) for each in interface_addresses() if str(each.own.ip) == attachment.node_ip)
+    return tuple(filter(None, (next(subnets, attachment.node_ip), attachment.endpoint)))

@@ -9,8 +9,7 @@ from types import MappingProxyType
 
 from kairos_sdk.host.commands import Command
 from kairos_sdk.service.definition import File, Service
-from kairos_sdk.service.environment import format_environment
-from kairos_sdk.service.proxy import environment_with_proxy
+from kairos_sdk.service.environment import environment_with_proxy, format_environment
 
 __all__ = ["Supervisor", "complete_program", "read_tail", "run_program"]
 

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kairos_sdk.engine import elastic_ip as elastic
-from kairos_sdk.engine.elastic_ip import GRACE, TRUSTED, ElasticIp
-from kairos_sdk.engine.health import ServerHealth
+from kairos_sdk.engine import health as elastic
+from kairos_sdk.engine.health import GRACE, TRUSTED, ElasticIp, ServerHealth
 
 KUBECONFIG = "clusters: [{cluster: {server: 'https://127.0.0.1:7443'}}]"
 

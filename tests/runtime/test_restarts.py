@@ -11,9 +11,9 @@ import pytest
 from kairos_core import EngineState, EngineStatus, Job, NodePlan, Role, SecretStr, ServiceSettings
 from kairos_core.runtime.restarts import STABLE, TIMEOUT, SafeRestarts, Startup
 from kairos_sdk.service.apply import WantedService, converge_service
+from kairos_sdk.service.arguments import encode_arguments, with_arguments
 from kairos_sdk.service.definition import File, Home
 from kairos_sdk.service.installed_files import Disk
-from kairos_sdk.service.saved_arguments import encode_arguments, with_arguments
 from kairos_testing.engines import PLAN, FakeEngine
 from kairos_testing.supervisors import FakeSupervisor
 

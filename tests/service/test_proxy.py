@@ -10,8 +10,7 @@ import pytest
 from kairos_core import Attachment, SecretStr
 from kairos_sdk.service.definition import Home, Service
 from kairos_sdk.service.detection import detect_supervisor
-from kairos_sdk.service.environment import parse_environment
-from kairos_sdk.service.proxy import node_networks, proxy_variables
+from kairos_sdk.service.environment import node_networks, parse_environment, proxy_variables
 from kairos_sdk.service.supervisor import run_program
 
 HOME = Home("/var/lib/kairos/engine_example", "/etc/example")

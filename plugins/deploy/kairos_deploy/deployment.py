@@ -20,16 +20,14 @@ from kairos_core import KairosError
 from kairos_deploy.archives import Archive, find_archive
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.config_file import ConfigFile
-from kairos_deploy.doctor import examine_machines
 from kairos_deploy.facts import CONFIG
 from kairos_deploy.k3s_supply import K3sSupply, choose_version
 from kairos_deploy.kubectl_access import set_up_kubectl
 from kairos_deploy.machine import K3S_SOURCE, Machine, on_each, raise_for
 from kairos_deploy.new_config import Choices, new_config
-from kairos_deploy.preflight import UNCHANGED, check_machines, find_seeds
+from kairos_deploy.preflight import UNCHANGED, check_machines, examine_machines, find_seeds
 from kairos_deploy.processes import DeployError
-from kairos_deploy.readiness import wait_for_other_machines, wait_until_ready
-from kairos_deploy.replacement import replace_namesakes
+from kairos_deploy.readiness import replace_namesakes, wait_for_other_machines, wait_until_ready
 
 SEARCH_TIME = 8.0
 """Seconds in which the bridge looks for an existing cluster of the file. Seeds and mDNS answer within one or two."""

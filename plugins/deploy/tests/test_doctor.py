@@ -4,8 +4,8 @@ import json
 from pathlib import Path
 
 import pytest
-from kairos_deploy.doctor import examine_machines, parse_problems
 from kairos_deploy.machine import Machine
+from kairos_deploy.preflight import examine_machines, parse_problems
 from kairos_deploy.ssh import Connection
 
 

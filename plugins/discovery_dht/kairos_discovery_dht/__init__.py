@@ -3,24 +3,20 @@
 bencode.py  krpc.py                encode and decode the KRPC messages of the mainline DHT (BEP 3, 5, 42, 44)
 lookup.py                          Kademlia's iterative node lookup: which nodes to query next
 address_record.py                  the address list: members' addresses in one encrypted, signed item (BEP 44)
-relay_list.py                      the relay addresses that are stored in the address list
 record_poller.py                   periodically reads and updates one address list
 pending_queries.py  rate_limit.py  queries that await a reply, and the rate limit on datagrams
 storage.py                         the items that this node stores for other DHT nodes
-contacts.py  routing_table.py      the known DHT nodes, in k-buckets from the `kademlia` package
-policy.py  node_id.py              how behaviour differs in the public DHT, and the node IDs that it requires
+contacts.py                        the known DHT nodes, in k-buckets from the `kademlia` package
+policy.py  node_id.py              the public DHT's rules, bootstrap hosts and switch, and the IDs that it requires
 nat.py  external_address.py        detect the NAT type, and the external address of a socket
-family.py                          the state per address family, since IPv4 and IPv6 are separate DHTs
 rendezvous.py  driver.py           the DHT node as a state machine without I/O, and the driver that does its I/O
 bootstrap.py                       a node that only answers queries and needs no token; `kairos relay` runs it
-public.py                          the public bootstrap hosts, and the switch that disables the public DHT
 discovery.py                       the discovery `dht`; it imports the modules above only if a DHT is enabled
 """
 
 from kairos_core import Discovery, Register, hookimpl
-from kairos_discovery_dht.discovery import DhtDiscovery
+from kairos_discovery_dht.discovery import DhtDiscovery, DhtSettings
 from kairos_discovery_dht.drops import DhtDrop
-from kairos_discovery_dht.settings import DhtSettings
 
 __all__ = ["DhtDiscovery", "DhtDrop", "DhtSettings", "register_discovery"]
 

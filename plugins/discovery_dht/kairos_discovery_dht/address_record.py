@@ -8,7 +8,7 @@ into the version in the DHT, and writes the next version. Attributes that hold a
 
 IPv4 addresses are mapped (`::ffff:a.b.c.d`). `who` is a random ID, generated each time a node starts. Of two records
 with one ID, the later `since` (unix seconds by that node's clock) wins; port 0 means that the node has left. The list
-is padded to full length, to hide the number of members. Some slots may hold relay addresses (`relay_list`). No I/O.
+is padded to full length, to hide the number of members. Some slots may hold relay addresses (`RelayList`). No I/O.
 """
 
 from __future__ import annotations
@@ -28,7 +28,11 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from kairos_core import Address
 from kairos_discovery_dht.bencode import Value, encode
 from kairos_discovery_dht.krpc import unpack
-from kairos_discovery_dht.relay_list import RelayList
+
+PIECE, _SINCE = 22, 4
+
+MAX_TEXT = 6 * PIECE - _SINCE
+"""Maximum total length of the addresses. Every 22 characters use the slot of one member's record."""
 
 WHO, NONCE, TAG = 6, 12, 16
 
@@ -47,6 +51,40 @@ RECENT = 6000
 STEP = 1 << 16
 """Each version's sequence number is random within a step of this size. Otherwise two concurrent writers would use the
 same number, DHT nodes would store different lists, and no member would notice."""
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class RelayList:
+    """The relay addresses that a node published at time `since` (Unix seconds). A newer list replaces an older one.
+
+        since u32 | HOST:PORT of each relay in ASCII, with spaces between | zeros
+
+    The data is split into pieces of 22 bytes. Each fills a record slot whose `who` is zero, which older versions skip
+    as padding.
+    """
+
+    since: int = 0
+    addresses: tuple[str, ...] = ()
+
+    @classmethod
+    def fitting(cls, since: int, addresses: Iterable[str]) -> RelayList:
+        """Create a relay list, omitting addresses that are not printable ASCII or exceed the size limit MAX_TEXT."""
+        taken: list[str] = []
+        for address in addresses:
+            is_plain = address and all("!" <= character <= "~" for character in address)
+            if is_plain and len(" ".join([*taken, address])) <= MAX_TEXT:
+                taken.append(address)
+        return cls(min(since, (1 << 32) - 1), tuple(taken)) if taken else cls()
+
+    @classmethod
+    def decode(cls, data: bytes) -> RelayList:
+        """Decode a relay list from the bytes that the method `pieces` produced. Invalid parts are left out."""
+        return cls.fitting(int.from_bytes(data[:_SINCE]), data[_SINCE:].rstrip(b"\0").decode("latin-1").split(" "))
+
+    def pieces(self) -> list[bytes]:
+        """Encode the relay addresses as fixed-size chunks for the DHT address list; [] if there are no relays."""
+        data = self.since.to_bytes(_SINCE) + " ".join(self.addresses).encode() if self.addresses else b""
+        return [data[at : at + PIECE].ljust(PIECE, b"\0") for at in range(0, len(data), PIECE)]
 
 
 @dataclass(frozen=True, slots=True)

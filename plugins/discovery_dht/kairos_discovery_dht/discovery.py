@@ -1,4 +1,4 @@
-"""The discovery plugin `dht`. It imports the DHT code only if a DHT is enabled."""
+"""The discovery plugin `dht`, and its settings. It imports the DHT code only if a DHT is enabled."""
 
 from __future__ import annotations
 
@@ -9,15 +9,23 @@ import socket
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from kairos_core import Address, Discovery, DiscoveryHost, Finding, Reachability, Severity
-from kairos_discovery_dht.policy import OWN, PUBLIC
-from kairos_discovery_dht.public import ENTRIES, VARIABLE, is_allowed
-from kairos_discovery_dht.settings import DhtSettings
+from kairos_core import Address, Discovery, DiscoveryHost, Finding, Reachability, Settings, Severity, setting
+from kairos_discovery_dht.policy import ENTRIES, OWN, PUBLIC, VARIABLE, is_allowed
 
 if TYPE_CHECKING:
     from kairos_discovery_dht.driver import DhtDriver
 
 log = logging.getLogger("kairos.discovery.dht")
+
+
+class DhtSettings(Settings):
+    """The DHT settings in the configuration section `p2p`. `kairos_core` reads them too, and validates addresses."""
+
+    disable_dht: bool = setting(default=False, description="Disable the DHT; find peers in the local network only.")
+    bootstrap: tuple[str, ...] = setting(
+        default=(),
+        description="Nodes (HOST:PORT) of a private DHT, the same on every node; empty: the public DHT (extension).",
+    )
 
 
 class DhtDiscovery(Discovery):

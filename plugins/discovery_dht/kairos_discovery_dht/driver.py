@@ -14,10 +14,9 @@ from random import SystemRandom
 from kairos_core import Address, DiscoveryHost, Finding, Reachability, Severity, interface_addresses
 from kairos_discovery_dht.contacts import load_contacts
 from kairos_discovery_dht.external_address import query_external_address
-from kairos_discovery_dht.family import BLOCKED_AFTER
 from kairos_discovery_dht.nat import REACHABILITY
 from kairos_discovery_dht.policy import Policy
-from kairos_discovery_dht.rendezvous import FEW, Rendezvous
+from kairos_discovery_dht.rendezvous import BLOCKED_AFTER, FEW, Rendezvous
 from kairos_sdk.host.files import read_or_empty
 
 log = logging.getLogger("kairos.discovery.dht")

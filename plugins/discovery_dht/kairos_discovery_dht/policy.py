@@ -1,8 +1,19 @@
-"""How a node behaves in a private DHT and in the public DHT."""
+"""How a node behaves in a private DHT and in the public one, and that DHT's bootstrap hosts and off switch."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
+
+VARIABLE = "KAIROS_PUBLIC_DHT"
+"""An environment variable of the agent. Any value except `on`, even a misspelt `off`, disables all queries to the
+public DHT and the DNS lookups for it."""
+
+ENTRIES = ("dht.libtorrent.org:25401", "dht.transmissionbt.com:6881", "router.bt.ouinet.work:6881")
+"""The public bootstrap hosts, run by libtorrent, Transmission and Ouinet."""
+
+FORMER_ENTRIES = ("dht.libtorrent.org:25401", "dht.transmissionbt.com:6881", "router.bittorrent.com:6881")
+"""The bootstrap hosts in contact files of older versions. The last one no longer answers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,3 +40,8 @@ class Policy:
 
 OWN = Policy(is_public=False, to_one=40, steady=10.0, stagger=0.2, apart=10 / 3)
 PUBLIC = Policy(is_public=True, to_one=12, steady=30.0, stagger=4.0, apart=10.0)
+
+
+def is_allowed(environment: Mapping[str, str]) -> bool:
+    """Return True if this machine may use the public DHT. Check this before contacting any public host."""
+    return environment.get(VARIABLE, "").strip().lower() in ("", "on")

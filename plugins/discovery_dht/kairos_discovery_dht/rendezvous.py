@@ -14,14 +14,13 @@ whichever family got closer first, and two sites could end in different ones.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from random import Random
 
 from kairos_core import Address, ProtocolError, RendezvousNames
-from kairos_discovery_dht.address_record import WHO, AddressList, Record
+from kairos_discovery_dht.address_record import WHO, AddressList, Record, RelayList
 from kairos_discovery_dht.contacts import Contacts
 from kairos_discovery_dht.drops import DhtDrop
-from kairos_discovery_dht.family import BLOCKED_AFTER, Family
 from kairos_discovery_dht.krpc import ID, Contact, Query, Reply, decode_message, is_in_a_lan
 from kairos_discovery_dht.nat import AddressReports
 from kairos_discovery_dht.node_id import make_node_id
@@ -29,8 +28,10 @@ from kairos_discovery_dht.pending_queries import PendingQueries
 from kairos_discovery_dht.policy import OWN, Policy
 from kairos_discovery_dht.rate_limit import ANSWERS, ANSWERS_TO_ONE, DatagramLimiter
 from kairos_discovery_dht.record_poller import RecordPoller
-from kairos_discovery_dht.relay_list import RelayList
 from kairos_discovery_dht.storage import Refusal, Storage
+
+BLOCKED_AFTER = 2
+"""Consecutive lookups without a reply after which UDP counts as blocked. A higher value is slower but more accurate."""
 
 EARLY = (0.4, 0.6, 0.8, 1.0, 1.0, 1.5, 2.0, 3.0, 4.0, 5.0, 5.0)
 """Seconds between lookups after startup, or after the external address changes. Each lookup sends a query of 120 bytes
@@ -66,6 +67,31 @@ hosts; a lower value delays startup if the known nodes are gone."""
 
 UNSIGNED_TOTAL, UNSIGNED_PER_HOST = 64, 3
 """Announced addresses tried per ten seconds, in total and per host. Announcements are not authenticated."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Family:
+    """This node's state in the IPv4 or the IPv6 DHT."""
+
+    is_ipv6: bool
+    who: bytes
+    """The ID of this node's record. A record holds one address, so each family has its own."""
+    questions: PendingQueries
+    bootstrap: Sequence[Address] = ()
+    readings: dict[str, RecordPoller] = field(default_factory=dict)
+    """The poller for each rendezvous name."""
+    unanswered: int = 0
+    """Lookups without a reply since the last reply."""
+
+    @property
+    def outside(self) -> Address | None:
+        """This node's external address, as the DHT nodes of this address family report it."""
+        return self.questions.reports.address
+
+    def entrance(self, mapped: Address | None) -> Address | None:
+        """Return the address to publish: the port mapping if the DHT sees the same IP, else the external address."""
+        is_last = mapped is not None and self.outside is not None and mapped.host == self.outside.host
+        return mapped if is_last else self.outside
 
 
 class Rendezvous:

@@ -4,7 +4,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from kairos_discovery_dht.contacts import MAX_CONTACTS, Contacts, load_contacts
 from kairos_discovery_dht.krpc import Contact
-from kairos_discovery_dht.public import ENTRIES
+from kairos_discovery_dht.policy import ENTRIES
 
 from kairos_core import Address
 

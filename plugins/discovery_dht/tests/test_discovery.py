@@ -3,10 +3,9 @@ import json
 import socket
 
 import pytest
-from kairos_discovery_dht.discovery import DhtDiscovery
+from kairos_discovery_dht.discovery import DhtDiscovery, DhtSettings
 from kairos_discovery_dht.driver import DhtDriver
 from kairos_discovery_dht.policy import OWN
-from kairos_discovery_dht.settings import DhtSettings
 
 from kairos_core import Address, NetworkError
 from kairos_testing.discoveries import HOST, FakeDiscoveryHost, Wire, check_discovery

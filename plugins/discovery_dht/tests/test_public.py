@@ -1,7 +1,7 @@
 import os
 
 import pytest
-from kairos_discovery_dht.public import VARIABLE, is_allowed
+from kairos_discovery_dht.policy import VARIABLE, is_allowed
 
 from kairos_testing.isolation import ISOLATED
 

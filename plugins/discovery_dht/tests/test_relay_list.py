@@ -2,8 +2,7 @@
 
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_discovery_dht.address_record import MAX_RECORDS, AddressList, Record
-from kairos_discovery_dht.relay_list import RelayList
+from kairos_discovery_dht.address_record import MAX_RECORDS, AddressList, Record, RelayList
 
 from kairos_core import Address
 

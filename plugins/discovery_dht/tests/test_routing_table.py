@@ -1,8 +1,7 @@
 import random
 
-from kairos_discovery_dht.contacts import MAX_CONTACTS
+from kairos_discovery_dht.contacts import MAX_CONTACTS, RoutingTable
 from kairos_discovery_dht.krpc import Contact
-from kairos_discovery_dht.routing_table import RoutingTable
 
 from kairos_core import Address
 

@@ -1,10 +1,9 @@
 """Requests port mappings from the router, so that peers in other networks can reach this machine directly.
 
-permission.py               the environment variable that disables port mapping
 messages.py  drops.py       requests, responses, and the reasons for dropping a response
 pcp.py  nat_pmp.py          the wire format of each protocol
-epoch.py  client.py         the state machine for the mappings at one router, without I/O
-gateway.py                  the default gateway, and whether port mapping applies to it
+client.py                   the state machine for the mappings at one router, without I/O
+gateway.py                  the default gateway, and whether port mapping applies to it and is allowed
 session.py  discovery.py    the drivers: a socket to the router, and the discovery `portmap`
 """
 

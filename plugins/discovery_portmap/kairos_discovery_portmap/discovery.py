@@ -9,9 +9,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from kairos_core import Address, Discovery, DiscoveryHost, Finding, Severity
-from kairos_discovery_portmap.gateway import find_gateway, is_private
+from kairos_discovery_portmap.gateway import VARIABLE, find_gateway, is_allowed, is_private
 from kairos_discovery_portmap.messages import InternalPort, Protocol
-from kairos_discovery_portmap.permission import VARIABLE, is_allowed
 
 if TYPE_CHECKING:
     from kairos_discovery_portmap.session import Session

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
@@ -14,6 +14,9 @@ PORT = 5351
 
 PRIVATE = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10")))
 """Address ranges used behind a NAT. Sources: RFC 1918 and, for carrier-grade NAT, RFC 6598."""
+
+VARIABLE = "KAIROS_PORTMAP"
+"""An environment variable of the agent. Any value except `on` disables port mapping, so a misspelled `off` does too."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,3 +62,8 @@ def objection(gateway: str, own: Iterable[IPv4Address]) -> str:
         return f"the default gateway {gateway} is not a private address"
     public = next((address for address in own if address.is_global), None)
     return f"this machine has the public address {public} itself" if public is not None else ""
+
+
+def is_allowed(environment: Mapping[str, str]) -> bool:
+    """Return True if port mapping is enabled. Check this before sending anything to the router."""
+    return environment.get(VARIABLE, "").strip().lower() in ("", "on")

@@ -1,5 +1,5 @@
 import pytest
-from kairos_discovery_portmap.epoch import EpochClock
+from kairos_discovery_portmap.client import EpochClock
 
 
 @pytest.mark.parametrize(

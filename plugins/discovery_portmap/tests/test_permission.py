@@ -1,7 +1,7 @@
 import os
 
 import pytest
-from kairos_discovery_portmap.permission import VARIABLE, is_allowed
+from kairos_discovery_portmap.gateway import VARIABLE, is_allowed
 
 from kairos_testing.isolation import ISOLATED
 

@@ -9,9 +9,8 @@ server/              the relay server; `commands.py` and `offer.py` register it 
 """
 
 from kairos_core import Discovery, Register, hookimpl
-from kairos_discovery_relay.discovery import RelayDiscovery
+from kairos_discovery_relay.discovery import RelayDiscovery, RelaySettings
 from kairos_discovery_relay.drops import RelayDrop
-from kairos_discovery_relay.settings import RelaySettings
 
 __all__ = ["RelayDiscovery", "RelayDrop", "RelaySettings", "register_discovery"]
 

@@ -1,4 +1,4 @@
-"""The discovery plugin `relay`. It imports the relay client only if there is a relay to use."""
+"""The discovery plugin `relay`, and its settings. It imports the relay client only if there is a relay to use."""
 
 from __future__ import annotations
 
@@ -7,9 +7,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from kairos_core import Address, Discovery, DiscoveryHost, Finding, PeerId, Severity
+from kairos_core import Address, Discovery, DiscoveryHost, Finding, PeerId, Settings, Severity, setting
 from kairos_discovery_relay.relay_selection import relays_to_use
-from kairos_discovery_relay.settings import RelaySettings
 
 if TYPE_CHECKING:
     from kairos_discovery_relay.client.client import RelayClient
@@ -18,6 +17,14 @@ NO_RELAY = "not in use: p2p.relays is empty, and no other node publishes a relay
 
 CHECK_INTERVAL = 15.0
 """Seconds between checks for relays that other nodes have published."""
+
+
+class RelaySettings(Settings):
+    """The relay settings in the configuration section `p2p`. `kairos_core` reads them too, and validates addresses."""
+
+    relays: tuple[str, ...] = setting(
+        default=(), description="Relays (HOST:PORT) for nodes that cannot connect directly (extension)."
+    )
 
 
 class RelayDiscovery(Discovery):

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from kairos_discovery_relay.client import health_probes, link
-from kairos_discovery_relay.discovery import RelayDiscovery
+from kairos_discovery_relay.discovery import RelayDiscovery, RelaySettings
 from kairos_discovery_relay.frames import (
     CHALLENGE_SIZE,
     HELLO_SIZE,
@@ -21,7 +21,6 @@ from kairos_discovery_relay.frames import (
     Kind,
     encode_frame,
 )
-from kairos_discovery_relay.settings import RelaySettings
 
 from kairos_core import Address, NetworkError, Severity
 from kairos_testing.discoveries import FakeDiscoveryHost

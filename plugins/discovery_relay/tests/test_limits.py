@@ -5,10 +5,8 @@ from __future__ import annotations
 import pytest
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import Hello, Purpose
-from kairos_discovery_relay.server.connection_counts import ConnectionCounts, host_of
-from kairos_discovery_relay.server.limits import Limits
-from kairos_discovery_relay.server.pending_streams import PendingStreams
-from kairos_discovery_relay.server.room_table import RoomTable
+from kairos_discovery_relay.server.limits import ConnectionCounts, Limits, host_of
+from kairos_discovery_relay.server.room_table import PendingStreams, RoomTable
 
 from kairos_core import ProtocolError
 

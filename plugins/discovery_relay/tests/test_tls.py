@@ -13,11 +13,10 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from kairos_discovery_relay.client import link
-from kairos_discovery_relay.discovery import RelayDiscovery
+from kairos_discovery_relay.discovery import RelayDiscovery, RelaySettings
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import MAX_DATA, Purpose
 from kairos_discovery_relay.server.listening import load_certificate
-from kairos_discovery_relay.settings import RelaySettings
 
 from kairos_core import ConfigError
 from kairos_testing.discoveries import FakeDiscoveryHost

@@ -13,9 +13,8 @@ from typing import Any
 
 from kairos_core import EngineError, Role
 from kairos_core.interfaces.cluster_settings import ClusterSetting, SettingScope, files_in_option
-from kairos_engine_k0s.arguments import KUBELET, is_on, parse_arguments
+from kairos_engine_k0s.arguments import ADDING, KUBELET, SWITCHES, is_on, parse_arguments
 from kairos_engine_k0s.configuration import METRICS_PORT
-from kairos_engine_k0s.flags import ADDING, SWITCHES
 from kairos_engine_k0s.launch import CONFIG, parsed_yaml
 from kairos_engine_k0s.settings import ControllerSettings
 from kairos_sdk.service.arguments import Argument, argument_value

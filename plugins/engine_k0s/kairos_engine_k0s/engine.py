@@ -53,13 +53,12 @@ from kairos_engine_k0s.users import create_users, examine_users
 from kairos_sdk.engine.drain import Kubectl
 from kairos_sdk.engine.kernel_checks import check_kernel
 from kairos_sdk.service.apply import WantedService, converge_service
-from kairos_sdk.service.arguments import argument_value
+from kairos_sdk.service.arguments import argument_value, encode_arguments, with_arguments
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.detection import detect_supervisor
 from kairos_sdk.service.engine_service import SupervisedService
+from kairos_sdk.service.environment import node_networks
 from kairos_sdk.service.installed_files import Disk, DiskState
-from kairos_sdk.service.proxy import node_networks
-from kairos_sdk.service.saved_arguments import encode_arguments, with_arguments
 from kairos_sdk.service.supervisor import Supervisor
 
 _log = logging.getLogger(__name__)

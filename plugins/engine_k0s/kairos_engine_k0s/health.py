@@ -9,7 +9,7 @@ from pathlib import Path
 from kairos_core import EngineState, EngineStatus, ask_kubelet, keep_old_names, server_health
 from kairos_engine_k0s.launch import ADMIN, KUBELET_CONFIG, Launch
 from kairos_engine_k0s.log_patterns import JOURNAL
-from kairos_sdk.engine.elastic_ip import ElasticIp
+from kairos_sdk.engine.health import ElasticIp
 from kairos_sdk.engine.node_status import OwnNode
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.log_parser import is_same_message

@@ -24,11 +24,9 @@ from urllib.parse import urlsplit
 import yaml
 
 from kairos_core import EngineError, NodePlan, Role, SecretStr, ServiceSettings, load_yaml
-from kairos_engine_k0s.arguments import KUBELET, is_on, kubelet_value, merge_arguments, parse_arguments
-from kairos_engine_k0s.configuration import cluster_config
-from kairos_engine_k0s.flags import TOKEN_VARIABLES
+from kairos_engine_k0s.arguments import KUBELET, TOKEN_VARIABLES, is_on, kubelet_value, merge_arguments, parse_arguments
+from kairos_engine_k0s.configuration import Spec, cluster_config, spec_of
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
-from kairos_engine_k0s.spec import Spec, spec_of
 from kairos_engine_k0s.tokens import routed_ranges_in, token_for, with_host
 from kairos_sdk.service.arguments import Argument, argument_value
 from kairos_sdk.service.definition import File, Home, Service

@@ -11,8 +11,8 @@ from ipaddress import ip_network
 
 from kairos_core import Attachment, PodNetworks
 from kairos_engine_k0s.arguments import kubelet_value
+from kairos_engine_k0s.configuration import parse_ranges
 from kairos_engine_k0s.launch import Launch
-from kairos_engine_k0s.spec import parse_ranges
 
 
 def pod_networks(launch: Launch, attachment: Attachment, assigned: Sequence[str]) -> PodNetworks | None:

@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 
 from kairos_core import Finding, Inbound
 from kairos_engine_k0s.arguments import kubelet_value
+from kairos_engine_k0s.configuration import port_of
 from kairos_engine_k0s.launch import Launch
-from kairos_engine_k0s.spec import port_of
 from kairos_sdk.host.listening_ports import Port, check_ports
 from kairos_sdk.service.installed_files import Disk
 

@@ -17,7 +17,7 @@ from typing import Any
 import yaml
 
 from kairos_core import EngineError, SecretStr, load_yaml, with_server
-from kairos_engine_k0s.spec import parse_ranges
+from kairos_engine_k0s.configuration import parse_ranges
 
 ROLES = ("controller", "worker")
 

@@ -3,8 +3,7 @@ from __future__ import annotations
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_engine_k0s.arguments import is_on, kubelet_value, merge_arguments, parse_arguments
-from kairos_engine_k0s.flags import ADDING, SHORT, SWITCHES
+from kairos_engine_k0s.arguments import ADDING, SHORT, SWITCHES, is_on, kubelet_value, merge_arguments, parse_arguments
 
 from kairos_testing.k0s.flags import FLAGS
 

@@ -15,9 +15,8 @@ from typing import Any
 
 from kairos_core import EngineError, Role, SecretStr
 from kairos_core.interfaces.cluster_settings import ClusterSetting, ClusterSettings, SettingScope, files_in_option
-from kairos_engine_k3s.arguments import parse_arguments
+from kairos_engine_k3s.arguments import CRITICAL, SECRET, SWITCHES, parse_arguments
 from kairos_engine_k3s.configuration import read_configuration
-from kairos_engine_k3s.flags import CRITICAL, SECRET, SWITCHES
 from kairos_engine_k3s.settings import ServerSettings
 from kairos_sdk.service.arguments import Argument
 from kairos_sdk.service.installed_files import Disk

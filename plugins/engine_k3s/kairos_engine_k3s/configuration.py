@@ -13,8 +13,7 @@ from typing import Any
 import yaml
 
 from kairos_core import EngineError, ServiceSettings, load_yaml
-from kairos_engine_k3s.arguments import parse_arguments
-from kairos_engine_k3s.flags import SHORT
+from kairos_engine_k3s.arguments import SHORT, parse_arguments
 from kairos_sdk.service.arguments import Argument
 from kairos_sdk.service.installed_files import Disk
 

@@ -5,8 +5,7 @@ from __future__ import annotations
 import threading
 
 from kairos_core import EngineError, keep_old_names
-from kairos_engine_k3s.progress import Progress
-from kairos_engine_k3s.release import parse_channel
+from kairos_engine_k3s.release import Progress, parse_channel
 from kairos_sdk.host.download import Downloader as ReleaseDownloader
 from kairos_sdk.host.download import Timeouts as Timeouts  # noqa: PLC0414 - a released name
 

@@ -6,7 +6,7 @@ configuration that all machines share cannot name these addresses, so the IPv6 o
 
 from __future__ import annotations
 
-from ipaddress import IPv6Address
+from ipaddress import IPv6Address, ip_network
 
 from kairos_core import EngineError
 from kairos_sdk.service.installed_files import Disk
@@ -18,6 +18,15 @@ _UNSTABLE = 0x01 | 0x08 | 0x20  # linux/if_addr.h: IFA_F_TEMPORARY, IFA_F_DADFAI
 def families_of(networks: str) -> tuple[int, ...]:
     """Return the IP versions in a comma-separated list of networks or addresses, the primary one first."""
     return tuple(dict.fromkeys(6 if ":" in text else 4 for text in networks.split(",")))
+
+
+def is_network(text: str) -> bool:
+    """Return True if k3s accepts the text as a CIDR. Host bits may be set (Go, net.ParseCIDR)."""
+    try:
+        ip_network(text, strict=False)
+    except ValueError:
+        return False
+    return text.partition("/")[2].isdecimal()
 
 
 def stable_ipv6(disk: Disk, interface: str | None, endpoint: str | None) -> str | None:

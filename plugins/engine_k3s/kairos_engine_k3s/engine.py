@@ -40,7 +40,6 @@ from kairos_engine_k3s.binary import (
 )
 from kairos_engine_k3s.certificates import CERTIFICATES
 from kairos_engine_k3s.cluster_settings import K3sClusterSettings, in_running_order
-from kairos_engine_k3s.config_checks import advise
 from kairos_engine_k3s.configuration import read_configuration
 from kairos_engine_k3s.dual_stack import stable_ipv6
 from kairos_engine_k3s.flannel import pod_networks, stale_files
@@ -69,14 +68,13 @@ from kairos_engine_k3s.teardown import tear_down
 from kairos_engine_k3s.tokens import TokenState, authority, next_token, password, shared_token
 from kairos_sdk.engine.drain import Kubectl
 from kairos_sdk.service.apply import WantedService, converge_service
-from kairos_sdk.service.arguments import argument_value
+from kairos_sdk.service.arguments import argument_value, encode_arguments, with_arguments
 from kairos_sdk.service.certificates import RenewedAtStart
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.detection import detect_supervisor
 from kairos_sdk.service.engine_service import SupervisedService
+from kairos_sdk.service.environment import node_networks
 from kairos_sdk.service.installed_files import Disk, DiskState
-from kairos_sdk.service.proxy import node_networks
-from kairos_sdk.service.saved_arguments import encode_arguments, with_arguments
 from kairos_sdk.service.supervisor import Supervisor
 
 _log = logging.getLogger(__name__)
@@ -209,7 +207,7 @@ class K3sEngine(Engine):
         return Kubectl((program, "kubectl", f"--kubeconfig={self._disk.path(state.kubeconfig)}"))
 
     def examine(self, plans: Sequence[NodePlan] = ()) -> Sequence[Finding]:
-        from kairos_engine_k3s.preflight import examine  # noqa: PLC0415 - only `kairos doctor` needs it
+        from kairos_engine_k3s.preflight import advise, examine  # noqa: PLC0415 - only `kairos doctor` needs them
 
         install, program, launches = self._server.install, find_program(self._root), self._launches(plans)
         found = examine(self._root, program, installs=install.source is not None or install.is_download)

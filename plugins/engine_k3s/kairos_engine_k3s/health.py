@@ -3,27 +3,79 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
+from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
+from urllib.parse import urlsplit
 
 from kairos_core import EngineState, EngineStatus, ask_kubelet, keep_old_names, server_health
-from kairos_engine_k3s.crash_loop import CrashLoop
 from kairos_engine_k3s.launch import Launch
 from kairos_engine_k3s.log_patterns import JOURNAL
-from kairos_engine_k3s.membership import address_change_advice
-from kairos_sdk.engine.elastic_ip import ElasticIp
+from kairos_sdk.engine.health import ElasticIp
 from kairos_sdk.engine.node_status import OwnNode
+from kairos_sdk.service.arguments import argument_value
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.log_parser import is_same_message
 from kairos_sdk.service.supervisor import Supervisor
 
 keep_old_names(__name__)
 
+STEADY = 60.0
+"""Seconds after which a run counts as stable. A higher value detects slower loops, but reports recovery later."""
+
+SHORT_RUNS = 2
+"""Consecutive short runs that count as a crash loop. With a lower value, a single kill would count."""
+
+MARGIN = 5.0
+"""After a crash loop, k3s must run for 1.5 times the short runs plus this many seconds. Run times vary, and the agent
+checks a ready k3s only every 3 s. A higher value reports recovery later."""
+
 _REJOIN_HINT = "To let it join again: kairos engine restart"
 _LOOPS = "k3s ends soon after each start"
 _BOOKMARK = 1000
 """Length of the log excerpt that marks a position in the log. It spans several lines, so it includes a timestamp."""
+
+_NOT_A_MEMBER = re.compile(r"not a member of the etcd cluster\. Found \[(.*)\], expect: (\S+=\S+)")
+_PAGE = "docs/how-to/lost-master.md"
+
+
+class CrashLoop:
+    """Tracks the observed durations of a process's last runs to detect a crash loop.
+
+    The log is not enough: k3s logs nothing when the kernel kills it. Nor is the node's status: Kubernetes reports a
+    node as ready for 50 s after the kubelet's last report, so a k3s that crashes just after each report always looks
+    healthy.
+    """
+
+    def __init__(self) -> None:
+        self._began: float | None = None
+        self._short: deque[float] = deque(maxlen=SHORT_RUNS)
+
+    def note_running(self, now: float) -> None:
+        if self._began is None:
+            self._began = now
+        elif now - self._began >= self._stable_after():
+            self._short.clear()
+
+    def note_ended(self, now: float) -> None:
+        """Record that the process has exited without being stopped on purpose."""
+        if self._began is None:
+            return
+        length, self._began = now - self._began, None
+        if length < STEADY:
+            self._short.append(length)
+        else:
+            self._short.clear()
+
+    @property
+    def is_on(self) -> bool:
+        """True if k3s is in a crash loop: its last runs were short, and the current run has not lasted much longer."""
+        return len(self._short) == SHORT_RUNS
+
+    def _stable_after(self) -> float:
+        return min(STEADY, 1.5 * max(self._short) + MARGIN) if self.is_on else STEADY
 
 
 class HealthChecker:
@@ -129,3 +181,32 @@ def _with_quorum_hint(trouble: str, launch: Launch) -> str:
     """Extend an etcd error with the hint that etcd needs a majority of the masters."""
     is_alone = "etcd" not in trouble or not launch.has_etcd
     return trouble if is_alone else f"{trouble}, which needs more than half of the masters"
+
+
+def address_change_advice(complaint: str, launch: Launch) -> str:
+    """Return advice if etcd still has this node's old address, otherwise "". The advice must fit in 256 characters.
+
+    etcd stores the address of each member, and k3s never updates it at startup. A server with a new address logs "this
+    server is a not a member of the etcd cluster" and waits forever, even if it is the only server. Source: k3s-io/k3s
+    pkg/etcd/etcd.go (Test, Reset), issues 4296, 5651, 6524, 10362.
+    """
+    match = _NOT_A_MEMBER.search(complaint)
+    if match is None:
+        return ""
+    members = dict(member.partition("=")[::2] for member in match[1].split())
+    name, _, url = match[2].partition("=")
+    old, now = _host(members.get(name, "")), _host(url)
+    what = f"etcd knows this master by its old address {old}, and now it has {now}. Give it the old one again, or "
+    if not old:
+        return f"this machine is no longer a member of the etcd cluster on its disk: see {_PAGE}"
+    if len(members) > 1:
+        node = argument_value(launch.effective, "node-name") or name.rpartition("-")[0]  # without etcd's random suffix
+        return f"{what}rejoin it: first, on another master, k3s kubectl delete node {node}; then see {_PAGE}"
+    return f"{what}run: kairos restore"  # a reset by hand would lack the tokens in the service's environment
+
+
+def _host(url: str) -> str:
+    try:
+        return urlsplit(url).hostname or ""
+    except ValueError:
+        return ""

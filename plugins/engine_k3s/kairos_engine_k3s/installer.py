@@ -22,11 +22,11 @@ from kairos_engine_k3s.binary import (
     remove_partial_downloads,
 )
 from kairos_engine_k3s.launch import HOME
-from kairos_engine_k3s.progress import Progress
 from kairos_engine_k3s.release import (
     CHANNELS,
     RELEASES,
     STABLE,
+    Progress,
     asset_url,
     assets_of,
     channel_url,

@@ -33,6 +33,7 @@ from types import MappingProxyType
 
 from kairos_core import API_PORT, EngineError, NodePlan, Role, SecretStr, ServiceSettings
 from kairos_engine_k3s.arguments import (
+    SECRET,
     component_value,
     merge_arguments,
     parse_arguments,
@@ -40,7 +41,6 @@ from kairos_engine_k3s.arguments import (
     without_overridden,
 )
 from kairos_engine_k3s.dual_stack import node_addresses
-from kairos_engine_k3s.flags import SECRET
 from kairos_engine_k3s.manifests import manifest_files
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 from kairos_engine_k3s.tokens import password

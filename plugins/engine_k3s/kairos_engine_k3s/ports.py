@@ -7,7 +7,7 @@ from pathlib import Path
 
 from kairos_core import Finding, Inbound
 from kairos_engine_k3s.arguments import component_value
-from kairos_engine_k3s.config_checks import is_network
+from kairos_engine_k3s.dual_stack import is_network
 from kairos_engine_k3s.launch import Launch
 from kairos_sdk.host.listening_ports import Port, check_ports
 from kairos_sdk.service.arguments import argument_value

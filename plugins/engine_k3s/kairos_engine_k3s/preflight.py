@@ -1,15 +1,40 @@
-"""Read-only checks of k3s' requirements on this machine. Source: docs.k3s.io, requirements."""
+"""The checks of `kairos doctor`: k3s' requirements on this machine, and settings that stop k3s or disable a feature.
+
+Source: docs.k3s.io, requirements; k3s-io/k3s, install.sh (setup_selinux, and the unit's check for nm-cloud-setup);
+docs.k3s.io, cli/server ("Critical Configuration Values") and installation/registry-mirror; kubernetes.io,
+reference/config-api/kubelet-config (failCgroupV1).
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import os
+import re
+import shlex
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
 from pathlib import Path
 
 from kairos_core import Finding, Severity, keep_old_names
-from kairos_engine_k3s.host import examine_host
+from kairos_engine_k3s.arguments import CRITICAL, REMOVED, component_value
+from kairos_engine_k3s.dual_stack import families_of, is_network
+from kairos_engine_k3s.launch import AGENT_TOKEN, Launch
 from kairos_sdk.engine.kernel_checks import check_kernel
+from kairos_sdk.host.files import read_or_empty
+from kairos_sdk.service.arguments import argument_value
+
+keep_old_names(__name__)
 
 _MODULES = {"vxlan": "flannel"}
+
+_POLICY = "usr/share/selinux/packages/k3s.pp"
+_LABEL = "container_runtime_exec_t"
+
+REGISTRIES = "/etc/rancher/k3s/registries.yaml"
+_OURS = ("token", "server", "cluster-init", "node-name", "node-ip", "flannel-iface")
+_RANGES = {"cluster-cidr": "10.42.0.0/16", "service-cidr": "10.43.0.0/16"}
+_KUBE_VIP_SERVICES = re.compile(r"""name: svc_enable\s+value: ["']true""")
+_WITHOUT_CGROUP_V1 = 35
+"""The first Kubernetes minor version whose kubelet refuses to start on cgroup v1 by default."""
 
 
 def examine(root: Path, program: str | None, *, installs: bool) -> Iterator[Finding]:
@@ -26,4 +51,144 @@ def examine(root: Path, program: str | None, *, installs: bool) -> Iterator[Find
     yield from examine_host(root, program)
 
 
-keep_old_names(__name__)
+def examine_host(root: Path, program: str | None) -> Iterator[Finding]:
+    """Yield findings on SELinux if it is enforcing, and on nm-cloud-setup if it is enabled."""
+    if _is_enforcing(root):
+        yield _selinux(root, program)
+    units = sorted({link.name for link in root.glob("etc/systemd/system/*.wants/nm-cloud-setup.*")})
+    if units:
+        message = "nm-cloud-setup is enabled; its routing rules can send pod traffic to the wrong interface"
+        yield Finding("nm-cloud-setup", Severity.NOTE, message, f"systemctl disable {' '.join(units)}; reboot")
+
+
+def _selinux(root: Path, program: str | None) -> Finding:
+    if not (root / _POLICY).exists():
+        remedy = "install the packages container-selinux and k3s-selinux: https://docs.k3s.io/advanced#selinux-support"
+        return Finding("SELinux", Severity.NOTE, "SELinux is enforcing, and the policy for k3s is missing", remedy)
+    if program is not None and _LABEL not in _context(program):
+        message = f"SELinux is enforcing, and {program} is not labeled {_LABEL}"
+        return Finding(
+            "SELinux", Severity.NOTE, message, f"chcon -t {_LABEL} {shlex.quote(program)}; kairos engine restart"
+        )
+    return Finding("SELinux", Severity.OK, "SELinux is enforcing, and the policy for k3s is installed")
+
+
+def _is_enforcing(root: Path) -> bool:
+    return read_or_empty(root / "sys/fs/selinux/enforce").strip() == "1"
+
+
+def _context(program: str) -> str:
+    try:
+        return os.getxattr(program, "security.selinux").decode(errors="replace")
+    except OSError:
+        return ""
+
+
+def advise(root: Path, launches: Sequence[Launch], version: Callable[[], str]) -> Iterator[Finding]:
+    """Yield findings about the k3s settings. `version` returns the k3s version, and is called only if needed."""
+    yield from _replaced(launches)
+    yield from _removed(launches)
+    yield from _ranges(launches)
+    yield from _families(launches)
+    yield from _load_balancers(launches)
+    yield from _critical(launches)
+    yield from _registry(root, launches)
+    yield from _cgroups(root, launches, version)
+
+
+def _replaced(launches: Sequence[Launch]) -> Iterator[Finding]:
+    configured = set(map(_name, chain.from_iterable(launch.configured for launch in launches)))
+    names = [name for name in _OURS if name in configured]
+    if names:
+        message = f"config.yaml sets {', '.join(names)}, which overrides the values from Kairos"
+        yield Finding(
+            "k3s' own file",
+            Severity.NOTE,
+            message,
+            "remove these keys from k3s' config.yaml, unless you want to override Kairos",
+        )
+
+
+def _removed(launches: Sequence[Launch]) -> Iterator[Finding]:
+    given = {_name(text) for launch in launches for text in launch.effective}
+    given |= {"cluster-secret" for launch in launches if "K3S_CLUSTER_SECRET" in launch.environment}
+    for name, remedy in REMOVED.items():
+        if name in given:
+            yield Finding("k3s flags", Severity.NOTE, f"current k3s releases no longer have the flag --{name}", remedy)
+
+
+def _ranges(launches: Sequence[Launch]) -> Iterator[Finding]:
+    given = {name: {argument_value(launch.effective, name) or "" for launch in launches} for name in _RANGES}
+    for name, texts in given.items():
+        wrong = [text for text in sorted(texts - {""}) if not all(map(is_network, text.split(",")))]
+        if wrong:
+            remedy = f"use a CIDR such as {_RANGES[name]}"
+            yield Finding(
+                "k3s flags", Severity.WRONG, f"--{name}={wrong[0]} is not a valid CIDR: k3s will not start", remedy
+            )
+
+
+def _families(launches: Sequence[Launch]) -> Iterator[Finding]:
+    for launch in launches:
+        pods, services = (set(families_of(launch.of_cluster(name))) for name in _RANGES)
+        is_default = not all(map(launch.of_cluster, _RANGES))  # a default range has one family, that of the node
+        if len(pods) != len(services) or (pods != services and not is_default):
+            message = "--cluster-cidr and --service-cidr have different IP families: k3s will not start"
+            yield Finding(
+                "dual stack",
+                Severity.WRONG,
+                message,
+                "give both --cluster-cidr and --service-cidr an IPv4 and an IPv6 network",
+            )
+            return
+
+
+def _load_balancers(launches: Sequence[Launch]) -> Iterator[Finding]:
+    for launch in launches:
+        is_on = any(_KUBE_VIP_SERVICES.search(file.content) for file in launch.manifests)
+        if is_on and "servicelb" not in launch.of_cluster("disable").split(","):
+            message = "kube-vip (enableServices) and k3s' ServiceLB both manage Services of type LoadBalancer"
+            yield Finding("load balancer", Severity.NOTE, message, "add --disable=servicelb to k3s.args of all masters")
+            return
+
+
+def _critical(launches: Sequence[Launch]) -> Iterator[Finding]:
+    masters = [launch for launch in launches if launch.is_server and launch.has_company]
+    given = dict.fromkeys(text for launch in masters for text in launch.effective if _is_critical(text))
+    own = any(AGENT_TOKEN in each.environment and AGENT_TOKEN not in each.passing for each in masters)
+    names = [*given, *(["--agent-token"] if own else [])]
+    if names:
+        message = f"all masters must have the same {' '.join(names)}: k3s refuses one that differs"
+        yield Finding("k3s flags", Severity.NOTE, message, "check that k3s.args is the same on all masters")
+
+
+def _registry(root: Path, launches: Sequence[Launch]) -> Iterator[Finding]:
+    for launch in launches:
+        file = argument_value(launch.effective, "private-registry") or REGISTRIES
+        if launch.is_on("embedded-registry") and not (root / file.lstrip("/")).exists():
+            message = f"the embedded registry shares nothing without {file}"
+            remedy = 'write into that file on each node: mirrors: {"*": {}}'
+            yield Finding("embedded registry", Severity.NOTE, message, remedy)
+            return
+
+
+def _cgroups(root: Path, launches: Sequence[Launch], version: Callable[[], str]) -> Iterator[Finding]:
+    if (root / "sys/fs/cgroup/cgroup.controllers").exists() or not (root / "sys/fs/cgroup").exists():
+        return
+    is_allowed = all(component_value(each.effective, "kubelet-arg", "fail-cgroupv1") == "false" for each in launches)
+    found = version() if launches and not is_allowed else ""
+    minor = re.match(r"v1\.(\d+)\.", found)
+    if minor and int(minor[1]) >= _WITHOUT_CGROUP_V1:
+        remedy = (
+            "boot with systemd.unified_cgroup_hierarchy=1, or set --kubelet-arg=fail-cgroupv1=false in k3s.args and "
+            "k3s-agent.args"
+        )
+        yield Finding("cgroup v1", Severity.WRONG, f"k3s {found} does not run on a machine with cgroup v1", remedy)
+
+
+def _name(text: str) -> str:
+    return text.removeprefix("--").partition("=")[0]
+
+
+def _is_critical(text: str) -> bool:
+    return _name(text) in CRITICAL or (_name(text) == "disable" and "servicelb" in text.partition("=")[2].split(","))

@@ -7,8 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from types import MappingProxyType
 
 from kairos_core import NodePlan, Role, Step, StepKind
-from kairos_engine_k3s.arguments import parse_arguments, take_secrets
-from kairos_engine_k3s.flags import ADDING
+from kairos_engine_k3s.arguments import ADDING, parse_arguments, take_secrets
 from kairos_engine_k3s.flannel import carrier_of
 from kairos_engine_k3s.launch import Launch, block_of, our_arguments
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings

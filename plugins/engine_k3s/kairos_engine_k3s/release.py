@@ -1,4 +1,4 @@
-"""File names, URLs, checksums and channels of k3s releases. No I/O.
+"""File names, URLs, checksums and channels of k3s releases, and the progress of a download. No I/O.
 
 Source: the assets of https://github.com/k3s-io/k3s/releases, and install.sh of k3s (setup_verify_arch,
 get_release_version, download_hash).
@@ -36,6 +36,12 @@ _MACHINES = {
     "armv7l": ("-armhf", "arm"),
     "armv6l": ("-armhf", "arm"),
 }
+
+STEPS = 10
+"""Number of progress messages per download. Each is logged and sent to all nodes, so keep it small."""
+
+STRIDE = 16 << 20
+"""Bytes between progress messages if the server sends no Content-Length."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,3 +119,20 @@ def checked_mirror_url(value: str) -> str:
     if value and not _PLACE.match(value):
         raise ValueError("expected an https, http or file URL without ? and #, like https://mirror.example/k3s")
     return value
+
+
+@dataclass
+class Progress:
+    """The progress of a k3s download, in bytes. `total` is 0 if unknown. One thread writes it, another reads it."""
+
+    version: str
+    done: int = 0
+    total: int = 0
+
+    def __str__(self) -> str:
+        begun = f"downloading k3s {self.version}"
+        if not self.total:
+            done = self.done - self.done % STRIDE
+            return f"{begun}: {done >> 20} MB" if done else begun
+        done = self.total * (self.done * STEPS // self.total) // STEPS
+        return f"{begun}: {done >> 20} of {self.total >> 20} MB"

@@ -3,8 +3,17 @@ from __future__ import annotations
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_engine_k3s.arguments import merge_arguments, parse_arguments, take_secrets
-from kairos_engine_k3s.flags import ADDING, CRITICAL, REMOVED, SECRET, SHORT, SWITCHES
+from kairos_engine_k3s.arguments import (
+    ADDING,
+    CRITICAL,
+    REMOVED,
+    SECRET,
+    SHORT,
+    SWITCHES,
+    merge_arguments,
+    parse_arguments,
+    take_secrets,
+)
 
 from kairos_sdk.service.arguments import Argument
 from kairos_testing.k3s.critical import critical_settings

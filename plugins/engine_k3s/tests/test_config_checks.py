@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from kairos_engine_k3s.config_checks import advise
 from kairos_engine_k3s.configuration import merged_flags
 from kairos_engine_k3s.launch import Launch, launch_of
+from kairos_engine_k3s.preflight import advise
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 
 from kairos_core import Attachment, Manifest, NodePlan, Role, Severity

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from kairos_engine_k3s.crash_loop import STEADY, CrashLoop
+from kairos_engine_k3s.health import STEADY, CrashLoop
 
 
 def after(*runs: float) -> CrashLoop:

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from kairos_engine_k3s import download
 from kairos_engine_k3s.binary import remove_partial_downloads
 from kairos_engine_k3s.download import Downloader, Timeouts
-from kairos_engine_k3s.progress import Progress
+from kairos_engine_k3s.release import Progress
 
 from kairos_core import EngineError
 from kairos_sdk.host.download import LARGEST_TEXT

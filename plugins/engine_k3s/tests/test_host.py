@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 
 import pytest
-from kairos_engine_k3s.host import examine_host
+from kairos_engine_k3s.preflight import examine_host
 
 from kairos_core import Severity
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
+from kairos_engine_k3s.health import address_change_advice
 from kairos_engine_k3s.launch import Launch
 from kairos_engine_k3s.log_patterns import JOURNAL
-from kairos_engine_k3s.membership import address_change_advice
 
 LAUNCH = Launch("k3s", ("server", "--node-name=edge-1", "--node-ip=10.0.0.9", "--cluster-init"), {})
 WORDS = "k3s says: Failed to test data store connection: this server is a not a member of the etcd cluster. "

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from kairos_engine_k3s.progress import STEPS, Progress
+from kairos_engine_k3s.release import STEPS, Progress
 
 
 @pytest.mark.parametrize(

@@ -46,10 +46,10 @@ from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets
 from kairos_engine_kubeadm.upgrade import KubeadmUpgrader
 from kairos_sdk.engine.drain import Kubectl
+from kairos_sdk.service.arguments import encode_arguments, with_arguments
 from kairos_sdk.service.detection import detect_supervisor
 from kairos_sdk.service.engine_service import SupervisedService
 from kairos_sdk.service.installed_files import Disk
-from kairos_sdk.service.saved_arguments import encode_arguments, with_arguments
 from kairos_sdk.service.supervisor import Supervisor, run_program
 
 _DELETE_KUBE_PROXY = "; ".join(f"{verb} table {ip} kube-proxy" for ip in ("ip", "ip6") for verb in ("add", "delete"))

@@ -10,7 +10,7 @@ from kairos_engine_kubeadm.kubelet import JOURNAL, SERVICE
 from kairos_engine_kubeadm.membership import Membership
 from kairos_engine_kubeadm.reconciler import Reconciler
 from kairos_engine_kubeadm.tokens import JoinSecrets
-from kairos_sdk.engine.elastic_ip import ElasticIp
+from kairos_sdk.engine.health import ElasticIp
 from kairos_sdk.engine.node_status import OwnNode
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.log_parser import is_same_message

@@ -15,13 +15,12 @@ from kairos_core import API_PORT, Address, EngineError, NodePlan, Role
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.addons import apply_addons, forget_addons, reset_kubelet_keys
 from kairos_engine_kubeadm.bootstrap import Bootstrap
+from kairos_engine_kubeadm.certificates import KubeletCredentials
 from kairos_engine_kubeadm.endpoint import ApiEndpoint
 from kairos_engine_kubeadm.kubelet import SERVICE, wanted_service
 from kairos_engine_kubeadm.kubelet_config import KubeletConfig
-from kairos_engine_kubeadm.kubelet_credentials import KubeletCredentials
 from kairos_engine_kubeadm.membership import Action
-from kairos_engine_kubeadm.nodes import NodeWatch
-from kairos_engine_kubeadm.pod_network import PodNetwork
+from kairos_engine_kubeadm.pod_network import NodeWatch, PodNetwork
 from kairos_engine_kubeadm.programs import require
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets

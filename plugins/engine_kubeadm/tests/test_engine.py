@@ -7,7 +7,7 @@ import pytest
 from kairos_engine_kubeadm import KubeadmSettings, paths, reconciler
 from kairos_engine_kubeadm.engine import KubeadmEngine
 from kairos_engine_kubeadm.kubelet import wanted_service
-from kairos_engine_kubeadm.nodes import PodSubnet, parse_node
+from kairos_engine_kubeadm.pod_network import PodSubnet, parse_node
 from kairos_engine_kubeadm.programs import failure_reason
 from kairos_engine_kubeadm.tokens import JoinSecrets
 

@@ -4,8 +4,8 @@ import time
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
-from kairos_engine_kubeadm import kubelet_credentials, paths
-from kairos_engine_kubeadm.kubelet_credentials import KubeletCredentials
+from kairos_engine_kubeadm import certificates, paths
+from kairos_engine_kubeadm.certificates import KubeletCredentials
 
 from kairos_core import load_yaml
 from kairos_sdk.service.definition import File
@@ -14,7 +14,7 @@ from kairos_sdk.service.installed_files import Disk
 
 async def test_the_kubelet_is_restarted_once_for_each_token_and_the_token_is_removed_afterwards(tmp_path, monkeypatch):
     certificate, disk, supervisor = SimpleNamespace(not_after=1), Disk(paths.HOME, tmp_path), AsyncMock()
-    monkeypatch.setattr(kubelet_credentials, "read_certificates", lambda *_: [certificate])
+    monkeypatch.setattr(certificates, "read_certificates", lambda *_: [certificate])
     disk.write(File(paths.KUBELET_KUBECONFIG, "clusters: [{cluster: {server: 'https://localhost:6443'}}]"))
     credentials, file = KubeletCredentials(disk, supervisor), disk.path(paths.BOOTSTRAP_KUBECONFIG)
     for token in ("old", "old", "new"):

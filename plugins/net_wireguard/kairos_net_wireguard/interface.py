@@ -18,8 +18,7 @@ from pyroute2 import WireGuard
 from pyroute2.netlink.exceptions import NetlinkError
 
 from kairos_core import NetworkError, Prefix, netlink
-from kairos_net_wireguard.kernel_state import KernelState, PeerChange
-from kairos_net_wireguard.messages import peer_attributes, read_state
+from kairos_net_wireguard.kernel_state import KernelState, PeerChange, peer_attributes, read_state
 from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredLink, DesiredState
 from kairos_sdk.overlay.topology import Ip

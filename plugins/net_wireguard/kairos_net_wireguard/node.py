@@ -14,10 +14,9 @@ from ipaddress import IPv4Address, IPv6Network
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from kairos_core import Finding, KairosError, NetworkHost, Prefix, VpnSettings, boot_id
-from kairos_net_wireguard.guests import configure, restricted
 from kairos_net_wireguard.kernel_state import EndpointSelection, KernelState, changes
 from kairos_net_wireguard.report import Condition, diagnose, report
-from kairos_net_wireguard.roster import Roster, WantedPeer, make_roster
+from kairos_net_wireguard.roster import Roster, WantedPeer, configure, make_roster, restricted
 from kairos_sdk.firewall.guest_filter import GuestFilter
 from kairos_sdk.overlay.attachment import PSK_PURPOSE
 from kairos_sdk.overlay.entries import VPN_TOPIC

@@ -1,12 +1,14 @@
-"""Builds the kernel's WireGuard peers from the VPN topology: keys, endpoints, allowed IPs and keepalives. No I/O."""
+"""Builds the kernel's WireGuard peers, nodes and guests (devices without Kairos), from the VPN topology. No I/O."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from ipaddress import ip_network
 
 from kairos_core import Address, PeerId, Prefix
+from kairos_sdk.firewall.guest_filter import FilteredGuest
+from kairos_sdk.overlay.guests import AdmittedGuest, guest_psk
 from kairos_sdk.overlay.pods import halves
 from kairos_sdk.overlay.topology import ROUTED_KEEPALIVE, RosterView, Topology, VpnPeer, parse_address, read_topology
 
@@ -79,3 +81,25 @@ def _merge(one: WantedPeer, other: WantedPeer) -> WantedPeer:
     """
     endpoints = tuple(dict.fromkeys(one.endpoints + other.endpoints))[:MAX_ENDPOINTS]
     return WantedPeer(one.key, one.psk, one.allowed | other.allowed, endpoints, max(one.keepalive, other.keepalive))
+
+
+def configure(
+    peers: Mapping[bytes, WantedPeer], admitted: Mapping[bytes, AdmittedGuest], secret: bytes
+) -> dict[bytes, WantedPeer]:
+    """Return a copy of `peers` in which each WireGuard guest device has its keepalive and derived pre-shared key."""
+    configured = dict(peers)
+    for key in admitted.keys() & peers.keys():
+        keepalive = admitted[key].peer.keepalive if admitted[key].peer.endpoint else 0
+        configured[key] = replace(peers[key], keepalive=keepalive, psk=guest_psk(secret, key))
+    return configured
+
+
+def restricted(
+    peers: Mapping[bytes, WantedPeer], admitted: Mapping[bytes, AdmittedGuest]
+) -> dict[bytes, FilteredGuest]:
+    """Return the WireGuard guest devices that have restricted access, so that their packets must be filtered."""
+    return {
+        key: FilteredGuest(access=guest.peer.access, sources=peers[key].allowed)
+        for key, guest in admitted.items()
+        if guest.peer.access.is_restricted and key in peers
+    }

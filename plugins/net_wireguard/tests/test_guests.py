@@ -8,8 +8,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_net_wireguard.guests import configure
-from kairos_net_wireguard.roster import WantedPeer, make_roster
+from kairos_net_wireguard.roster import WantedPeer, configure, make_roster
 
 from kairos_core import Address, PeerId, VpnSettings
 from kairos_sdk.overlay.guests import AdmittedGuest, add_to_view, admitted_guests, guest_psk

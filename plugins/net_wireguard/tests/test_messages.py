@@ -8,8 +8,7 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from kairos_net_wireguard.interface import clamped
-from kairos_net_wireguard.kernel_state import KernelPeer, PeerChange
-from kairos_net_wireguard.messages import peer_attributes, read_state
+from kairos_net_wireguard.kernel_state import KernelPeer, PeerChange, peer_attributes, read_state
 from pyroute2 import AsyncWireGuard
 from pyroute2.netlink.generic.wireguard import wgmsg
 

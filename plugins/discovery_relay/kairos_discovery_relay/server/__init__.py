@@ -1,7 +1,7 @@
 """The relay server, `kairos relay`. It needs no token, so anyone can run one.
 
-limits.py  connection_counts.py         the limits, and the connections per host (no I/O)
-room_table.py  pending_streams.py       the members of each room, and streams that are not yet accepted (no I/O)
+limits.py                               the limits, and the connections per host (no I/O)
+room_table.py                           the members of each room, and streams that are not yet accepted (no I/O)
 forwarding.py  buffer_usage.py          split received bytes by receiver, and count buffered bytes by room (no I/O)
 state.py  connection.py                 the state that all connections share, and their base class
 handshake.py  session.py  stream.py     a connection before its hello, of a member, and of one end of a stream

@@ -9,7 +9,7 @@ from kairos_core import ProtocolError
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import HELLO_SIZE, MAGIC, NONCE, decode_hello
 from kairos_discovery_relay.server.connection import drop_of
-from kairos_discovery_relay.server.connection_counts import host_of
+from kairos_discovery_relay.server.limits import host_of
 from kairos_discovery_relay.server.state import RelayState
 
 

@@ -9,8 +9,7 @@ from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import Frame, Hello, Kind, Purpose, encode_frame
 from kairos_discovery_relay.server.connection import Connection
 from kairos_discovery_relay.server.handshake import Handshake
-from kairos_discovery_relay.server.pending_streams import PendingStreams
-from kairos_discovery_relay.server.room_table import RoomTable
+from kairos_discovery_relay.server.room_table import PendingStreams, RoomTable
 from kairos_discovery_relay.server.session import Session
 from kairos_discovery_relay.server.state import RelayState
 from kairos_discovery_relay.server.stream import Stream

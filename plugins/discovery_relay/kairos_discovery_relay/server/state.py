@@ -12,10 +12,8 @@ from typing import Any
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import Hello
 from kairos_discovery_relay.server.buffer_usage import BufferUsage
-from kairos_discovery_relay.server.connection_counts import ConnectionCounts
-from kairos_discovery_relay.server.limits import Limits
-from kairos_discovery_relay.server.pending_streams import PendingStreams
-from kairos_discovery_relay.server.room_table import RoomTable
+from kairos_discovery_relay.server.limits import ConnectionCounts, Limits
+from kairos_discovery_relay.server.room_table import PendingStreams, RoomTable
 
 BUFFER = 1 << 18
 """Size of the shared read buffer; larger than the largest frame. A higher value saves system calls under load."""
