@@ -149,3 +149,31 @@ async def test_an_upgraded_cluster_gets_its_definition_without_a_restart_and_res
         assert (after["uid"], after["targets"]) == (uid, definition["targets"])
         assert "--node-label=applied=yes" in await kubernetes_process(worker)
         assert PATCH in (await worker.machine.run(K3S, "kubectl", "get", "node", "worker")).stdout
+
+
+async def test_an_upgrade_can_be_undone_and_the_plugins_of_the_release_run_on_the_current_core(
+    archives: tuple[Path, Path], wheels: Path, libraries: Path, tmp_path: Path
+) -> None:
+    (old, new), released = archives, tmp_path / "release/wheels"
+    next(released.glob("kairos_core-*.whl")).write_bytes(next(wheels.glob("kairos_core-*.whl")).read_bytes())
+    mixed = pack(tmp_path / "mixed", "99.0.0-mixed", released, libraries)
+    async with Lab(containers=True, systemd=True) as lab:
+        fleet = LabFleet(lab, laptop := Agent(await lab.add("laptop")), Network.new(1, operator=True))
+        laptop.configure(fleet.network.cloud_config())
+        laptop.machine.path(KEY_FILE).write_text(fleet.network.operator_key)
+        await laptop.machine.start("kairos", "bridge", "--config", CONFIG)
+        await asyncio.gather(*[install(await fleet.add(name), old) for name in ("master", "worker")])
+        await fleet.wait_until_ready()
+        before = [await kubernetes_process(each) for each in fleet.nodes]
+        for command, build in (
+            (("upgrade", "agent", str(new)), "99.0.0-new"),
+            (("rollout", "undo"), "0.2.0-old"),
+            (("upgrade", "agent", str(mixed)), "99.0.0-mixed"),
+        ):
+            await fleet.kairos(*command, "--yes")
+            await fleet.wait_until_ready()
+            assert {each.machine.path("/opt/kairos/current").readlink().name for each in fleet.nodes} == {build}
+        assert [await kubernetes_process(each) for each in fleet.nodes] == before
+        assert "master, worker" in await fleet.kairos("backup", "create")
+        listed = await fleet.nodes[0].machine.run(KAIROS, "plugins", "list", "--json")
+        assert "failed" not in {each["state"] for each in json.loads(listed.stdout)}
