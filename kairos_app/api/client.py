@@ -17,7 +17,7 @@ from urllib.parse import quote, urlencode
 from kairos_app.api.agent_address import Endpoint, find_endpoints, is_laptop
 from kairos_core.errors import ConfigError, ControlError
 
-__all__ = ["ApiClient"]
+__all__ = ["ApiClient", "NotFoundError"]
 
 TOKEN_FILE = "/run/kairos/api.token"  # noqa: S105 - a path
 

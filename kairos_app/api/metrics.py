@@ -32,8 +32,12 @@ class NodeCollector(Collector):
         yield from _network(status)
         yield _machine_states(status)
         yield from _node(status)
+        gauges: dict[str, GaugeMetricFamily] = {}
         for metric in self._control.metrics():
-            yield GaugeMetricFamily(f"kairos_{metric.name}", metric.description, value=metric.value)
+            name = f"kairos_{metric.name}"
+            gauge = gauges.setdefault(name, GaugeMetricFamily(name, metric.description))
+            gauge.add_sample(name, dict(metric.labels), metric.value)
+        yield from gauges.values()
         traffic = self._control.traffic()
         if traffic is not None:
             yield _traffic(traffic)

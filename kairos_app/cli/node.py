@@ -13,6 +13,7 @@ from kairos_app.cli.key_holders import key_holder_reason
 from kairos_app.cli.leave import wait_until_left
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import print_json, printable
+from kairos_app.cli.plugin_commands import run_after_loss
 from kairos_app.cli.progress import Progress, wait_option
 from kairos_app.cli.signing import Signer
 from kairos_core.cluster.leave_requests import LEAVE_REQUEST
@@ -62,6 +63,8 @@ def remove(  # noqa: PLR0913 - one parameter for each option
         print_json(removal)
     elif not dry_run:
         click.echo(_outcome(removal))
+        if not removal["is_me"]:
+            run_after_loss(api, yes=yes)
 
 
 def _plan(removal: Removal) -> Iterator[str]:
@@ -174,6 +177,7 @@ def replace(  # noqa: PLR0913 - one parameter for each option
         print_json(plan)
     elif not dry_run:
         click.echo(f"{_label(plan)} is replaced, and is ready.")
+        run_after_loss(api, yes=yes)
 
 
 def _replacement_plan(client: ApiClient, plan: Removal) -> Iterator[str]:

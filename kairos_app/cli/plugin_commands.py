@@ -3,7 +3,7 @@
 A plugin declares a command in the entry point group `kairos.commands`, as `"NAME - Help. [SECTION]" = "module"`.
 The optional SECTION is a key of `command_table.SECTIONS`. The module implements `register_commands`, and is imported
 only when the command runs. The name `cluster.NAME` adds a subcommand to `kairos cluster`, and `doctor.nodes` lets
-`kairos doctor` check other machines.
+`kairos doctor` check other machines. Each `after-loss.NAME` runs after a command that has given up a machine.
 """
 
 from __future__ import annotations
@@ -15,10 +15,14 @@ from importlib.metadata import EntryPoint, EntryPoints, entry_points
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import click
+
 from kairos_app.cli.command_table import ALIASES, COMMANDS, SECTIONS
 
 if TYPE_CHECKING:
     from kairos_core.registry.providers import Provider
+
+__all__ = ["run_after_loss"]
 
 
 def parse_declaration(point: EntryPoint) -> tuple[str, str, str]:
@@ -46,6 +50,13 @@ def find_plugin_command(name: str) -> Provider | None:
     """Find a plugin command by name. Plugins whose entry points list only other commands are not imported."""
     declaring = (point for point in _declared() if point.name.partition(" - ")[0] == name)
     return _load((*declaring, *_undeclared())).get(name)
+
+
+def run_after_loss(api: str | None, *, yes: bool) -> None:
+    """Let plugins deal with what was on a machine that the current command has removed or replaced."""
+    for name in plugin_command_names("after-loss"):
+        if offer := find_plugin_command(f"after-loss.{name}"):
+            click.get_current_context().invoke(offer.create(), api=api, yes=yes)
 
 
 def undeclared_commands() -> dict[str, Provider]:

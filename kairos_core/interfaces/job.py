@@ -41,6 +41,8 @@ class Member:
     is_in_vpn: bool = False
     site: str = field(default="", kw_only=True)
     predecessors: tuple[PeerId, ...] = field(default=(), kw_only=True)
+    node: str = field(default="", kw_only=True)
+    """The self-reported name of its Kubernetes Node, or empty."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,6 +70,8 @@ class Metric:
     name: str
     description: str
     value: float
+    labels: Mapping[str, str] = field(default_factory=dict, kw_only=True, hash=False)
+    """Tell several gauges of one name apart."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -88,6 +88,7 @@ class NodeJobHost(JobHost):
             role=actions.role,
             is_in_vpn=is_leased,
             site=spec.site,
+            node=self._text(PEERS, peer, "node"),
             predecessors=succession.predecessors(self._replacements(), peer),
         )
 
@@ -256,6 +257,7 @@ class NodeJobHost(JobHost):
             alive=self.is_alive(peer),
             is_in_vpn=lease is not None,
             site=self._text(PEERS, peer, "site"),
+            node=self._text(PEERS, peer, "node"),
             predecessors=succession.predecessors(replacements, peer),
         )
 

@@ -54,11 +54,15 @@ class KubernetesClient(ClusterObjects):
         """Merge fields into any object (RFC 7386), and return the result. `amend` also checks for other changes."""
         return await self._request("PATCH", path_of(kind, namespace, name), fields) or {}
 
-    async def remove(self, present: Object) -> None:
-        """Delete an object that `get` or `list` has returned, whoever owns it. It is an error if it was replaced."""
+    async def remove(self, present: Object, *, at_once: bool = False) -> None:
+        """Delete an object that `get` or `list` has returned, whoever owns it. It is an error if it was replaced.
+
+        With `at_once`, Kubernetes does not wait until the containers of a pod have stopped.
+        """
         metadata = present["metadata"]
         path = path_of(kind_of(present), metadata.get("namespace", ""), metadata["name"])
-        await self._request("DELETE", path, {"preconditions": {"uid": metadata["uid"]}})
+        options = {"preconditions": {"uid": metadata["uid"]}, "gracePeriodSeconds": 0 if at_once else None}
+        await self._request("DELETE", path, options)
 
     async def _pages(
         self, kind: str, namespace: str, query: Mapping[str, str], accept: str = JSON

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 
+__all__ = ["nodes_of"]
+
 _HOST_NAME = "kubernetes.io/hostname"
 
 
 async def local_volumes(kubeconfig: str, node_name: str) -> list[str]:
     """Return the volumes that only this node can mount, as `VOLUME (NAMESPACE/CLAIM)`. Raises EngineError."""
     volumes = await KubernetesClient(kubeconfig, "kairos").list("PersistentVolume")
-    return sorted(_describe(each) for each in volumes if _nodes_of(each) == {node_name.lower()})
+    return sorted(_describe(each) for each in volumes if nodes_of(each) == {node_name.lower()})
 
 
-def _nodes_of(volume: Object) -> set[str]:
+def nodes_of(volume: Object) -> set[str]:
     """Return the node names in a volume's node affinity. Storage drivers have their own labels, such as `…/node`."""
     terms = volume.get("spec", {}).get("nodeAffinity", {}).get("required", {}).get("nodeSelectorTerms", ())
     rules = (rule for term in terms for rule in (*term.get("matchExpressions", ()), *term.get("matchFields", ())))

@@ -13,6 +13,7 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, complete_nodes
+from kairos_app.cli.plugin_commands import run_after_loss
 from kairos_core import ControlError, PeerId
 from kairos_fleet.backup.client import BackupClient
 from kairos_fleet.errors import FleetError
@@ -64,6 +65,7 @@ def restore(yes: bool, dry_run: bool, api: str | None, **choice: Any) -> None:
     newest backup.
     """
     _restore(ApiClient(api), _Choice(**choice), Options(yes=yes, dry_run=dry_run))
+    run_after_loss(api, yes=yes)
 
 
 def undo_by_restore(client: RolloutClient, order: Order, options: Options) -> bool:

@@ -1,0 +1,35 @@
+"""Keeps encrypted backups of local volumes on the cluster's own machines."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from kairos_core import Job, PeerService, Register, hookimpl
+from kairos_volumes.job import VolumesJob, VolumesService
+from kairos_volumes.settings import NAME, VolumeSettings
+
+if TYPE_CHECKING:
+    import click
+
+
+@hookimpl
+def register_job(register: Register[Job]) -> None:
+    register(NAME, VolumesJob, settings=VolumeSettings, section="p2p.volumes", needs_root=False)
+
+
+@hookimpl
+def register_peer_service(register: Register[PeerService]) -> None:
+    register(NAME, VolumesService)
+
+
+@hookimpl
+def register_routes(register: Register[Sequence[object]]) -> None:
+    register(NAME, lambda: import_module("kairos_volumes.routes").ROUTES)
+
+
+@hookimpl
+def register_commands(register: Register[click.Command]) -> None:
+    register("volume", lambda: import_module("kairos_volumes.cli.commands").group)
+    register("after-loss.volumes", lambda: import_module("kairos_volumes.cli.restoring").restore_stranded)

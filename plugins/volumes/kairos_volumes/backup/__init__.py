@@ -1,0 +1,1 @@
+"""Takes the backups of the volumes on this node."""

@@ -1,0 +1,156 @@
+"""Chooses the holders of a backup, and gives them each new file while restic runs."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import math
+import secrets
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
+
+from kairos_core import KairosError, Member, PeerId
+from kairos_sdk.blobs.store import Blob
+from kairos_sdk.errors import OperationError
+from kairos_sdk.peers.messages import TIMEOUT, number
+from kairos_sdk.text import format_size
+from kairos_volumes.parts import Parts
+from kairos_volumes.record import Record
+from kairos_volumes.restic.repository import Repository
+
+COPIES = 2
+"""Machines that hold each backup."""
+
+IN_TRANSIT, BACKLOG = 4, 8
+"""Files that travel at once, and files that may wait on this node's disk before restic has to wait."""
+
+SLOWEST_LINK = 25_000
+"""Bytes per second that each of those transfers must reach."""
+
+PACK = 20_000_000
+"""Bytes of restic's larger files."""
+
+
+def rank_holders(me: Member, members: Iterable[Member], previous: Collection[PeerId]) -> list[PeerId]:
+    """Rank the machines that could hold a backup: one of this site, one of another site, and then the rest.
+
+    Earlier holders come first, because they need only the new files. Bridges have no role, and hold nothing.
+    """
+
+    def rank(member: Member) -> tuple[bool, bytes]:
+        return member.peer not in previous, hashlib.sha256(me.peer.public_key + member.peer.public_key).digest()
+
+    able = (
+        each for each in members if each.alive and each.role and each.cluster == me.cluster and each.peer != me.peer
+    )
+    ranked = sorted(able, key=rank)
+    near, far = ([each for each in ranked if (each.site == me.site) is is_near] for is_near in (True, False))
+    return [each.peer for each in dict.fromkeys((*near[:1], *far[:1], *ranked))]
+
+
+class Copies:
+    """The copies of one backup. `holders` have taken every new file so far, and `problems` says why others have not."""
+
+    def __init__(self, parts: Parts, repository: Repository, tasks: asyncio.TaskGroup) -> None:
+        self.holders: list[PeerId] = []
+        self.problems: dict[PeerId, str] = {}
+        self.sent = 0
+        self._parts, self._repository, self._tasks = parts, repository, tasks
+        self._pending: set[asyncio.Task[None]] = set()
+        self._slots = asyncio.Semaphore(IN_TRANSIT)
+
+    async def choose(self, candidates: Sequence[PeerId], needed: int) -> None:
+        """Choose the first candidates that have room for `needed` bytes. Raises OperationError if there is none."""
+        for peer in candidates:
+            if len(self.holders) < COPIES:
+                try:
+                    room = number(await self._parts.ask(peer, {"request": "room", "needed": needed}), "bytes")
+                    if room <= needed:
+                        raise OperationError(
+                            f"the volume is too large for the {format_size(room)} that are left. Raise "
+                            "p2p.volumes.quota_mb, free some disk space, or run: kairos volume forget"
+                        )
+                    self.holders.append(peer)
+                except KairosError as error:
+                    self.problems[peer] = str(error)
+        self._require(self.holders)
+
+    async def send(self, path: str, blob: Blob, *, may_wait: bool = True) -> None:
+        """Start to copy a new file. Raises OperationError if no holder is left."""
+        if not path.startswith("locks/"):
+            self.sent += blob.size
+            self._pending.add(task := self._tasks.create_task(self._send(blob, is_pack=path.startswith("data/"))))
+            task.add_done_callback(self._pending.discard)
+        while may_wait and len(self._pending) > BACKLOG:
+            await asyncio.wait(self._pending, return_when=asyncio.FIRST_COMPLETED)
+        self._require(self.holders)
+
+    async def flush(self) -> None:
+        """Wait until the holders have all new files. Raises OperationError if no holder is left."""
+        await asyncio.gather(*self._pending)
+        self._require(self.holders)
+
+    async def _send(self, blob: Blob, *, is_pack: bool) -> None:
+        spool = self._repository.spool
+
+        async def give(peer: PeerId) -> None:
+            try:
+                request = {"request": "take", "file": [blob.digest, blob.size]}
+                await self._parts.ask(peer, request, TIMEOUT + blob.size / SLOWEST_LINK)
+                if is_pack and peer != self._parts.me:
+                    await spool.check_sample(blob, peer)
+            except KairosError as error:
+                self.problems.setdefault(peer, str(error))
+                with suppress(ValueError):
+                    self.holders.remove(peer)
+
+        async with self._slots:
+            await asyncio.gather(*map(give, self.holders))
+        if is_pack:
+            spool.store.remove(blob)
+
+    async def finish(self, record: Record, candidates: Sequence[PeerId]) -> list[PeerId]:
+        """Make enough machines hold a complete backup, and return them. Raises OperationError if none does."""
+        await self.flush()
+        sources = [*self.holders, *self._repository.sources]
+        held = await self.confirm(record, self.holders, sources)
+        for peer in candidates:
+            if len(held) < COPIES and peer not in (*held, *self.problems):
+                held += await self.confirm(record, [peer], sources)
+        return self._require(held)
+
+    async def confirm(self, record: Record, peers: Sequence[PeerId], sources: Sequence[PeerId]) -> list[PeerId]:
+        """Return those of the machines that hold a backup, after they have fetched what they lack from `sources`."""
+        request = {"request": "hold", "record": record.to_json(), "sources": list(map(str, dict.fromkeys(sources)))}
+
+        async def hold(peer: PeerId) -> None:
+            before = math.inf
+            try:
+                while missing := number(await self._parts.ask(peer, request, PACK / SLOWEST_LINK), "missing"):
+                    if missing >= min(before, record.files.size):
+                        raise OperationError("it does not fetch the files")
+                    before = missing
+            except KairosError as error:
+                self.problems[peer] = str(error)
+
+        await asyncio.gather(*map(hold, peers))
+        return [peer for peer in peers if peer not in self.problems]
+
+    async def audit(self, peers: Sequence[PeerId]) -> list[PeerId]:
+        """Read one random file from each holder, and return those whose copy is right."""
+        blob = secrets.choice(list(self._repository.files.values()))
+        for peer in set(peers) - {self._parts.me}:
+            try:
+                await self._repository.spool.check_copy(blob, peer)
+            except KairosError as error:
+                self.problems[peer] = f"a check of its files has failed: {error}"
+        return [peer for peer in peers if peer not in self.problems]
+
+    def explain(self) -> str:
+        """Return the reasons of the first machines that hold no copy."""
+        return "; ".join(f"{self._parts.name_of(peer)}: {why}" for peer, why in list(self.problems.items())[:2])
+
+    def _require(self, holders: list[PeerId]) -> list[PeerId]:
+        if not holders:
+            raise OperationError(f"no machine can hold it. {self.explain() or 'No other machine is online'}")
+        return holders

@@ -1,0 +1,48 @@
+"""What a node remembers about the backups of one volume. Losing it costs only a full backup."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from kairos_core import KairosError, PeerId
+from kairos_sdk.host.files import write_file
+from kairos_volumes.record import Record, read_peers
+
+
+@dataclass(slots=True, kw_only=True)
+class History:
+    """The `last` backup and its `holders`, the repository's bytes after it was `pruned`, and the last `order`.
+
+    The other fields are not saved. `needed` is the size of the attempt that no holder had room for, `audited` the
+    monotonic time of the last check of the holders, and `avoided` are the machines that have failed a check.
+    """
+
+    work: Path
+    last: Record | None = None
+    holders: list[PeerId] = field(default_factory=list)
+    pruned: int = 0
+    order: str = ""
+    error: str = ""
+    failures: int = 0
+    needed: int = 0
+    audited: float | None = None
+    avoided: set[PeerId] = field(default_factory=set)
+
+    @staticmethod
+    def load(work: Path) -> History:
+        """Read the history in a volume's work directory, or start a new one."""
+        with suppress(OSError, ValueError, LookupError, TypeError, KairosError):
+            saved = json.loads((work / "history.json").read_bytes())
+            last, holders = Record.from_json(saved["last"]), read_peers(saved["holders"])
+            return History(work=work, last=last, holders=holders, pruned=int(saved["pruned"]), order=saved["order"])
+        return History(work=work)
+
+    def save(self) -> None:
+        """Write the history durably. Raises OSError."""
+        saved = {"last": self.last and self.last.to_json(), "holders": list(map(str, self.holders))}
+        write_file(
+            self.work / "history.json", json.dumps({**saved, "pruned": self.pruned, "order": self.order}).encode()
+        )

@@ -1,0 +1,129 @@
+"""Reads volumes and backups through an agent or a bridge, and sends orders. All methods raise KairosError."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import cached_property
+from typing import Any, NamedTuple, TypeAlias
+
+import click
+
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.operator_key import read_operator_keys
+from kairos_app.cli.output import printable
+from kairos_app.cli.progress import Progress
+from kairos_app.cli.signing import Signer
+from kairos_core import ControlError, ProtocolError, unseal
+from kairos_sdk.text import format_size
+from kairos_volumes import orders
+from kairos_volumes.record import CLAIM, PASSWORD_CONTEXT, Record
+
+Document: TypeAlias = Mapping[str, Any]
+
+
+class Backup(NamedTuple):
+    """A backup, and the names of the machines that hold it, by peer ID."""
+
+    record: Record
+    holders: Mapping[str, str]
+
+    def __str__(self) -> str:
+        record = self.record
+        return f"{record.id} ({format_time(record.time)}, {format_size(record.size)}, from {record.machine})"
+
+
+def format_time(unix_time: float) -> str:
+    """Format a time for people."""
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(unix_time))
+
+
+def say(line: str) -> None:
+    """Print a line that may contain the names that peers have chosen."""
+    click.echo(printable(line))
+
+
+def confirm(question: str, *, yes: bool) -> None:
+    """Return only if the user agrees."""
+    if not yes and not click.confirm(question, default=False, err=True):
+        raise ControlError("nothing was changed. To skip the confirmation, use --yes")
+
+
+def parse_claim(_context: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
+    """Read a claim as NAMESPACE/NAME. A name alone is in the namespace `default`."""
+    claim = text if text is None or "/" in text else f"default/{text}"
+    if claim is not None and not CLAIM.fullmatch(claim):
+        raise click.BadParameter(f"{text!r} is not a valid claim (example: shop/db). See: kairos volume list")
+    return claim
+
+
+def password_of(record: Record) -> bytes:
+    """Decrypt the password of a backup's repository with the operator key."""
+    for key in read_operator_keys():
+        if key.peer_id == record.recipient:
+            with suppress(ProtocolError):
+                return unseal(key, record.password, PASSWORD_CONTEXT)
+            raise ControlError(f"the password of the backup {record.id} is damaged. Use another backup")
+    raise ControlError(
+        f"the backup {record.id} is encrypted for the operator key {record.recipient.short}, which is not on this "
+        "machine. Name its file in $KAIROS_OPERATOR_KEY, or type its recovery phrase into: kairos operator recover"
+    )
+
+
+class VolumeClient:
+    """The commands' view of the cluster."""
+
+    def __init__(self, api: str | None) -> None:
+        self.api = ApiClient(api)
+
+    @cached_property
+    def status(self) -> Document:
+        """The status of the agent or bridge."""
+        return dict(self.api.get("status"))
+
+    def listing(self, claim: str = "", *, is_fresh: bool = True) -> Document:
+        """Return the master's list of volumes, or of one claim's volume together with the usable nodes."""
+        return dict(
+            json.loads(self.api.text("volumes", query={"claim": claim} | ({} if is_fresh else {"cached": "1"})))
+        )
+
+    def find(self, claim: str) -> tuple[Document, Sequence[Document]]:
+        """Return a claim's volume, which Kairos can back up, and the nodes."""
+        listing = self.listing(claim)
+        if not listing["volumes"]:
+            raise ControlError(
+                f"there is no bound claim {claim}. If it was deleted, create it again. See: kairos volume list"
+            )
+        if reason := listing["volumes"][0]["unsupported"]:
+            raise ControlError(f"Kairos does not handle the volume {claim}, because {reason}")
+        return listing["volumes"][0], listing["nodes"]
+
+    def backups(self, claim: str = "") -> list[Backup]:
+        """Return the backups of a claim, or the latest ones of all claims. The newest comes first."""
+        found = self.api.post({"claim": claim}, "volume-backups")
+        backups = (Backup(Record.from_json(each["record"]), each["holders"]) for each in found)
+        return sorted(backups, key=lambda each: -each.record.time)
+
+    def orders(self, purpose: str) -> Callable[[str, str, object], None]:
+        """Return a function that signs and sends an order, given its kind, its claim and its value."""
+        signer, network_id = Signer.require(self.api, purpose), self.status["network_id"]
+        return lambda kind, claim, value: signer.set_value(orders.key(network_id, kind, claim), value)
+
+    def wait(self, claim: str, is_done: Callable[[Document], bool], doing: str, seconds: float) -> Document:
+        """Return a claim's volume once it meets a condition. The master may be away meanwhile."""
+        progress = Progress(seconds)
+        while not progress.is_over:
+            try:
+                volumes = self.listing(claim, is_fresh=False)["volumes"]
+            except ControlError as error:
+                progress.report(f"{claim}: {error}")
+            else:
+                if not volumes:
+                    raise ControlError(f"the claim {claim} was deleted meanwhile")
+                if is_done(volumes[0]):
+                    return dict(volumes[0])
+                progress.report(f"{claim}: {volumes[0]['progress'] or doing}")
+            progress.pause()
+        raise ControlError(f"{claim} is not done yet, and the work continues. To follow it: kairos volume list")

@@ -1,0 +1,122 @@
+"""Describes a PersistentVolume as a `Volume`. No I/O. Source: kubernetes.io, concepts/storage/persistent-volumes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, TypeAlias
+
+from kairos_core import Member
+from kairos_sdk.kubernetes.local_volumes import nodes_of
+from kairos_volumes.volume import Volume
+
+Object: TypeAlias = Mapping[str, Any]
+
+BACKUP = "kairos.io/backup"
+"""The annotation of a claim that turns backups off ("no"), or only the freeze ("live")."""
+
+MACHINES, RESTORE = "kairos.io/machines", "kairos.io/restore"
+"""The annotations of a PersistentVolume with `Volume.machines` and `Volume.restore`."""
+
+MAX_MACHINES = 4
+"""Owners of a volume that its annotation remembers."""
+
+_METADATA = ("name", "labels", "finalizers", "ownerReferences")
+_MODES = {**dict.fromkeys(("no", "false", "off"), "no"), "live": "live"}
+_NOT_SOURCES = ("accessModes", "capacity", "claimRef", "mountOptions", "nodeAffinity")
+
+
+def annotations_of(item: Object) -> Mapping[str, str]:
+    """Return the annotations of a Kubernetes object."""
+    return item["metadata"].get("annotations") or {}
+
+
+def claim_of(volume: Object) -> str:
+    """Return the claim of a PersistentVolume as NAMESPACE/NAME, or ""."""
+    claim = volume["spec"].get("claimRef")
+    return f"{claim['namespace']}/{claim['name']}" if claim else ""
+
+
+def path_of(volume: Object) -> str:
+    """Return the directory of a local or hostPath volume, or ""."""
+    spec = volume["spec"]
+    source = spec.get("local") or spec.get("hostPath") or {}
+    return "" if spec.get("volumeMode") == "Block" else str(source.get("path", ""))
+
+
+def users_of(claim: str, pods: Sequence[Object]) -> list[Object]:
+    """Return those of a namespace's pods that have a node, use a claim, and have not ended."""
+    name = claim.partition("/")[2]
+    return [
+        pod
+        for pod in pods
+        if pod["spec"].get("nodeName") and pod.get("status", {}).get("phase") not in ("Succeeded", "Failed")
+        if any(
+            each.get("persistentVolumeClaim", {}).get("claimName") == name for each in pod["spec"].get("volumes", ())
+        )
+    ]
+
+
+def describe(volume: Object, claim: Object, used_on: Collection[str], members: Sequence[Member]) -> Volume:
+    """Describe a bound volume. `used_on` are the nodes of its pods, which matter only if it has no node affinity.
+
+    The first machine that is seen as the volume's node owns the data. A later machine with that name has an empty
+    directory, so it must not take over before a restore.
+    """
+    nodes, machines = nodes_of(volume) or set(used_on), annotations_of(volume).get(MACHINES, "")
+    owner = next((each for each in members if str(each.peer) == machines.partition(",")[0]), None)
+    node = next(iter(nodes)) if len(nodes) == 1 else owner.node if owner and not nodes else ""
+    unsupported = _unsupported(volume, nodes)
+    namesakes = [each for each in members if node and each.node == node]
+    if not machines and not unsupported and len(namesakes) == 1:
+        owner, machines = namesakes[0], str(namesakes[0].peer)
+    is_ephemeral = any(each.get("kind") == "Pod" for each in claim["metadata"].get("ownerReferences") or ())
+    is_displaced = owner is not None and owner.node not in ("", node)
+    return Volume(
+        claim=claim_of(volume),
+        uid=claim["metadata"]["uid"],
+        name=volume["metadata"]["name"],
+        path=path_of(volume),
+        node=node,
+        machines=machines,
+        mode="no" if is_ephemeral else _MODES.get(annotations_of(claim).get(BACKUP, "").strip().lower(), ""),
+        unsupported=unsupported,
+        restore=annotations_of(volume).get(RESTORE, ""),
+        is_stranded=not unsupported
+        and (is_displaced or (owner is None and bool(machines or (node and not namesakes)))),
+    )
+
+
+def _unsupported(volume: Object, nodes: Collection[str]) -> str:
+    spec = volume["spec"]
+    if "csi" in spec:
+        return f"it belongs to the CSI driver {spec['csi'].get('driver')}"
+    if spec.get("volumeMode") == "Block":
+        return "it is a block device"
+    if not path_of(volume):
+        kinds = [name for name, value in spec.items() if isinstance(value, dict) and name not in _NOT_SOURCES]
+        return f"its type is {', '.join(kinds) or 'unknown'}"
+    return "several nodes use it" if len(nodes) > 1 else ""
+
+
+def successor_of(original: Object, outcome: str, place: tuple[str, str, str] | None = None) -> Object:
+    """Return a copy of a PersistentVolume to create, for the same claim.
+
+    `place` is where the data is now, if it was restored: the peer ID, the node, and the node's label `hostname`.
+    """
+    spec, annotations = dict(original["spec"]), {**annotations_of(original), RESTORE: outcome.strip()}
+    spec["claimRef"] = {key: value for key, value in spec["claimRef"].items() if key != "resourceVersion"}
+    if place is not None:
+        peer, node, host_name = place
+        earlier = filter(None, annotations.get(MACHINES, "").split(","))
+        annotations[MACHINES] = ",".join(list(dict.fromkeys((peer, *earlier)))[:MAX_MACHINES])
+        annotations |= {key: node for key in annotations if key.endswith("/selected-node")}
+        if nodes_of(original) != {node}:
+            rule = {"key": "kubernetes.io/hostname", "operator": "In", "values": [host_name]}
+            spec["nodeAffinity"] = {"required": {"nodeSelectorTerms": [{"matchExpressions": [rule]}]}}
+    kept = {key: value for key, value in original["metadata"].items() if key in _METADATA}
+    return {
+        "apiVersion": "v1",
+        "kind": "PersistentVolume",
+        "metadata": {**kept, "annotations": annotations},
+        "spec": spec,
+    }

@@ -1,0 +1,125 @@
+"""Says which volumes lack a good backup, why, and what to do. No I/O."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from kairos_core import Member, safe_name
+from kairos_volumes.cluster.claims import BACKUP, MACHINES
+from kairos_volumes.topics import MAX_ENTRY
+from kairos_volumes.volume import Report, Volume
+
+FIRST_REPORT = 120.0
+"""Seconds in which a node reports on a new volume."""
+
+
+class Problem(NamedTuple):
+    """`reason` continues the words "the volume NAME". If it `is_wrong`, the status of the cluster fails."""
+
+    is_wrong: bool
+    reason: str
+    remedy: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Facts:
+    """What a master knows about one volume. `members` are short peer IDs, and `known_for` is in seconds."""
+
+    volume: Volume
+    report: Report | None
+    owner: str
+    is_online: bool
+    members: Collection[str]
+    is_enabled: bool
+    has_key: bool
+    known_for: float
+    unix_now: float
+
+    @property
+    def copies(self) -> list[str]:
+        """The holders of the newest backup that are still members."""
+        return [each for each in self.report.holders.split() if each in self.members] if self.report else []
+
+    @property
+    def is_recent(self) -> bool:
+        """True if the volume has a backup that is not late."""
+        return bool(self.report and self.report.time and self.unix_now <= self.report.deadline and self.copies)
+
+
+def facts_of(volume: Volume, owner: Member | None, report: object, **cluster: Any) -> Facts:
+    """Return the facts about a volume, given the machine that has its data and what that machine has published."""
+    name, is_online = (safe_name(owner.name, owner.peer), owner.alive) if owner else (volume.node, False)
+    return Facts(volume=volume, report=Report.from_json(report), owner=name, is_online=is_online, **cluster)
+
+
+def problem_of(it: Facts) -> Problem | None:
+    """Return the most important problem of a volume."""
+    volume, (namespace, _, name) = it.volume, it.volume.claim.partition("/")
+    hide = f"to hide this note: kubectl -n {namespace} annotate pvc {name} {BACKUP}=no"
+    if volume.mode == "no" or volume.is_switching:
+        return None
+    if volume.unsupported:
+        return Problem(False, f"has no backup, because {volume.unsupported}", f"use the tools of its storage; {hide}")
+    if not it.has_key:
+        return Problem(False, "has no backup, because the network has no operator key", "kairos operator create")
+    if volume.is_stranded:
+        remedy = (
+            f"kairos volume restore {volume.claim}. To go on with the directory that the node has now: "
+            f"kubectl annotate pv {volume.name} {MACHINES}-"
+        )
+        return Problem(it.is_enabled, f"is stranded: its data was on a machine that is no longer {volume.node}", remedy)
+    if not it.is_enabled:
+        return Problem(False, "has no backup, because backups of volumes are off", "kairos volume enable")
+    return _of_backups(it) if volume.owner else _without_owner(volume)
+
+
+def _without_owner(volume: Volume) -> Problem | None:
+    if not volume.node:
+        return None  # no pod has used it yet
+    return Problem(True, f"has no backup, because two machines are named {volume.node}", "kairos doctor")
+
+
+def _of_backups(it: Facts) -> Problem | None:
+    report, claim = it.report or Report(), it.volume.claim
+    again = f"fix the cause, then run: kairos volume backup {claim}"
+    since = time.strftime("since %Y-%m-%d %H:%M UTC", time.gmtime(report.time)) if report.time else "yet"
+    if not it.is_recent:
+        reason, remedy = "", again
+        if not it.is_online:
+            reason, remedy = f"{it.owner} is offline", f"if it is lost: kairos volume restore {claim} --to NODE"
+        elif it.report is None and it.known_for > FIRST_REPORT:
+            reason, remedy = f"{it.owner} does not run the plugin volumes", "kairos upgrade agent"
+        elif report.error or (report.time and not it.copies):
+            reason = report.error or "its holders have left the cluster"
+        elif it.report and it.unix_now > report.deadline:
+            reason, remedy = f"{it.owner} is late, or has p2p.volumes.enable off", f"kairos logs {it.owner}"
+        return Problem(True, f"has no backup {since}: {reason}", remedy) if reason else None
+    if report.error:
+        return Problem(False, f"has a backup, but the last attempt had a problem: {report.error}", again)
+    if it.copies == [it.volume.owner[-8:]]:
+        return Problem(
+            False, "has backups only on its own machine", "add a machine, or run: kairos volume export DIRECTORY"
+        )
+    if report.live and it.volume.mode != "live":
+        return Problem(False, f"has a backup that may be inconsistent, because {report.live}", again)
+    return None
+
+
+def summarize(facts: Sequence[Facts]) -> Mapping[str, Any] | None:
+    """Return the master's ledger entry on the health of the volumes. The worst problems come first."""
+    wanted = [it for it in facts if it.volume.mode != "no"]
+    found = [(it.volume.claim, problem) for it in wanted if (problem := problem_of(it))]
+    rows: list[list[object]] = []
+    room = MAX_ENTRY
+    for claim, (is_wrong, reason, remedy) in sorted(found, key=lambda each: (not each[1].is_wrong, each[0])):
+        row: list[object] = [claim, is_wrong, f"the volume {claim} {reason}", remedy]
+        if (room := room - len(json.dumps(row))) > 0:
+            rows.append(row)
+    recent = sum(it.is_recent for it in wanted)
+    return (
+        {"count": len(wanted), "recent": recent, "problems": rows, "more": len(found) - len(rows)} if wanted else None
+    )

@@ -1,0 +1,37 @@
+"""Gets the list of volumes from a master.
+
+{"request": "volumes", "skip", "only_mine", "claim", "is_fresh"}  {"volumes", "more", "is_enabled", "nodes"}
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from kairos_core import Drop, KairosError, ProtocolError
+from kairos_sdk.errors import OperationError
+from kairos_volumes.parts import Parts
+from kairos_volumes.topics import VOLUMES, is_online, of_master
+
+PAGE, MAX_PAGES = 50, 400
+"""Volumes in one answer, and answers for one list."""
+
+
+async def ask_master(parts: Parts, **query: object) -> dict[str, Any]:
+    """Return the answer of the responsible master, or else of another one, with all volumes. Raises KairosError."""
+    cluster, responsible = parts.host.cluster, of_master(parts.host, VOLUMES)[0]
+    masters = sorted(cluster.masters if cluster else (), key=lambda peer: peer != responsible)
+    failure: KairosError = OperationError("no master is online. See: kairos status")
+    for master in (peer for peer in masters if is_online(parts.host, peer)):
+        try:
+            volumes: list[Any] = []
+            for _ in range(MAX_PAGES):
+                reply = await parts.ask(master, {"request": "volumes", "skip": len(volumes), **query})
+                if not isinstance(reply.get("volumes"), list):
+                    raise ProtocolError(Drop.MALFORMED, "the list of volumes")
+                volumes += reply["volumes"]
+                if not reply.get("more"):
+                    break
+            return {**reply, "volumes": volumes}
+        except KairosError as error:
+            failure = OperationError(f"the master {parts.name_of(master)} does not list the volumes: {error}")
+    raise failure

@@ -1,0 +1,1 @@
+"""Holds the backups of other nodes, without being able to read them."""

@@ -1,0 +1,118 @@
+"""The job `volumes`. It loads each part of the plugin only when this machine needs it."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from kairos_core import ControlError, Finding, Job, JobHost, Metric, PeerService, Severity, Stream
+from kairos_volumes.settings import NAME, VolumeSettings
+from kairos_volumes.topics import HEALTH, has_volumes, of_master
+
+if TYPE_CHECKING:
+    from kairos_volumes.parts import Parts
+
+
+class VolumesJob(Job):
+    """Backs up this node's volumes, holds the backups of other nodes, and on a master directs both."""
+
+    def __init__(self, settings: VolumeSettings | None = None) -> None:
+        self._settings = settings or VolumeSettings()
+        self._unix_started = time.time()
+        self._running: tuple[JobHost, asyncio.TaskGroup] | None = None
+        self._parts: Parts | None = None
+
+    async def run(self, host: JobHost) -> None:
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                self._running = host, tasks
+                if (host.state_directory / NAME).exists():
+                    self.parts().resume()
+                async for _ in host.changes():
+                    if host.kubeconfig is not None:
+                        self.parts().start("master")
+                    if has_volumes(host, host.me.peer):
+                        self.parts().start("owner")
+        finally:
+            self._running = self._parts = None
+
+    def parts(self) -> Parts:
+        """Return the parts of the plugin on this machine. Raises ControlError unless the job is running."""
+        if self._running is None:
+            raise ControlError("the agent is still starting. Try again in a few seconds")
+        if self._parts is None:
+            from kairos_volumes.parts import Parts  # noqa: PLC0415 - most workers never need it
+
+            self._parts = Parts(*self._running, self._settings, self._unix_started)
+        return self._parts
+
+    def examine(self) -> Sequence[Finding]:
+        findings = [
+            Finding("volumes", Severity.WRONG if is_wrong else Severity.NOTE, message, remedy)
+            for _, is_wrong, message, remedy in self._problems()
+        ]
+        if more := self._count("more"):
+            findings.append(Finding("volumes", Severity.NOTE, f"{more} more volumes have a problem", _LIST))
+        return findings
+
+    def facts(self) -> Mapping[str, str]:
+        if not (count := self._count("count")):
+            return {}
+        recent, names = self._count("recent"), ", ".join(claim for claim, *_ in self._problems() if claim)
+        return {"volumes": f"{recent} of {count} have a recent backup" + (f"; check {names}" if names else "")}
+
+    def metrics(self) -> Sequence[Metric]:
+        if not (count := self._count("count")):
+            return ()
+        problem = "1 for a volume whose backups fail, are late, or are incomplete"
+        return (
+            Metric("volumes", "Volumes that should have backups", count),
+            Metric("volumes_without_backup", "Volumes without a recent backup", count - self._count("recent")),
+            *(
+                Metric("volume_problem", problem, 1, labels={"claim": claim, "reason": _without_numbers(message)})
+                for claim, _, message, _ in self._problems()
+                if claim
+            ),
+        )
+
+    def _health(self) -> Mapping[str, Any]:
+        return of_master(self._running[0], HEALTH)[1] if self._running else {}
+
+    def _count(self, name: str) -> int:
+        value = self._health().get(name)
+        return value if isinstance(value, int) else 0
+
+    def _problems(self) -> Iterator[tuple[str, bool, str, str]]:
+        with suppress(TypeError, ValueError):
+            for claim, is_wrong, message, remedy in self._health().get("problems", ()):
+                yield str(claim), bool(is_wrong), str(message), str(remedy)
+
+
+_LIST = "kairos volume list"
+
+
+def _without_numbers(message: str) -> str:
+    """Hide the sizes and times in a message. In a label, each new value would start a new time series."""
+    return re.sub(r"(?<= )[0-9][-0-9.:]*", "N", message)
+
+
+def parts_of(job: Job | None) -> Parts:
+    """Return the parts of a node's job `volumes`. Raises ControlError if the node does not run it."""
+    if not isinstance(job, VolumesJob):
+        raise ControlError(
+            "this agent does not run the job 'volumes'. Add it to p2p.plugins.jobs, and restart the agent"
+        )
+    return job.parts()
+
+
+class VolumesService(PeerService):
+    """Passes the requests of peers to the job."""
+
+    async def serve(self, stream: Stream, host: JobHost) -> None:
+        from kairos_sdk.peers.messages import answer  # noqa: PLC0415 - most workers never need it
+
+        await answer(stream, lambda request: parts_of(host.job(NAME)).handle(stream.peer, request, stream))

@@ -1,0 +1,1 @@
+"""Runs restic on a repository whose files are on other machines."""

@@ -1,0 +1,165 @@
+"""A restic repository for one operation. Its list of files is in memory, and the files are on the holders."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+import os
+import shutil
+import sys
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any, BinaryIO
+
+from kairos_core import PeerId
+from kairos_sdk.blobs.store import Blob, spare_space
+from kairos_sdk.blobs.transfer import Blobs
+from kairos_sdk.errors import OperationError, disk_errors
+from kairos_sdk.host.files import make_directory, private
+from kairos_sdk.host.processes import child_process
+from kairos_sdk.text import clean
+from kairos_volumes.parts import Parts
+from kairos_volumes.record import Record, parse_files
+from kairos_volumes.restic import sandbox
+from kairos_volumes.restic.program import restic_program
+from kairos_volumes.restic.rest_server import serving
+
+KEPT_PACKS = 8
+"""Fetched files that stay on the disk, because restic may read another part of them. Each has about 16 MB."""
+
+_INCOMPLETE = 3  # restic's exit code for a snapshot that lacks unreadable files
+
+
+async def _nothing(*_: object) -> None:
+    pass
+
+
+class Repository:
+    """Deleting a file only removes it from `files`. Holders keep it as long as an older backup needs it.
+
+    `sources` are the machines that have the files. `on_saved` gets each new file, and `before` each request of restic.
+    """
+
+    def __init__(self, parts: Parts, work: Path, spool: Blobs, program: Path) -> None:
+        self.files: dict[str, Blob] = {}
+        self.spool, self.password = spool, ""
+        self.sources: Sequence[PeerId] = ()
+        self.on_saved: Callable[[str, Blob], Awaitable[None]] = _nothing
+        self.before: Callable[[str, str], Awaitable[None]] = _nothing
+        self._parts, self._work, self._program = parts, work, program
+        self._verified: dict[Blob, Path] = {}
+        self._fetched: deque[Blob] = deque()
+
+    async def load(self, record: Record) -> None:
+        """Continue from a backup. Raises KairosError."""
+        with await self._open(record.files) as file:
+            self.files = await asyncio.to_thread(lambda: parse_files(file.read()))
+
+    async def open(self, path: str) -> BinaryIO:
+        """Open a verified file of the repository. Raises KairosError or OSError."""
+        return await self._open(self.files[path])
+
+    async def _open(self, blob: Blob) -> BinaryIO:
+        with suppress(KeyError, FileNotFoundError):
+            return self._verified[blob].open("rb")
+        for each in tuple(self._parts.stores):  # this machine may be a holder
+            if await each.store.is_intact(blob):
+                self._verified[blob] = each.store.path(blob)
+                return self._verified[blob].open("rb")
+        self._verified[blob] = await self.spool.fetch(blob, self.sources)
+        file = self._verified[blob].open("rb")
+        self._fetched.append(blob)
+        if len(self._fetched) > KEPT_PACKS:
+            self.spool.store.remove(self._fetched.popleft())
+        return file
+
+    async def save(self, path: str, size: int, pieces: AsyncIterator[bytes]) -> None:
+        """Store a new file until the holders have it. It is not synced to the disk. Raises KairosError or OSError."""
+        directory = self.spool.store.directory
+        if spare_space(directory, self._parts.host.engine) < size:
+            raise OperationError(f"the disk of {self._parts.directory} is almost full. Free some space")
+        draft, digest = self._work / "tmp" / path.replace("/", "-"), hashlib.sha256()
+        with open(draft, "wb", opener=private) as file:  # noqa: ASYNC230 - only creates the file
+            async for piece in pieces:
+                await asyncio.to_thread(file.write, piece)
+                if path == "config":  # restic names every other file by its hash, which the holders verify
+                    digest.update(piece)
+        blob = self.files[path] = Blob(digest.hexdigest() if path == "config" else path[-64:], size)
+        self._verified[blob] = draft.replace(self.spool.store.path(blob))
+        await self.on_saved(path, blob)
+
+    async def restic(self, directory: Path, *arguments: str, is_urgent: bool = True) -> Mapping[str, Any]:
+        """Run restic with `directory` at /data, and return its summary. Raises KairosError or OSError.
+
+        The summary has the key "unreadable" if a backup lacks some files.
+        """
+        environment = {
+            "RESTIC_REPOSITORY": "rest:http+unix:///work/socket:/",
+            "RESTIC_PASSWORD": self.password,
+            "RESTIC_CACHE_DIR": "/work/cache",
+            "TMPDIR": "/work/tmp",
+        }
+        places = map(str, (self._program, self._work, directory))
+        command = (sys.executable, "-I", "-S", sandbox.__file__, *places, *arguments)
+        log = self._work / "tmp/output"
+        with open(log, "wb", opener=private) as output:  # noqa: ASYNC230 - only creates the file
+            pipes: dict[str, Any] = {"stdin": asyncio.subprocess.DEVNULL, "stdout": output, "stderr": output}
+            async with (
+                serving(self, self._work) as failure,
+                child_process(*command, "--json", "--quiet", group=True, env=environment, **pipes) as process,
+            ):
+                with suppress(OSError):
+                    os.setpriority(os.PRIO_PROCESS, process.pid, 0 if is_urgent else 10)
+                exited = asyncio.ensure_future(process.wait())
+                await asyncio.wait((exited, failure), return_when=asyncio.FIRST_COMPLETED)
+                if failure.done():
+                    raise failure.result()
+        return _summary(log, arguments[0], exited.result())
+
+
+def _summary(log: Path, command: str, code: int) -> Mapping[str, Any]:
+    """Read the end of restic's output. Source: restic's manual, "Scripting"."""
+    with log.open("rb") as file:
+        file.seek(max(0, log.stat().st_size - 8192))
+        lines = file.read().decode(errors="replace").splitlines()
+    summary, errors = {}, []
+    for line in lines:
+        try:
+            message = json.loads(line)
+            if message.get("message_type") == "summary":
+                summary = message
+            elif message.get("message_type") == "error":
+                errors.append(str(message["error"]["message"]))
+            elif message.get("message_type") == "exit_error" and not errors:
+                errors.append(str(message["message"]))
+        except (ValueError, AttributeError, LookupError, TypeError):
+            errors.append(line)
+    error = clean(errors[-1], 200) if errors else f"exit code {code}"
+    if code == _INCOMPLETE and summary and command == "backup":
+        return {**summary, "unreadable": error}
+    if code:
+        raise OperationError(f"restic {command} failed: {error}")
+    return summary
+
+
+@asynccontextmanager
+async def open_repository(parts: Parts, work: Path) -> AsyncIterator[Repository]:
+    """Provide an empty repository. Only restic's cache stays in `work`. Raises KairosError, also for an OSError."""
+
+    def clean_up() -> None:
+        for name in ("spool", "tmp"):
+            shutil.rmtree(work / name, ignore_errors=True)
+
+    program, spool = await restic_program(parts), parts.open_store(work / "spool")
+    try:
+        with disk_errors(f"use {work}"):
+            await asyncio.to_thread(clean_up)
+            make_directory(work / "tmp")
+            async with parts.client.keep_open(), spool.client.keep_open():
+                yield Repository(parts, work, spool, program)
+    finally:
+        parts.stores.remove(spool)
+        await asyncio.to_thread(clean_up)

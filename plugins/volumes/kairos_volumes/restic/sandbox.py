@@ -1,0 +1,50 @@
+"""Starts restic in a root directory with only the volume, a work directory and libraries, so no link leads out.
+
+Usage: python -I -S sandbox.py PROGRAM WORK VOLUME ARGUMENT...
+
+restic never follows links, but a pod can replace a directory with a link while restic reads it, and a backup from a
+compromised node can contain anything. Source: mount_namespaces(7), chroot(2), prctl(2).
+"""
+
+import ctypes
+import os
+import signal
+import sys
+
+_CLONE_NEWNS, _PR_SET_PDEATHSIG = 0x20000, 1
+_MS_RDONLY, _MS_REMOUNT, _MS_BIND, _MS_REC, _MS_PRIVATE = 1, 1 << 5, 1 << 12, 1 << 14, 1 << 18
+_LIBRARIES = ("/lib", "/lib64", "/usr/lib", "/usr/lib64")
+
+
+def main(program: str, work: str, volume: str, *arguments: str) -> None:
+    """Run the program with WORK at /work and VOLUME at /data. It ends when the agent does."""
+    libc, root = ctypes.CDLL(None, use_errno=True), f"{work}/root"
+
+    def check(result: int) -> None:
+        if result:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+    def mount(source: str, target: str, flags: int) -> None:
+        check(libc.mount(os.fsencode(source), os.fsencode(target), None, ctypes.c_ulong(flags), None))
+
+    check(libc.prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL)))
+    check(libc.unshare(_CLONE_NEWNS))
+    mount("", "/", _MS_REC | _MS_PRIVATE)
+    for source, name in ((work, "work"), (volume, "data")):
+        os.makedirs(f"{root}/{name}", exist_ok=True)
+        mount(source, f"{root}/{name}", _MS_BIND)
+    for name in filter(os.path.isdir, _LIBRARIES):  # a distribution's restic needs the C library
+        os.makedirs(root + name, exist_ok=True)
+        mount(name, root + name, _MS_BIND)
+        mount("", root + name, _MS_BIND | _MS_REMOUNT | _MS_RDONLY)
+    executable = os.open(program, os.O_RDONLY)
+    os.chroot(root)
+    os.chdir("/")
+    os.execve(executable, ["restic", *arguments], os.environ)  # noqa: S606 - the purpose of this program
+
+
+if __name__ == "__main__":
+    try:
+        main(*sys.argv[1:])
+    except OSError as error:
+        sys.exit(f"cannot start {sys.argv[1]} in a mount namespace: {error.strerror}")

@@ -1,0 +1,78 @@
+"""Replaces a volume's directory with a restored one, and keeps the old one. These methods block, and raise OSError."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import shutil
+from contextlib import suppress
+from pathlib import Path
+
+from kairos_core import sync_to_disk
+from kairos_volumes.pods import mounts_of
+
+_OURS = ".kairos-"
+
+
+class Replacement:
+    """The directories of one restore. They are beside the volume, or inside it if the volume is a mount point.
+
+    restic writes to `staging/data`, and the previous content ends up in `replaced`.
+    """
+
+    def __init__(self, path: str, order: str) -> None:
+        self.volume = Path(path).resolve()
+        self._is_mount = any(str(each.point) == str(self.volume) for each in mounts_of("self"))
+        home = self.volume if self._is_mount else self.volume.parent
+        self.staging = home / f"{_OURS}restore-{order}"
+        self.replaced = home / (
+            f"{_OURS}replaced-{order}" if self._is_mount else f"{self.volume.name}.replaced-{order}"
+        )
+
+    def prepare(self) -> None:
+        """Create the staging directory."""
+        self.staging.mkdir(0o700, parents=True, exist_ok=True)
+
+    def sync(self) -> None:
+        """Make the restored files survive a power cut. Source: syncfs(2)."""
+        handle = os.open(self.staging / "data", os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)  # a backup may be hostile
+        try:
+            if ctypes.CDLL(None, use_errno=True).syncfs(handle):
+                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        finally:
+            os.close(handle)
+
+    def swap(self) -> None:
+        """Put the restored files in place. After a power cut, a second call does the rest."""
+        restored = self.staging / "data"
+        if self._is_mount:
+            self._swap_entries(restored, self.staging / "arriving")
+        elif restored.exists():
+            if self.volume.exists():
+                self.volume.rename(self.replaced)
+            restored.rename(self.volume)
+        with suppress(OSError):
+            self.replaced.rmdir()  # it is empty
+        self.discard()
+        sync_to_disk(self.staging.parent)
+
+    def _swap_entries(self, restored: Path, arriving: Path) -> None:
+        if restored.exists():
+            self.replaced.mkdir(0o700, exist_ok=True)
+            _move_entries(self.volume, self.replaced)
+            restored.rename(arriving)
+        if arriving.exists():
+            _move_entries(arriving, self.volume)
+            os.chown(self.volume, arriving.stat().st_uid, arriving.stat().st_gid)
+            shutil.copystat(arriving, self.volume)
+
+    def discard(self) -> None:
+        """Delete the staging directory."""
+        shutil.rmtree(self.staging, ignore_errors=True)
+
+
+def _move_entries(source: Path, target: Path) -> None:
+    for name in os.listdir(source):
+        if not name.startswith(_OURS):
+            (source / name).rename(target / name)
+    sync_to_disk(source, target)

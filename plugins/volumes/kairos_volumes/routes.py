@@ -1,0 +1,112 @@
+"""The plugin's routes in the agent's HTTP API. Changes are signed orders, and need no route."""
+
+from __future__ import annotations
+
+import asyncio
+from base64 import b64decode
+from typing import TYPE_CHECKING, Any
+
+from starlette.background import BackgroundTask
+from starlette.responses import FileResponse, Response
+
+from kairos_app.api.route import Call, Refusal, Route, json_response, read_body
+from kairos_core import ControlError, ProtocolError
+from kairos_volumes.job import parts_of
+from kairos_volumes.settings import NAME
+
+if TYPE_CHECKING:
+    from kairos_sdk.blobs.store import Blob
+    from kairos_volumes.transfers import Transfers
+
+Document = dict[str, Any]
+
+MASTER_TIME, FETCH_TIME = 9.0, 20.0
+"""Seconds that a request waits for a master, or fetches a file. They are below the API client's timeouts."""
+
+
+async def _volumes(call: Call) -> Response:
+    from kairos_volumes.cluster.listing import ask_master  # noqa: PLC0415 - keeps the agent's start fast
+
+    parts = parts_of(call.control.job(NAME))
+    query = {"claim": call.query.get("claim", ""), "is_fresh": "cached" not in call.query}
+    try:
+        async with asyncio.timeout(MASTER_TIME):
+            listing = await ask_master(parts, **query)
+    except TimeoutError:
+        raise ControlError("no master has listed the volumes in time. See: kairos status") from None
+    members = {"", *(str(each.peer) for each in parts.host.members())}
+    for volume in listing["volumes"]:  # the master may not know yet that a machine is gone
+        volume["is_stranded"] |= volume["machines"].partition(",")[0] not in members
+    return json_response(listing)
+
+
+async def _backups(call: Call) -> Response:
+    return json_response(await _transfers(call).backups(_body(call).get("claim", "")))
+
+
+async def _fetch(call: Call) -> Response:
+    from kairos_volumes.record import read_peers  # noqa: PLC0415 - keeps the agent's start fast
+
+    parts, blob = parts_of(call.control.job(NAME)), _blob(call)
+    try:
+        async with asyncio.timeout(FETCH_TIME):
+            if not any([await each.store.is_intact(blob) for each in tuple(parts.stores)]):
+                await _transfers(call).blobs.fetch(blob, read_peers(_body(call).get("sources")))
+    except TimeoutError:
+        return json_response({"done": False})
+    except ProtocolError:
+        raise Refusal(400, "bad_body", "sources must be a list of peer IDs") from None
+    return json_response({"done": True})
+
+
+async def _download(call: Call) -> Response:
+    blob, own = _blob(call), _transfers(call).blobs.store
+    for each in parts_of(call.control.job(NAME)).stores:
+        if each.store.has(blob):
+            return FileResponse(each.store.path(blob), media_type=_BYTES, background=BackgroundTask(own.remove, blob))
+    raise Refusal(404, "not_found", f"this node does not have the file {blob.digest}")
+
+
+async def _upload(call: Call) -> Response:
+    try:
+        offset, data = int(_body(call)["offset"]), b64decode(_body(call)["data"], validate=True)
+    except (ValueError, LookupError, TypeError, OverflowError):
+        raise Refusal(400, "bad_body", "expected an offset, and data in base64") from None
+    return json_response({"offset": await _transfers(call).blobs.upload(_blob(call), offset, data)})
+
+
+async def _delete(call: Call) -> Response:
+    _transfers(call).blobs.store.remove(_blob(call))
+    return Response(status_code=204)
+
+
+def _transfers(call: Call) -> Transfers:
+    transfers: Transfers = parts_of(call.control.job(NAME)).start("transfers")
+    return transfers
+
+
+def _body(call: Call) -> Document:
+    if not isinstance(body := read_body(call), dict):
+        raise Refusal(400, "bad_body", "expected a JSON object")
+    return body
+
+
+def _blob(call: Call) -> Blob:
+    from kairos_sdk.blobs.store import Blob  # noqa: PLC0415 - keeps the agent's start fast
+
+    try:
+        return Blob(call.parameters["sha256"], int(call.parameters["size"]))
+    except (ProtocolError, ValueError):
+        raise Refusal(400, "bad_path", "expected a SHA-256 in lower-case hexadecimal, and a positive size") from None
+
+
+_BYTES, _FILE = "application/octet-stream", "/api/v1/volume-files/{sha256}/{size}"
+
+ROUTES = (
+    Route("GET", "/api/v1/volumes", _volumes, "The claims, and the state of their backups", Document),
+    Route("POST", "/api/v1/volume-backups", _backups, "Ask the machines for their backups", list[Document], Document),
+    Route("POST", _FILE, _fetch, "Fetch a file of a volume's backup to this node", Document, Document),
+    Route("GET", _FILE, _download, "A fetched file of a volume's backup", is_secret=True, media=_BYTES),
+    Route("PUT", _FILE, _upload, "Upload a piece of an exported file", Document, Document, max_body=1 << 20),
+    Route("DELETE", _FILE, _delete, "Delete an uploaded file"),
+)

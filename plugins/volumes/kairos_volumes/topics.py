@@ -1,0 +1,45 @@
+"""The plugin's entries in the ledger. Its orders are in `orders.py`.
+
+volumes         a master: {"version": changes with the list of volumes, "owners": the short IDs of their machines}
+volume-health   a master: {"count", "recent", "problems": [[claim, is_wrong, message, remedy], …], "more"}
+volume-backups  a node: for each of its claims, by `report_key`, the fields of a `Report`
+
+The list of volumes itself could exceed a ledger entry, so nodes ask the master for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from kairos_core import JobHost, PeerId
+
+VOLUMES, HEALTH, REPORTS = "volumes", "volume-health", "volume-backups"
+
+MAX_ENTRY = 15_000
+"""Bytes of JSON that fit into a ledger entry."""
+
+
+def of_master(host: JobHost, topic: str) -> tuple[PeerId | None, Mapping[str, Any]]:
+    """Return the master that is responsible for volumes, and its entry in a topic. Online masters come first."""
+    entries = host.published(VOLUMES)
+    cluster = host.cluster if entries else None
+    masters = cluster.masters & entries.keys() if cluster else ()
+    master = min(masters, key=lambda peer: (not is_online(host, peer), peer), default=None)
+    return master, host.published(topic).get(master, {}) if master else {}
+
+
+def is_online(host: JobHost, peer: PeerId) -> bool:
+    """Return True if a peer is this machine, or a member that answers."""
+    return peer == host.identity.peer_id or (host.is_alive(peer) and host.is_member(peer))
+
+
+def has_volumes(host: JobHost, peer: PeerId) -> bool:
+    """Return True if the master says that a machine has volumes."""
+    owners = of_master(host, VOLUMES)[1].get("owners")
+    return isinstance(owners, list) and peer.short in owners
+
+
+def report_key(uid: str) -> str:
+    """Shorten the UID of a claim, so that a node's entry has room for hundreds."""
+    return uid[-12:]

@@ -1,0 +1,69 @@
+"""A claim's volume, as a master describes it to nodes and commands, and a node's report on its backups. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
+from typing import Any, NamedTuple
+
+from kairos_core import Drop, ProtocolError
+from kairos_sdk.text import clean
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Volume:
+    """A bound claim (NAMESPACE/NAME, with its `uid`) and its PersistentVolume (`name`).
+
+    Kubernetes uses the directory `path` on `node`. `machines` are the peer IDs of the machines that have had the data,
+    the current one first; it `is_stranded` if that machine is gone, or is no longer that node. `unsupported` says why
+    Kairos cannot back up the volume. `mode` is the claim's annotation: "no", "live" or empty. `restore` is the outcome
+    of the last restore: its ID, "done" or "failed", and a message. While it `is_switching`, its pods cannot start.
+    """
+
+    claim: str
+    uid: str
+    name: str
+    path: str = ""
+    node: str = ""
+    machines: str = ""
+    mode: str = ""
+    unsupported: str = ""
+    restore: str = ""
+    is_stranded: bool = False
+    is_switching: bool = False
+
+    @property
+    def owner(self) -> str:
+        """The peer ID of the machine that has the data, or "" if that is not known."""
+        return self.machines.partition(",")[0]
+
+    @staticmethod
+    def from_json(value: object) -> Volume:
+        """Parse a master's description. Unknown fields are ignored. Raises ProtocolError."""
+        known = {each.name: bool if each.name.startswith("is_") else str for each in fields(Volume)}
+        if not isinstance(value, Mapping) or any(type(value.get(name)) is not kind for name, kind in known.items()):
+            raise ProtocolError(Drop.MALFORMED, "the description of a volume")
+        return Volume(**{name: value[name] for name in known})
+
+
+class Report(NamedTuple):
+    """A node's report on one volume.
+
+    `time` is that of the newest backup, or 0. After `deadline`, the next backup is late. `holders` are short peer IDs,
+    separated by spaces. `error` is that of the last attempt, and `order` the last order that the node has handled.
+    """
+
+    time: int = 0
+    deadline: int = 0
+    holders: str = ""
+    live: str = ""
+    error: str = ""
+    order: str = ""
+
+    @staticmethod
+    def from_json(value: Any) -> Report | None:
+        """Parse a node's report, or return None. Later versions may add fields."""
+        match value:
+            case [int(time), int(deadline), *texts] if len(texts) >= 4 and 0 <= time < 1 << 35:
+                return Report(time, deadline, *(clean(text, 400) for text in texts[:4]))
+        return None
