@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -88,6 +89,28 @@ def volume_object(name: str, node: str, path: str, **claim: str) -> dict[str, An
         "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [rule]}]}},
     }
     return {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": spec}
+
+
+async def fake_kubectl(master: Machine, *arguments: str) -> str:
+    """Run the fake k3s's kubectl on a master, and return its output. Raises LabError."""
+    return (await master.run("k3s", "kubectl", *arguments)).stdout
+
+
+async def add_fake_volume(master: Machine, name: str, node: str, path: str, **spec: Any) -> None:
+    """Create the claim `default/NAME` in a fake k3s, bound to a directory of a node. Raises LabError.
+
+    `spec` replaces fields of the PersistentVolume, and None removes one. The caller creates the directory; below
+    /var/lib/rancher, it survives a power cut.
+    """
+
+    async def create(item: dict[str, Any]) -> None:
+        master.path(f"/run/tmp/{name}.json").write_text(json.dumps(item))
+        await fake_kubectl(master, "create", "-f", f"/run/tmp/{name}.json")
+
+    await create(claim_object(name, volumeName=name))
+    uid = json.loads(await fake_kubectl(master, "get", "pvc", name))["metadata"]["uid"]
+    volume = volume_object(name, node, path, uid=uid)
+    await create({**volume, "spec": volume["spec"] | spec})
 
 
 def application(name: str, command: Sequence[str], user: int = 0) -> dict[str, Any]:

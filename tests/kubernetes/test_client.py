@@ -139,3 +139,20 @@ async def test_the_example_in_the_manual_writes_the_names_of_the_ingresses(scrip
         await run_until(is_written, example["IngressNames"]().run(host))
     assert written == [{"names": "blog wiki"}]
     assert server.requests[0][1] == "/apis/networking.k8s.io/v1/ingresses"
+
+
+async def test_a_watch_of_the_fake_api_server_sees_a_finalizer_delay_a_deletion(tmp_path):
+    claim = {"kind": "PersistentVolumeClaim", "metadata": {"namespace": "default", "name": "a", "finalizers": ["a/b"]}}
+    watch = Watch("PersistentVolumeClaim", lambda each: "deletionTimestamp" in each["metadata"])
+    states = asyncio.Queue()
+    with api_server(tmp_path) as kubeconfig:
+        cluster = KubernetesClient(kubeconfig, "us")
+        task = asyncio.create_task(watch.run(lambda: cluster, lambda: states.put_nowait(dict(watch.objects))))
+        assert await states.get() == {}
+        created = await cluster.create(claim)
+        assert await states.get() == {"default/a": False}
+        await cluster.remove(created)
+        assert await states.get() == {"default/a": True}
+        await cluster.patch("PersistentVolumeClaim", "default", "a", {"metadata": {"finalizers": None}})
+        assert await states.get() == {}
+        task.cancel()

@@ -1,4 +1,4 @@
-"""A fake kubectl for tests, with get, create, label, drain and delete. It rejects flags that it does not simulate.
+"""A fake kubectl for tests, with get, create, label, annotate, drain and delete. It rejects other flags than its own.
 
 No pods run, so drain simulates some: each node has one of a DaemonSet, one with an emptyDir and an unmanaged one.
 `get pods --all-namespaces --field-selector spec.nodeName=NODE` lists them too.
@@ -30,6 +30,7 @@ BUDGET = "stand-in/budget"
 NODES = ("node", "nodes", "no")
 
 _OBJECTS = {word: kind for kind, (_, plural) in KINDS.items() if kind != "Node" for word in (kind.lower(), plural)}
+_OBJECTS |= {"pv": "PersistentVolume", "pvc": "PersistentVolumeClaim"}
 _SHORT = {"o": "output", "n": "namespace", "f": "filename"}
 _EVERYWHERE = {"namespace": "value", "kubeconfig": "value", "request-timeout": "time"}
 _FLAGS = {
@@ -64,7 +65,7 @@ class _Line:
         return self.flags.get(name) == "true"
 
     def namespace_of(self, kind: str) -> str:
-        return "" if kind == "Namespace" else self.flags.get("namespace", "default")
+        return "" if kind in ("Namespace", "PersistentVolume") else self.flags.get("namespace", "default")
 
 
 def kubectl(argv: Sequence[str], default: Path, *, others: Sequence[str] = ()) -> int:
@@ -150,7 +151,7 @@ def _run(line: _Line, cluster: Cluster, others: Sequence[str]) -> None:
         case ["delete", kind, name] if kind in others:
             with _Tolerance(line):
                 raise KubectlError(f'Error from server (NotFound): {kind} "{name}" not found')
-        case ["get" | "delete" | "label", kind, *_] if kind in _OBJECTS:
+        case ["get" | "delete" | "label" | "annotate", kind, *_] if kind in _OBJECTS:
             _act_on_object(line, cluster)
         case ["create"] if "filename" in line.flags:
             _create(line, cluster)
@@ -173,16 +174,16 @@ def _create(line: _Line, cluster: Cluster) -> None:
 
 
 def _act_on_object(line: _Line, cluster: Cluster) -> None:
-    """Get, label or delete an object, and print it as JSON."""
+    """Get, label, annotate or delete an object, and print it as JSON."""
     verb, kind = line.words[0], _OBJECTS[line.words[1]]
     path = path_of(kind, line.namespace_of(kind), *line.words[2:3])
     if line.words == ["get", "pods"] and line.is_on("all-namespaces") and "field-selector" in line.flags:
         stored = json.loads(cluster.ask("GET", f"{path_of('Pod')}?fieldSelector={line.flags['field-selector']}"))
         print(json.dumps({"items": [*stored["items"], *_simulated_pods()]}))
-    elif verb == "label":
+    elif verb in ("label", "annotate"):
         terms = (word.partition("=") for word in line.words[3:])
         labels = {key.removesuffix("-"): value if equals else None for key, equals, value in terms}
-        print(cluster.ask("PATCH", path, {"metadata": {"labels": labels}}))
+        print(cluster.ask("PATCH", path, {"metadata": {"labels" if verb == "label" else "annotations": labels}}))
     else:
         print(cluster.ask(verb.upper(), path))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.server
 import json
+import re
 import socket
 import ssl
 from collections.abc import Mapping
@@ -42,6 +43,9 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
     def _answer(self) -> None:
         try:
             text, status = self._route(self.path.partition("?")[0]), HTTPStatus.OK
+            if re.search("[?&]watch=(1|true)", self.path):
+                self._watch()
+                return
         except ErrorAnswer as answer:
             status, text = answer.status, answer.text or _status(answer.status)
         data = text.encode()
@@ -50,6 +54,15 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
         self.send_header("Content-Length", str(len(data)))
         self.end_headers()
         self.wfile.write(data)
+
+    def _watch(self) -> None:
+        """Send the events of a collection that the client may list. The end of the connection ends the response."""
+        objects.answer(self.api.store, "GET", self.path, {})  # raises ErrorAnswer for other paths, such as the nodes
+        self.send_response(HTTPStatus.OK)
+        self.send_header("Connection", "close")
+        self.end_headers()
+        for event in objects.watch(self.api.store, self.path):
+            self.wfile.write(f"{json.dumps(event)}\n".encode())
 
     def _route(self, path: str) -> str:
         body = self._body()

@@ -1,17 +1,20 @@
-"""Serves the Kubernetes objects that plugins use: create, read, list by label, merge patch, delete.
+"""Serves the Kubernetes objects that plugins use: create, read, list by label, watch, merge patch, delete.
 
 As in Kubernetes, names are validated, namespaces must exist, a write that names an old version conflicts, and a Service
 gets its cluster IP and node ports. No controller acts on the objects. ServiceAccounts get tokens, which grant nothing.
+Finalizers delay the deletion of everything but pods.
 
 Source: kubernetes.io, reference/using-api/api-concepts; RFC 7386 (JSON merge patch).
 """
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
+import time
 import uuid
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from http import HTTPStatus
 from ipaddress import IPv4Address
@@ -24,8 +27,8 @@ from kairos_testing.k3s.store import Store
 
 _PATH = re.compile(
     r"/(?:api|apis/(?:discovery|rbac\.authorization)\.k8s\.io)/v1(?:/namespaces/([^/]+))?"
-    r"/(clusterrolebindings|configmaps|endpointslices|namespaces|persistentvolumes|pods|rolebindings"
-    r"|secrets|serviceaccounts|services)"
+    r"/(clusterrolebindings|configmaps|endpointslices|namespaces|persistentvolumeclaims|persistentvolumes|pods"
+    r"|rolebindings|secrets|serviceaccounts|services)"
     r"(?:/([^/]+)(/token)?)?"
 )
 _NAMES = {"services": r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?", "namespaces": r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"}
@@ -33,6 +36,7 @@ _SUBDOMAIN = r"[a-z0-9]([-.a-z0-9]{0,251}[a-z0-9])?"
 _CLUSTER_WIDE = ("namespaces", "clusterrolebindings", "persistentvolumes")
 _BUILT_IN = ("default", "kube-system")
 _CORE = ("configmaps", "namespaces", "nodes", "persistentvolumes", "pods", "secrets", "serviceaccounts", "services")
+_DELETED = "deletionTimestamp"
 _RBAC = "rbac.authorization.k8s.io"
 _DISCOVERY = {
     "/apis": {"groups": [{"name": _RBAC, "versions": [{"groupVersion": f"{_RBAC}/v1"}]}]},
@@ -66,7 +70,27 @@ def answer(store: Store, method: str, target: str, body: Mapping[str, Any]) -> A
         selector = parse_qs(query).get("labelSelector", [""])[0]
         node = parse_qs(query).get("fieldSelector", [""])[0].removeprefix("spec.nodeName=")
         found = (each for each in objects.all(resource, namespace) if _matches(each, selector))
-        return {"items": [each for each in found if not node or each.get("spec", {}).get("nodeName") == node]}
+        items = [each for each in found if not node or each.get("spec", {}).get("nodeName") == node]
+    version = hashlib.sha256(json.dumps(items).encode()).hexdigest()[:16]
+    return {"metadata": {"resourceVersion": version}, "items": items}
+
+
+def watch(store: Store, target: str) -> Iterator[Any]:
+    """Yield the events of a collection. There is no history, so a watch must start at the current version."""
+    query, seen = parse_qs(target.partition("?")[2]), store.writes
+    listed, end = answer(store, "GET", target, {}), time.monotonic() + int(query.get("timeoutSeconds", ["300"])[0])
+    if query.get("resourceVersion") != [listed["metadata"]["resourceVersion"]]:
+        yield {"type": "ERROR", "object": {"kind": "Status", "code": int(HTTPStatus.GONE)}}
+        return
+    while time.monotonic() < end:
+        before, seen = {each["metadata"]["uid"]: each for each in listed["items"]}, store.wait_for_write(seen, 5.0)
+        listed = answer(store, "GET", target, {})
+        now = {each["metadata"]["uid"]: each for each in listed["items"]}
+        yield from ({"type": "DELETED", "object": each} for uid, each in before.items() if uid not in now)
+        for uid, each in now.items():
+            if each != before.get(uid):
+                yield {"type": "MODIFIED" if uid in before else "ADDED", "object": each}
+    yield {"type": "BOOKMARK", "object": {"metadata": listed["metadata"]}}
 
 
 class _Objects:
@@ -94,7 +118,7 @@ class _Objects:
             raise _failure(HTTPStatus.NOT_FOUND, f'namespaces "{namespace}" not found')
         if self._get(key):
             raise _failure(HTTPStatus.CONFLICT, f'{resource} "{name}" already exists')
-        assigned = {"uid": str(uuid.uuid4()), "namespace": namespace or None}
+        assigned = {"uid": str(uuid.uuid4()), "namespace": namespace or None, "creationTimestamp": _now()}
         return self._put(key, _patched(_patched({}, body), {"metadata": assigned}))
 
     def act(self, method: str, key: str, body: Mapping[str, Any]) -> Any:
@@ -107,7 +131,7 @@ class _Objects:
         if method == "PATCH":
             return self._put(key, _patched(present, body))
         if method == "DELETE":
-            self._put(key, None)
+            self._put(key, None if key.startswith("pods/") else _patched(present, {"metadata": {_DELETED: _now()}}))
         elif method != "GET":
             raise ErrorAnswer(HTTPStatus.METHOD_NOT_ALLOWED)
         return present
@@ -121,7 +145,8 @@ class _Objects:
             new = _patched(new, {"metadata": {"resourceVersion": str(change)}})
             if key.startswith("services/"):
                 self._allocate(new.setdefault("spec", {}))
-        self._records[key] = {"change": change, "checksum": uuid.uuid4().hex, "object": new}
+        is_gone = new is None or (_DELETED in new["metadata"] and not _is_held(key, new))
+        self._records[key] = {"change": change, "checksum": uuid.uuid4().hex, "object": None if is_gone else new}
         return new
 
     def _allocate(self, spec: dict[str, Any]) -> None:
@@ -137,6 +162,14 @@ class _Objects:
             if spec["type"] in ("NodePort", "LoadBalancer"):
                 taken = {other.get("nodePort") for each in specs for other in each.get("ports", ())}
                 port.setdefault("nodePort", next(number for number in count(30000) if number not in taken))
+
+
+def _is_held(key: str, item: Any) -> bool:
+    return key.startswith("pods/") or bool(item["metadata"].get("finalizers"))
+
+
+def _now() -> str:
+    return f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
 def _token(seconds: int) -> Any:

@@ -46,6 +46,7 @@ class Store:
         self._path, self.shared, self._clock = path, shared, clock
         self._has_real_format = not shared and path.suffix != ".json"
         self._lock = threading.RLock()
+        self.writes, self._written = 0, threading.Condition(self._lock)
         self._advanced: dict[str, float] = {}
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._state = self._read()
@@ -230,6 +231,12 @@ class Store:
         with self._transaction() as state:
             yield state["records"]
 
+    def wait_for_write(self, seen: int, seconds: float) -> int:
+        """Wait until the count `writes` differs from `seen`, for some seconds at most, and return it."""
+        with self._written:
+            self._written.wait_for(lambda: self.writes != seen, seconds)
+            return self.writes
+
     def copy(self) -> dict[str, Any]:
         """Return a copy of the whole cluster state, for replication to another server."""
         with self._lock:
@@ -289,6 +296,8 @@ class Store:
                 self._write()
 
     def _write(self) -> None:
+        self.writes += 1
+        self._written.notify_all()
         if self._has_real_format:
             namespace = self._state["records"].get("namespaces//kube-system", {}).get("object") or {}
             uid = namespace.get("metadata", {}).get("uid", "")
