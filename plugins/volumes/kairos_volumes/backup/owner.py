@@ -29,8 +29,8 @@ from kairos_volumes.volume import Report, Volume
 
 logger = logging.getLogger(__name__)
 
-FIRST_DELAY = 300.0
-"""Seconds from the discovery of a volume to its first backup, so that a new application can start undisturbed."""
+FIRST_DELAY, DELAY_AFTER_MOVE = 300.0, 60.0
+"""Seconds from the arrival of a volume to its first backup here, so that its application can start undisturbed."""
 
 FIRST_RETRY, ASK_AGAIN = 60.0, 2.0
 """Seconds until a failed backup is repeated, which doubles up to the interval, and until the master is asked again."""
@@ -90,7 +90,8 @@ class Owner:
     async def _look_after(self, volume: Volume, is_scheduled: bool) -> None:
         history, interval = self._histories[volume.uid], self._settings.interval
         if history.last is None:
-            pause = self._since[volume.uid] + min(FIRST_DELAY, interval) - time.time()
+            delay = DELAY_AFTER_MOVE if volume.restore else FIRST_DELAY
+            pause = self._since[volume.uid] + min(delay, interval) - time.time()
         else:
             pause = min(history.last.time - time.time(), 0) + interval
         while True:

@@ -34,6 +34,9 @@ AUDIT_INTERVAL = 6 * 3600.0
 PRUNE_GROWTH, PRUNE_SLACK, MAX_INDEXES = 2, 32_000_000, 200
 """A repository is pruned when it has grown by this factor plus these bytes, or has this many index files."""
 
+BACKGROUND, URGENT = 10, -10
+"""The nice values of restic while the pods run, and while they are frozen."""
+
 
 async def take_backup(parts: Parts, volume: Volume, history: History, order: str = "") -> Record:
     """Back up a volume, wait until other machines hold the backup, and update `history`. Raises KairosError."""
@@ -139,7 +142,7 @@ class _Backup:
         if self._size() <= PRUNE_GROWTH * pruned + PRUNE_SLACK and indexes <= MAX_INDEXES:
             return pruned
         try:
-            await self._repository.restic(self._directory, "prune", "--max-unused=20%", is_urgent=False)
+            await self._repository.restic(self._directory, "prune", "--max-unused=20%", nice=BACKGROUND)
         except OperationError as error:  # a new backup matters more
             logger.warning("cannot prune the backups of the volume %s: %s", self._volume.claim, error)
             self._repository.files = files
@@ -147,7 +150,7 @@ class _Backup:
 
     async def _read_files(self, *, is_consistent: bool) -> tuple[Mapping[str, Any], str, float]:
         """Return restic's summary, why the backup may be inconsistent, and the seconds of the freeze."""
-        summary = await self._snapshot(is_urgent=False)
+        summary = await self._snapshot(nice=BACKGROUND)
         if is_consistent and _is_unchanged(summary):
             return summary, "", 0.0
         await self._copies.flush()
@@ -157,12 +160,12 @@ class _Backup:
             else:
                 self._repository.before = freeze.follow
             self._repository.on_saved = lambda path, blob: self._copies.send(path, blob, may_wait=not freeze.is_active)
-            summary = await self._snapshot(is_urgent=True)
+            summary = await self._snapshot(nice=URGENT if self._volume.mode != "live" else BACKGROUND)
         if "unreadable" in summary:
             return summary, f"some files are missing: {summary['unreadable']}", freeze.seconds
         return summary, "" if _is_unchanged(summary) else freeze.live, freeze.seconds
 
-    async def _snapshot(self, *, is_urgent: bool) -> Mapping[str, Any]:
+    async def _snapshot(self, *, nice: int) -> Mapping[str, Any]:
         """Take a snapshot, which replaces the previous one in the list."""
         earlier = [path for path in self._repository.files if path.startswith("snapshots/")]
         options = (
@@ -171,7 +174,7 @@ class _Backup:
             "--exclude=/data/.kairos-*",
             *(f"--parent={path[-64:]}" for path in earlier),
         )
-        summary = await self._repository.restic(self._directory, "backup", "/data", *options, is_urgent=is_urgent)
+        summary = await self._repository.restic(self._directory, "backup", "/data", *options, nice=nice)
         for path in earlier:
             del self._repository.files[path]
         return summary

@@ -86,7 +86,9 @@ def _without_owner(volume: Volume) -> Problem | None:
 def _of_backups(it: Facts) -> Problem | None:
     report, claim = it.report or Report(), it.volume.claim
     again = f"fix the cause, then run: kairos volume backup {claim}"
-    since = time.strftime("since %Y-%m-%d %H:%M UTC", time.gmtime(report.time)) if report.time else "yet"
+    since = "since it has moved" if "," in it.volume.machines else "yet"
+    if report.time:
+        since = time.strftime("since %Y-%m-%d %H:%M UTC", time.gmtime(report.time))
     if not it.is_recent:
         reason, remedy = "", again
         if not it.is_online:

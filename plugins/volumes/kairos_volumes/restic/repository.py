@@ -91,7 +91,7 @@ class Repository:
         self._verified[blob] = draft.replace(self.spool.store.path(blob))
         await self.on_saved(path, blob)
 
-    async def restic(self, directory: Path, *arguments: str, is_urgent: bool = True) -> Mapping[str, Any]:
+    async def restic(self, directory: Path, *arguments: str, nice: int = 0) -> Mapping[str, Any]:
         """Run restic with `directory` at /data, and return its summary. Raises KairosError or OSError.
 
         The summary has the key "unreadable" if a backup lacks some files.
@@ -112,7 +112,7 @@ class Repository:
                 child_process(*command, "--json", "--quiet", group=True, env=environment, **pipes) as process,
             ):
                 with suppress(OSError):
-                    os.setpriority(os.PRIO_PROCESS, process.pid, 0 if is_urgent else 10)
+                    os.setpriority(os.PRIO_PROCESS, process.pid, nice)
                 exited = asyncio.ensure_future(process.wait())
                 await asyncio.wait((exited, failure), return_when=asyncio.FIRST_COMPLETED)
                 if failure.done():

@@ -94,6 +94,7 @@ class Director:
             await self._delete_volume(api, original)
             await api.create(wanted)
             await api.remove(config_map)
+            await self._wake_claim(api, wanted)
         else:
             await api.patch(_VOLUME, "", order.volume, {"metadata": {"annotations": wanted["metadata"]["annotations"]}})
 
@@ -167,6 +168,14 @@ class Director:
                 await api.amend(present, {"metadata": {"finalizers": None}})
             else:
                 await asyncio.sleep(PAUSE)
+
+    async def _wake_claim(self, api: KubernetesClient, volume: Object) -> None:
+        """Change the claim, so that Kubernetes binds it again now, and not at its next round in 15 seconds."""
+        await asyncio.sleep(PAUSE)  # the controller must see the volume first
+        namespace, _, name = self.order.claim.partition("/")
+        annotations = {RESTORE: annotations_of(volume)[RESTORE]}
+        with suppress(EngineError):
+            await api.patch("PersistentVolumeClaim", namespace, name, {"metadata": {"annotations": annotations}})
 
     async def _stop_pods(self, api: KubernetesClient) -> None:
         deadline, host, claim = time.monotonic() + STOP_TIME, self._parts.host, self.order.claim
