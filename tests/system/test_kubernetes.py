@@ -98,8 +98,9 @@ async def cluster_of(
     """Form a cluster from the output of `kairos create-config`, and deploy the workload; `blocks` change that file.
 
     `elects=False` turns Kubernetes' leader election off. With it, two containers exit if a busy host stalls the API.
+    `phrase` is the recovery phrase of an existing operator key.
     """
-    elects = blocks.pop("elects", True)
+    elects, phrase = blocks.pop("elects", True), blocks.pop("phrase", None)
     distribution = distribution or await asyncio.to_thread(fetch_kubernetes)
     async with Lab(nodes, forks=forks, containers=True, systemd=systemd) as lab:
 
@@ -110,6 +111,8 @@ async def cluster_of(
 
         machines, laptop = list(lab.machines), await add_computer("laptop")
         await asyncio.gather(*map(distribution.install, machines))
+        if phrase:
+            await laptop.run("sh", "-c", 'echo "$PHRASE" | kairos operator recover', env={**KEY, "PHRASE": phrase})
         p2p = yaml.safe_load(await kairos(laptop, "create-config", "--nodes", str(nodes)))["p2p"] | blocks.pop(
             "p2p", {}
         )

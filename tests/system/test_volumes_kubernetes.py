@@ -1,10 +1,10 @@
 """Databases on real Kubernetes survive the loss of their disk, a move, and the loss of all machines."""
 
 import asyncio
-import json
 import re
 import shutil
 import time
+from pathlib import Path
 
 import pytest
 
@@ -19,7 +19,7 @@ from kairos_testing.volumes import (
     import_host_image,
     volume_object,
 )
-from tests.system.test_kubernetes import TIMEOUT, cluster_of, kairos
+from tests.system.test_kubernetes import KEY, TIMEOUT, cluster_of, kairos
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(2400)]
 
@@ -67,6 +67,11 @@ async def audit(cluster, pod):
     return int(transfers)
 
 
+async def has_grown(cluster, pod, transfers):
+    if await audit(cluster, pod) <= transfers + 1:
+        raise LabError("the pod does not write")
+
+
 async def back_up(cluster, name):
     printed = await kairos(cluster.laptop, "volume", "backup", name)
     assert "inconsistent" not in printed
@@ -87,7 +92,6 @@ async def destroy(cluster, agent, name):
 async def test_sqlite_survives_a_move_and_a_dead_disk(forks):
     async with cluster_of(forks, 4, elects=False, p2p=await settings()) as cluster:
         first, second, _ = cluster.workers
-        # The log is in the volume and on the node, so it shows what the pod has acknowledged.
         bank = f'exec {PYTHON} -c "$0" /data/db {ROWS} >>/data/acknowledged'
         pod = await deploy(cluster, "db", first, ["/bin/sh", "-c", bank, BANK])
         await audit(cluster, pod)
@@ -95,16 +99,18 @@ async def test_sqlite_survives_a_move_and_a_dead_disk(forks):
         printed = await kairos(cluster.laptop, "volume", "move", "db", second.name, "--yes")
         assert f"stays on {first.name} until you delete it: {path_of('db')}" in printed
         pod = await until_running(cluster, "db", second.name)
-        await audit(cluster, pod)
+        transfers = await audit(cluster, pod)
+        await eventually(lambda: has_grown(cluster, pod, transfers), TIMEOUT)
         before = first.machine.path(f"{path_of('db')}/acknowledged").read_text().split()
         after = second.machine.path(f"{path_of('db')}/acknowledged").read_text().split()
         assert len(after) > len(before) > 0
+        assert after[: len(before)] == before
         assert int(after[len(before)]) > int(before[-1]), "the new pod has repeated an acknowledged transfer"
 
         backups = [await back_up(cluster, "db") for _ in range(20)]
+        began = time.monotonic()
         await destroy(cluster, second, "db")
         await eventually(lambda: is_offline(cluster, second), TIMEOUT)
-        began = time.monotonic()
         await kairos(cluster.laptop, "volume", "restore", "db", "--yes")
         pod = await until_running(cluster, "db", unless=second.name)
         print(f"the pod runs again after {time.monotonic() - began:.0f} s")
@@ -120,7 +126,76 @@ async def test_sqlite_survives_a_move_and_a_dead_disk(forks):
 
 
 async def is_offline(cluster, agent):
-    machines = json.loads(await kairos(cluster.laptop, "volume", "list", "--json"))
     status = await cluster.masters[0].status()
     if any(each["name"] == agent.name and each["alive"] for each in status["machines"]):
-        raise LabError(f"{agent.name} is still online: {machines}")
+        raise LabError(f"{agent.name} is still online")
+
+
+POSTGRES = """
+export PATH=$(echo /usr/lib/postgresql/*/bin):$PATH PGDATA=/data/pg PGHOST=/data PGDATABASE=postgres
+[ -d $PGDATA ] || initdb --no-sync
+rm -f $PGDATA/postmaster.pid
+pg_ctl start --wait --timeout=600 --options="-k /data -h '' -c fsync=off"
+[ -e /data/filled ] || { pgbench --initialize --scale=2 && touch /data/filled; }
+pgbench --no-vacuum --client=2 --rate=100 --time=3600 &
+trap 'pg_ctl stop --mode=fast; exit' TERM
+wait
+"""
+BALANCES = (
+    "select (select sum(abalance) from pgbench_accounts), (select sum(bbalance) from pgbench_branches), "
+    "(select sum(tbalance) from pgbench_tellers), sum(delta), count(*) from pgbench_history"
+)
+
+
+async def audit_postgres(cluster, pod):
+    """Check the tables, their indexes and pgbench's balances, and return the number of transactions."""
+
+    async def run():
+        script = (
+            "export PATH=$(echo /usr/lib/postgresql/*/bin) PGHOST=/data PGDATABASE=postgres; [ -e /data/filled ] && "
+        )
+        script += f'pg_amcheck --install-missing --heapallindexed && psql -At -F" " -c "{BALANCES}"'
+        found = (await cluster.kubectl.run("exec", pod["metadata"]["name"], "--", "sh", "-c", script)).split()
+        if len(found) < 5:
+            raise LabError("pgbench has not begun")
+        return found
+
+    *balances, transactions = await eventually(run, TIMEOUT)
+    assert len(set(balances)) == 1
+    return int(transactions)
+
+
+async def test_postgresql_survives_a_dead_disk_and_then_the_loss_of_all_machines(forks, tmp_path):
+    """Needs Debian's package postgresql on the host."""
+    assert list(Path("/usr/lib/postgresql").glob("*/bin/pgbench")), "install the package postgresql"
+    restic, export, file = await asyncio.to_thread(fetch_restic), tmp_path / "export", tmp_path / "cluster.age"
+    async with cluster_of(forks, 3, elects=False, p2p=await settings()) as cluster:
+        first = cluster.workers[0]
+        pod = await deploy(cluster, "pg", first, ["/bin/sh", "-ec", POSTGRES], user=1000)
+        before = await audit_postgres(cluster, pod)
+        await back_up(cluster, "pg")
+        began = time.monotonic()
+        await destroy(cluster, first, "pg")
+        await eventually(lambda: is_offline(cluster, first), TIMEOUT)
+        await kairos(cluster.laptop, "volume", "restore", "pg", "--yes")
+        pod = await until_running(cluster, "pg", unless=first.name)
+        print(f"the pod runs again after {time.monotonic() - began:.0f} s")
+        assert (restored := await audit_postgres(cluster, pod)) >= before
+
+        await back_up(cluster, "pg")
+        await kairos(cluster.laptop, "volume", "export", str(export))
+        await kairos(cluster.laptop, "backup", "create")
+        await kairos(cluster.laptop, "backup", "download", "--output", str(file))
+        for repository in export.glob("default/pg/*"):
+            plain = f'{restic} --no-cache -r {repository} --password-command "kairos volume password {repository}"'
+            script = f"{plain} check --read-data && {plain} restore latest:/data --target /var/lib/plain"
+            await cluster.laptop.run("sh", "-ec", script, env=KEY, timeout=TIMEOUT)
+        assert cluster.laptop.path("/var/lib/plain/pg/PG_VERSION").stat().st_uid == 1000
+        phrase = cluster.laptop.path(KEY["KAIROS_OPERATOR_KEY"]).read_text()
+
+    async with cluster_of(forks, 2, elects=False, p2p=await settings(), phrase=phrase) as cluster:
+        await asyncio.gather(*(import_host_image(each.machine) for each in cluster.agents))
+        assert "default/pg is stranded" in await kairos(cluster.laptop, "restore", str(file), "--force", "--yes")
+        await cluster.connect()
+        await kairos(cluster.laptop, "volume", "restore", "pg", "--from", str(export), "--yes")
+        assert await audit_postgres(cluster, await until_running(cluster, "pg")) >= restored
