@@ -8,7 +8,7 @@ from pathlib import Path
 ROOT = Path(__file__).parent.parent
 SOURCES = [*ROOT.glob("kairos_*/**/*.py"), *ROOT.glob("plugins/*/kairos_*/**/*.py")]
 REMEDY_ARGUMENT = {"Finding": 3, "AgentError": 1, "HungAgentError": 1, "LeftError": 1}
-GROUPS = "cluster|engine|role|operator|vpn|name|ledger|plugins|backup|rollout|node"
+GROUPS = "cluster|engine|role|operator|vpn|name|ledger|plugins|backup|rollout|node|volume"
 COMMAND = re.compile(
     rf"(?<![\w/.-])(kairos (?:(?:{GROUPS}) )?[a-z][a-z-]*|ip (?:rule|route|link|address)|nft insert|kubectl \w+"
     r"|systemctl [a-z-]+"
@@ -69,6 +69,7 @@ WORKAROUNDS = {"kairos backup download": _BACKUPS, "kairos forward": _SHARES}
 ONLY_SHOW = {
     *("kairos doctor", "kairos status", "kairos engine logs", "kairos plugins list", "kairos vpn peers", "journalctl"),
     *("kairos ledger get", "kairos create-config", "kairos generate-token", "kairos backup list", "ip address"),
+    "kairos volume list",
 }
 """Commands that print something and change nothing, so they cannot clear a finding."""
 

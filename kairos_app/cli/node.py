@@ -13,7 +13,7 @@ from kairos_app.cli.key_holders import key_holder_reason
 from kairos_app.cli.leave import wait_until_left
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import print_json, printable
-from kairos_app.cli.plugin_commands import run_after_loss
+from kairos_app.cli.plugin_commands import plugin_command_names, run_after_loss
 from kairos_app.cli.progress import Progress, wait_option
 from kairos_app.cli.signing import Signer
 from kairos_core.cluster.leave_requests import LEAVE_REQUEST
@@ -88,12 +88,13 @@ def _losses(client: ApiClient, removal: Removal) -> Iterator[str]:
         yield f"  - end the VPN access of its guests: {', '.join(guests)}"
     if paths := removal.get("set_aside"):
         yield f"  - erase the control plane data that was set aside on it: {', '.join(paths)}"
-    yield from _volumes(client, removal["node"], "lose the data of its local volumes")
+    yield from _volumes(client, removal["node"], "leave its local volumes behind", is_online=removal["alive"])
     if not removal["alive"] and (reason := key_holder_reason(client, removal["peer"])):
         yield f"It {reason}, so its disk may have the cluster's keys. Erase that disk before you give it away."
 
 
-def _volumes(client: ApiClient, node_name: str, effect: str) -> Iterator[str]:
+def _volumes(client: ApiClient, node_name: str, effect: str, *, is_online: bool) -> Iterator[str]:
+    """Yield the plan's lines about the local volumes of a Node, and how to save their data."""
     import asyncio
 
     from kairos_app.cli.kubeconfig import fetch_kubeconfig
@@ -102,6 +103,10 @@ def _volumes(client: ApiClient, node_name: str, effect: str) -> Iterator[str]:
     try:
         if node_name and (volumes := asyncio.run(local_volumes(fetch_kubeconfig(client), node_name))):
             yield f"  - {effect}: {', '.join(volumes)}"
+            if "volume" in plugin_command_names():
+                yield "    Those with a backup can be restored afterwards, without later writes; --yes does so unasked."
+                if is_online:
+                    yield "    To lose no write, first move each: kairos volume move NAMESPACE/CLAIM NODE"
     except KairosError:
         yield f"  - {effect}, if there are any. They cannot be listed from here; see: kubectl get pv"
 
@@ -190,10 +195,10 @@ def _replacement_plan(client: ApiClient, plan: Removal) -> Iterator[str]:
     else:
         if own:
             yield f"  - have its own Node {own} drained and deleted, and erase its Kubernetes data"
-            yield from _volumes(client, own, "lose the data of its own local volumes")
+            yield from _volumes(client, own, "leave its own local volumes behind", is_online=True)
         if request["node"]:
             yield f"  - join as the Node {request['node']}, with that Node's labels and taints"
-            yield from _volumes(client, request["node"], "not have the data of that Node's local volumes")
+            yield from _volumes(client, request["node"], "lack the data of that Node's local volumes", is_online=False)
         if request["address"]:
             yield f"  - take the VPN address {request['address']}, unless its configuration sets another"
     if guests := plan["guests"]:

@@ -30,6 +30,7 @@ BUNDLE = {
     "kairos-shares",
     "kairos-store-sqlite",
     "kairos-transport-tls",
+    "kairos-volumes",
 }
 
 

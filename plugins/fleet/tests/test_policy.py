@@ -76,12 +76,12 @@ def test_backup_metadata_is_valid_only_with_its_masters_signature() -> None:
 @pytest.mark.parametrize(
     ("age", "changes", "expected"),
     [
-        (7000, {}, "ok: 116 min ago, copies on one; volumes are not included"),
+        (7000, {}, "ok: 116 min ago, copies on one; volumes are separate"),
         (3 * 3600, {}, "wrong: the newest backup is too old: it was taken 3 h ago"),
         (-DAY, {}, "wrong: the newest backup is too old: it was taken in the future by this machine's clock"),
-        (3 * 3600, {"is_starting": True}, "ok: 3 h ago (too old), copies on one; volumes are not included"),
-        (3 * DAY, {"is_enabled": False}, "ok: 3 days ago, copies on one; volumes are not included"),
-        (5, {"copies": ()}, "ok: less than a minute ago, no copy off the master; volumes are not included"),
+        (3 * 3600, {"is_starting": True}, "ok: 3 h ago (too old), copies on one; volumes are separate"),
+        (3 * DAY, {"is_enabled": False}, "ok: 3 days ago, copies on one; volumes are separate"),
+        (5, {"copies": ()}, "ok: less than a minute ago, no copy off the master; volumes are separate"),
         (600, {"copies": ()}, "wrong: the newest backup has no copy off the master"),
         (
             600,

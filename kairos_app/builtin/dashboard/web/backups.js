@@ -45,5 +45,5 @@ $("do-restore").addEventListener("click", () => perform({
 }));
 $("do-backup").addEventListener("click", () => perform({
   name: "backup", title: "Back up the cluster", label: "Take the backup", command: "kairos backup create", onSuccess: () => refresh(true),
-  effect: "A master takes an encrypted snapshot of the datastore, while Kubernetes keeps running. Volumes are not included.",
+  effect: "A master takes an encrypted snapshot of the datastore, while Kubernetes keeps running. Volumes have their own backups.",
 }));

@@ -22,7 +22,7 @@ from kairos_fleet.restore.choices import Cluster, Machine
 from kairos_fleet.restore.session import Session, Source
 from kairos_sdk.text import clean, format_age, format_size
 
-VOLUMES = "Backups contain the cluster's objects and keys. Volumes are not included."
+VOLUMES = "Backups contain the cluster's objects and keys. For the data in volumes, see: kairos volume list"
 
 
 @click.group("backup", epilog=VOLUMES)

@@ -143,7 +143,7 @@ def _restore_backup(session: Session, choice: _Choice, target: Machine, options:
     verb = "remains" if set(session.cluster.master_peers) == {target.peer} else "becomes"
     lines = [
         f"This restores the backup {name} ({when}) on {target.name}, which {verb} the only master.",
-        "- All changes to Kubernetes objects since then are lost. Volumes are not in the backup.",
+        "- All changes to Kubernetes objects since then are lost. The data in volumes does not go back.",
         "- All running pods are replaced." if is_foreign else "- Workers keep the pods that are in the backup.",
         *rollback.plan(),
         *_side_effects(session, target),

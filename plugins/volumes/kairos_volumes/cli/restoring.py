@@ -96,13 +96,17 @@ def restore_stranded(yes: bool, api: str | None) -> None:
     """Offer to restore the volumes of lost machines."""
     client, failed = VolumeClient(api), []
     try:
-        stranded = [each for each in client.listing()["volumes"] if each["is_stranded"]]
+        volumes = client.listing()["volumes"]
     except NotFoundError:  # the agent lacks the plugin
         return
     except ControlError as error:
         click.echo(f"The volumes were not checked: {error} See: kairos volume list", err=True)
         return
-    for claim in (each["claim"] for each in stranded):
+    for each in volumes:
+        if each["machines"] and not (each["is_online"] or each["is_stranded"]):  # such as the master before a restore
+            say(f"The volume {each['claim']} is on {each['node']}, which is offline.")
+            say(f"If that machine is lost: kairos volume restore {each['claim']}")
+    for claim in (each["claim"] for each in volumes if each["is_stranded"]):
         say(f"The volume {claim} is stranded: the machine with its data is gone.")
         if not (backups := client.backups(claim)):
             say("No online machine has a backup of it.")

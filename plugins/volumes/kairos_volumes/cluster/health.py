@@ -67,9 +67,9 @@ def problem_of(it: Facts) -> Problem | None:
     if not it.has_key:
         return Problem(False, "has no backup, because the network has no operator key", "kairos operator create")
     if volume.is_stranded:
-        remedy = (
-            f"kairos volume restore {volume.claim}. To go on with the directory that the node has now: "
-            f"kubectl annotate pv {volume.name} {MACHINES}-"
+        remedy = (  # the dashboard offers the last command for copying
+            f"to go on with the directory that the node has now: kubectl annotate pv {volume.name} {MACHINES}- "
+            f"Otherwise, to get the data back: kairos volume restore {volume.claim}"
         )
         return Problem(it.is_enabled, f"is stranded: its data was on a machine that is no longer {volume.node}", remedy)
     if not it.is_enabled:
@@ -92,7 +92,7 @@ def _of_backups(it: Facts) -> Problem | None:
     if not it.is_recent:
         reason, remedy = "", again
         if not it.is_online:
-            reason, remedy = f"{it.owner} is offline", f"if it is lost: kairos volume restore {claim} --to NODE"
+            reason, remedy = f"{it.owner} is offline", f"if it is lost: kairos volume restore {claim}"
         elif it.report is None and it.known_for > FIRST_REPORT:
             reason, remedy = f"{it.owner} does not run the plugin volumes", "kairos upgrade agent"
         elif report.error or (report.time and not it.copies):
