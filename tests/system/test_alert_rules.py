@@ -29,6 +29,14 @@ def unscraped(name: str) -> dict[str, str]:
     return {f'up{{job="kairos",instance="{name}"}}': "0+0x70"}
 
 
+CLAIM = {"claim": "shop/db", "reason": "the volume shop/db has no backup yet: c is offline"}
+
+
+def volume_problem(name: str) -> dict[str, str]:
+    labels = ",".join(f'{key}="{value}"' for key, value in {"job": "kairos", "instance": name, **CLAIM}.items())
+    return agent(name, volumes=2, volumes_without_backup=1) | {f"kairos_volume_problem{{{labels}}}": "1+0x70"}
+
+
 SITUATIONS = {
     "healthy": (agent("a") | agent("b", "ready idle stopped"), {}),
     "dead machine": (
@@ -73,6 +81,11 @@ SITUATIONS = {
     "no backup": (
         agent("a", backup_age_seconds=None, backup_interval_seconds=None, backup_copies=0),
         {"KairosBackupMissing": ({}, "The cluster has no backup.")},
+    ),
+    "volumes with backups": (agent("a", volumes=2, volumes_without_backup=0), {}),
+    "volume without a backup": (
+        volume_problem("a") | volume_problem("b"),
+        {"KairosVolumeBackupProblem": (CLAIM, f"Check the backups: {CLAIM['reason']}.")},
     ),
     "expiring certificate": (
         agent("a") | agent("b", certificate_expiry_timestamp_seconds=29 * DAY),

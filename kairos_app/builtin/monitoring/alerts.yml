@@ -81,6 +81,14 @@ groups:
           summary: The cluster has no backup.
           description: Run `kairos doctor` to see why backups fail, then `kairos backup create`.
 
+      - alert: KairosVolumeBackupProblem
+        expr: max by (job, claim, reason) (kairos_volume_problem)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Check the backups: {{ $labels.reason }}."
+          description: Run `kairos volume list` for the details and the fix.
+
       - alert: KairosCertificateExpiring
         expr: kairos_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         for: 1h
