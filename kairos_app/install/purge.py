@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import shutil
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from kairos_app.install.installer import Installation
 from kairos_core.agent.state_directory import DEFAULT_STATE, StateDirectory
-from kairos_core.errors import ServiceError
+from kairos_core.errors import KairosError, ServiceError
 from kairos_core.interfaces import Engine, Network
 from kairos_core.registry.builtin_names import STATE_FILES
 from kairos_sdk.firewall.port_filter import MARKER, remove_port_filter
@@ -30,7 +31,9 @@ _WRITTEN_WHOLE = (
     f"holders-{_NETWORK}",
 )
 _DRAFTS = tuple(f".{name}.*" for name in _WRITTEN_WHOLE)
-_STATE = (*_WRITTEN_WHOLE, *_DRAFTS, "ledger", "lock", MARKER, *STATE_FILES)
+# Not the whole directory: the user may keep the pods' data under that name.
+_VOLUMES = tuple(f"volumes/{name}" for name in ("holder", "owner", "restic", "target", "transfers"))
+_STATE = (*_WRITTEN_WHOLE, *_DRAFTS, "ledger", "lock", MARKER, *STATE_FILES, *_VOLUMES)
 """The files that the agent and the first-party plugins create in a state directory."""
 
 _RUN = ("api.sock", "api.token")
@@ -46,17 +49,20 @@ class Leftovers:
     run: Path
     logs: tuple[Path, ...] = ()
     networks: tuple[Network, ...] = ()
+    remove_jobs: Callable[[], list[str]] = field(default=list, kw_only=True)
 
 
 async def remove_all(remains: Leftovers) -> list[str]:
     """Remove Kairos from this machine, and return the steps done. After a failure, a second call removes the rest.
 
-    The agent is stopped first, because it would restart Kubernetes. The engine, whose record is in the state directory,
-    and the network interfaces are next. The service is last, because it records the path of the state directory. Raises
-    KairosError.
+    The agent is stopped first, because it would restart Kubernetes. The jobs, the engine and the network interfaces are
+    next, because their records are in the state directory. The service is last, because it records the path of the
+    state directory. Raises KairosError.
     """
     done = remains.installation.stop() if remains.installation else []
     with without_agent(remains.state):
+        with contextlib.suppress(KairosError):  # the caller removes the jobs again, and reports the error then
+            done += await asyncio.to_thread(remains.remove_jobs)
         if remains.engine is not None:
             has_run = await remains.engine.service() is not None
             await remains.engine.remove()
@@ -91,7 +97,7 @@ def purge(state: Path, run: Path, logs: tuple[Path, ...] = ()) -> list[str]:
         if path.exists() or path.is_symlink():
             _delete(path)
             done.append(f"removed {path}")
-    for directory in (state, run):
+    for directory in (state / "volumes", state, run):
         if directory.is_dir() and not directory.is_mount():
             with contextlib.suppress(OSError):  # it contains other files, such as a bridge's socket
                 directory.rmdir()

@@ -58,6 +58,16 @@ def test_purge_keeps_files_whose_names_only_resemble_agent_files(state: Path, tm
     assert sorted(path.name for path in state.iterdir()) == theirs
 
 
+def test_purge_deletes_the_backups_of_volumes_but_no_volume_in_the_same_directory(state: Path, tmp_path: Path) -> None:
+    for name in ("holder", "restic", "database"):
+        (state / "volumes" / name).mkdir(parents=True)
+    purge(state, tmp_path / "run")
+    assert [path.name for path in state.rglob("*")] == ["volumes", "database"]
+    (state / "volumes/database").rmdir()
+    purge(state, tmp_path / "run")
+    assert not state.exists()
+
+
 def test_purge_keeps_unrelated_files(state: Path, tmp_path: Path) -> None:
     run = tmp_path / "run"
     run.mkdir()
@@ -125,6 +135,13 @@ async def test_purge_removes_network_interfaces_before_the_state_directory(state
     await remove_all(Leftovers(None, None, state, tmp_path / "run", networks=(network,)))
     assert network.removed
     assert not state.exists()
+
+
+async def test_purge_removes_jobs_while_their_state_exists(state: Path, tmp_path: Path) -> None:
+    remains = Leftovers(
+        None, None, state, tmp_path / "run", remove_jobs=lambda: [(state / "ledger/entries").read_text()]
+    )
+    assert (await remove_all(remains))[0] == "entries"
 
 
 async def test_a_failed_purge_can_be_repeated(state: Path, tmp_path: Path, init: Any) -> None:

@@ -7,6 +7,7 @@ import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kairos_core import ControlError, Finding, Job, JobHost, Metric, PeerService, Severity, Stream
@@ -15,6 +16,9 @@ from kairos_volumes.topics import HEALTH, has_volumes, of_master
 
 if TYPE_CHECKING:
     from kairos_volumes.parts import Parts
+
+DEFAULT_STATE = Path("/var/lib/kairos")
+"""The state directory in which `remove` looks, since it gets no host."""
 
 
 class VolumesJob(Job):
@@ -78,6 +82,11 @@ class VolumesJob(Job):
                 if claim
             ),
         )
+
+    def remove(self) -> Sequence[str]:
+        from kairos_volumes.removal import remove_leftovers  # noqa: PLC0415 - agents never need it
+
+        return list(remove_leftovers(DEFAULT_STATE / NAME))
 
     def _health(self) -> Mapping[str, Any]:
         return of_master(self._running[0], HEALTH)[1] if self._running else {}

@@ -28,6 +28,7 @@ _PARTS = {
     "holder": "holding.holder:Holder",
     "target": "restore.target:Target",
     "transfers": "transfers:Transfers",
+    "supply": "restic.program:Supply",
 }
 """The class of each part. It is created with `Parts`, has a method `run`, and owns the directory of its name."""
 
@@ -36,6 +37,7 @@ _HANDLERS = {
     **dict.fromkeys(("room", "take", "hold", "backups"), "holder"),
     **dict.fromkeys(("stage", "swap", "abort"), "target"),
     "last_backup": "owner",
+    "restic": "supply",
 }
 """The part that answers each request, in its method `on_REQUEST(caller, request)`."""
 
@@ -93,6 +95,8 @@ class Parts:
             raise OperationError("the Kairos version on this machine does not know the request. Upgrade Kairos")
         if name == "backups" and "holder" not in self._started:
             return {"records": []}
+        if name == "restic" and not (self.directory / "restic").exists():
+            return {}
         reply: Message = await getattr(self.start(_HANDLERS[name]), f"on_{name}")(caller, request)
         return reply
 

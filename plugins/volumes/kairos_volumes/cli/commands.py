@@ -15,6 +15,7 @@ from kairos_sdk.text import format_size
 from kairos_volumes.cli.backing_up import backup, disable, enable, forget
 from kairos_volumes.cli.client import Backup, Document, VolumeClient, format_time, parse_claim, say
 from kairos_volumes.cli.export import export, password
+from kairos_volumes.cli.fetch_restic import fetch_restic
 from kairos_volumes.cli.restoring import move, restore
 
 
@@ -99,5 +100,5 @@ def _cells(row: Document | None) -> tuple[str, str, str]:
     return (format_size(row["size"]), format_time(row["time"]), ", ".join(row["holders"])) if row else ("", "", "")
 
 
-for _command in (backup, restore, move, export, password, enable, disable, forget):
+for _command in (backup, restore, move, export, password, enable, disable, forget, fetch_restic):
     group.add_command(_command)

@@ -101,6 +101,7 @@ class Holder:
         record, sources = Record.from_json(request.get("record")), [caller, *read_peers(request.get("sources"))]
         if record.author != caller:
             raise OperationError("only the author of a backup may ask a machine to hold it")
+        await self._parts.start("supply").copy_from(caller)
         await self._fetch(record.files, sources)
         with disk_errors(f"read from {self._store.directory}"):
             files = await asyncio.to_thread(lambda: parse_files(self._store.path(record.files).read_bytes()))
