@@ -28,6 +28,8 @@ _PARTS = {
     "holder": "holding.holder:Holder",
     "target": "restore.target:Target",
     "transfers": "transfers:Transfers",
+    "storage_class": "provisioning.storage_class:StorageClass",
+    "directories": "provisioning.directories:Directories",
     "supply": "restic.program:Supply",
 }
 """The class of each part. It is created with `Parts`, has a method `run`, and owns the directory of its name."""
@@ -37,6 +39,7 @@ _HANDLERS = {
     **dict.fromkeys(("room", "take", "hold", "backups"), "holder"),
     **dict.fromkeys(("stage", "swap", "abort"), "target"),
     "last_backup": "owner",
+    **dict.fromkeys(("create_directory", "delete_directory"), "directories"),
     "restic": "supply",
 }
 """The part that answers each request, in its method `on_REQUEST(caller, request)`."""

@@ -33,6 +33,11 @@ NAMESPACE, ON_BY_DEFAULT = "kube-system", "kairos-volumes-on-by-default"
 """The empty ConfigMap of a cluster that has had this plugin from its start."""
 
 
+def needs_storage_class(engine: object) -> bool:
+    """Return True if an engine's distribution has no StorageClass. An engine can say so in `needs_storage_class`."""
+    return getattr(engine, "needs_storage_class", type(engine).__name__ in ("KubeadmEngine", "K0sEngine"))
+
+
 class Master:
     """Without volumes, this only watches for the first PersistentVolume, and loads nothing else."""
 
@@ -49,7 +54,7 @@ class Master:
         machines = None
         try:
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._watch.run(self.connect, self._is_stale.set))
+                tasks.create_task(self._watch.run(self.connect, self._on_change))
                 tasks.create_task(self._keep_reading())
                 async for _ in self._host.changes():
                     if self._volumes:
@@ -65,6 +70,17 @@ class Master:
         if (kubeconfig := self._host.kubeconfig) is None:
             raise EngineError("Kubernetes is not ready on this master")
         return KubernetesClient(kubeconfig.get_secret_value(), "kairos-volumes")
+
+    async def is_cluster_new(self) -> bool:
+        """Return True if the cluster was created while this agent ran. Raises EngineError."""
+        namespace = await self.connect().get("Namespace", "", NAMESPACE) or {}
+        created = namespace.get("metadata", {}).get("creationTimestamp")
+        return bool(created) and datetime.fromisoformat(created).timestamp() >= int(self._parts.unix_started)
+
+    def _on_change(self) -> None:
+        self._is_stale.set()
+        if self._parts.settings.storage_class and needs_storage_class(self._host.engine):
+            self._parts.start("storage_class").wake(has_volumes=bool(self._watch.objects))
 
     async def _keep_reading(self) -> None:
         await self._is_stale.wait()
@@ -87,10 +103,9 @@ class Master:
         """Turn backups on if this agent has created the cluster. An older cluster waits for the operator's consent."""
         while True:
             with suppress(EngineError):
-                api = self.connect()
-                created = (await api.get("Namespace", "", NAMESPACE) or {}).get("metadata", {}).get("creationTimestamp")
-                if created and datetime.fromisoformat(created).timestamp() >= int(self._parts.unix_started):
-                    await api.apply({"kind": "ConfigMap", "metadata": {"namespace": NAMESPACE, "name": ON_BY_DEFAULT}})
+                if await self.is_cluster_new():
+                    metadata = {"namespace": NAMESPACE, "name": ON_BY_DEFAULT}
+                    await self.connect().apply({"kind": "ConfigMap", "metadata": metadata})
                 return
             await asyncio.sleep(RETRY)
 

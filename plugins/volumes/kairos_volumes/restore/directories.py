@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from kairos_core import sync_to_disk
+from kairos_sdk.host.files import make_directory
 from kairos_volumes.pods import mounts_of
 
 _OURS = ".kairos-"
@@ -30,8 +31,8 @@ class Replacement:
         )
 
     def prepare(self) -> None:
-        """Create the staging directory."""
-        self.staging.mkdir(0o700, parents=True, exist_ok=True)
+        """Create the staging directory. New parents are private too, because everyone may write to many volumes."""
+        make_directory(self.staging)
 
     def sync(self) -> None:
         """Make the restored files survive a power cut. Source: syncfs(2)."""
