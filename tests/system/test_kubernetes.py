@@ -19,6 +19,7 @@ from kairos_testing.kubernetes.images import BUSYBOX
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import ForkServer, Lab, LabError, Machine
 from kairos_testing.lab.link import ipv4_of
+from kairos_testing.volumes import claim_object
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1200)]
 
@@ -155,7 +156,9 @@ async def test_a_cluster_survives_restarts_a_power_cut_and_the_loss_of_machines(
         await check_colleague_access(cluster, await cluster.add_computer("colleague"))
         await check_traffic_to_the_outside(cluster, first)
         await check_agent_restart(cluster, master, first)
+        data = await check_default_storage_class(cluster, first)
         await check_power_cut(cluster, first)
+        await check_deleting_the_claim(cluster, first, data)
         await cluster.kubectl.run("create", "secret", "generic", "kept", "--from-literal=pin=5678")
         await eventually(lambda: kairos(cluster.laptop, "backup", "create"), TIMEOUT)
         await cluster.kubectl.run("create", "namespace", "after-the-backup")
@@ -239,6 +242,42 @@ async def check_agent_restart(cluster, source, target):
     assert len(numbers) > 5
     assert numbers == list(range(len(numbers)))
     assert await cluster.containers() == before
+
+
+async def check_default_storage_class(cluster, node):
+    """A claim without a class gets a directory, to which a pod writes without being root. Return the directory."""
+    container = {"name": "notes", "image": BUSYBOX, "imagePullPolicy": "Never"}
+    container |= {
+        "command": ["sh", "-c", "id -u >/data/user"],
+        "volumeMounts": [{"name": "data", "mountPath": "/data"}],
+    }
+    spec = {
+        "containers": [container],
+        "nodeSelector": {"kubernetes.io/hostname": node.name},
+        "restartPolicy": "Never",
+        "securityContext": {"runAsUser": 1000},
+        "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "notes"}}],
+    }
+    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "notes"}, "spec": spec}
+    await cluster.kubectl.apply(claim_object("notes"), pod)
+    await cluster.kubectl.run(
+        "wait", "pod/notes", "--for=jsonpath={.status.phase}=Succeeded", f"--timeout={TIMEOUT}s", timeout=2 * TIMEOUT
+    )
+    await cluster.kubectl.run("delete", "pod", "notes", timeout=TIMEOUT)
+    [volume] = (await cluster.kubectl.get("persistentvolumes"))["items"]
+    return volume["spec"]["local"]["path"]
+
+
+async def check_deleting_the_claim(cluster, node, directory):
+    assert node.machine.path(f"{directory}/user").read_text() == "1000\n"
+    await cluster.kubectl.run("delete", "pvc", "notes", timeout=TIMEOUT)
+
+    async def has_no_volume():
+        if (await cluster.kubectl.get("persistentvolumes"))["items"]:
+            raise LabError(await cluster.kubectl.run("describe", "persistentvolumes"))
+
+    await eventually(has_no_volume, TIMEOUT)
+    assert not node.machine.path(directory).exists()
 
 
 async def check_power_cut(cluster, worker):
