@@ -4,16 +4,24 @@ import asyncio
 
 import pytest
 
-from kairos_testing.lifecycle import generate, play
+from kairos_testing.lifecycle import Move, generate, play
 from kairos_testing.lifecycle.fake_k3s import FakeK3s
 from kairos_testing.lifecycle.kubeadm import Kubeadm
 
 pytestmark = pytest.mark.system
 
 
+def moves(text):
+    return [Move.parse(word) for word in text.split()]
+
+
+SHORT_LIFE = moves("power-cut:261 add:483+lost-disk grow:96 restore-on-new:399 backup-test:2")
+"""Written out, because each new kind of step changes the moves of all seeds."""
+
+
 @pytest.mark.timeout(900)
 async def test_a_short_life_keeps_the_invariants(forks):
-    result = await play(1, generate(1, 4), FakeK3s(), forks)
+    result = await play(1, SHORT_LIFE, FakeK3s(), forks)
     assert not result.failure, result.describe()
 
 
@@ -28,5 +36,5 @@ async def test_a_long_life_keeps_the_invariants(forks, seed):
 @pytest.mark.thorough
 @pytest.mark.timeout(3600)
 async def test_a_short_life_of_real_kubernetes_keeps_the_invariants(forks):
-    result = await play(1, generate(1, 4), await asyncio.to_thread(Kubeadm), forks)
+    result = await play(1, SHORT_LIFE, await asyncio.to_thread(Kubeadm), forks)
     assert not result.failure, result.describe()

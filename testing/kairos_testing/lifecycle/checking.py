@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from kairos_testing.agents import REST
 from kairos_testing.lifecycle.invariants import problems_of
 from kairos_testing.lifecycle.model import Violation
+from kairos_testing.lifecycle.volume_recovery import repair_volumes
 from kairos_testing.lifecycle.world import POLL, World
 
 STEADY = 2
@@ -20,8 +21,8 @@ MAX_REPAIRS = 3
 
 _ADVICE = re.compile(" -> |To fix it: ")
 _COMMAND = re.compile(r"kairos [a-z](?:[\w+=/ -]|\.(?=\w))*")
-_NO_REPAIRS = ("status", "doctor", "logs", "rollout status", "rollout resume", "node remove")
-"""Commands that only show something, need a fixed cause, or give up a machine that is only off."""
+_NO_REPAIRS = ("status", "doctor", "logs", "rollout status", "rollout resume", "node remove", "volume")
+"""Commands that only show something, need a fixed cause, give up a machine that is only off, or concern volumes."""
 
 
 async def check(world: World) -> None:
@@ -29,7 +30,7 @@ async def check(world: World) -> None:
     model, patience = world.model, world.engine.patience
     began = progressed = time.monotonic()
     history: list[list[str]] = []
-    repairs = MAX_REPAIRS if model.may_need_repair else 0
+    repairs, volume_repairs = MAX_REPAIRS if model.may_need_repair else 0, MAX_REPAIRS
     while True:
         asked = time.monotonic()
         seen = await world.observe()
@@ -42,7 +43,10 @@ async def check(world: World) -> None:
         if is_steady and not problems:
             break
         is_idle = all(each["status"] != "running" for each in seen.rollouts)
-        if repairs and is_steady and is_idle and (advice := next(advised_commands(seen.complaints), None)):
+        is_about_volumes = is_steady and any("the volume " in each for each in problems)
+        if volume_repairs and is_about_volumes and is_idle and await repair_volumes(world):
+            volume_repairs, history, began = volume_repairs - 1, [], time.monotonic()
+        elif repairs and is_steady and is_idle and (advice := next(advised_commands(seen.complaints), None)):
             await _follow(world, advice)
             repairs, history, began = repairs - 1, [], time.monotonic()
         elif problems and (now - progressed > patience or now - began > world.engine.longest_wait):

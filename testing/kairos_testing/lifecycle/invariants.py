@@ -25,6 +25,20 @@ def data_is_kept(model: Model, seen: Observation) -> Iterator[str]:
     yield from _differences("colleagues", model.contents.colleagues, seen.api.colleagues)
 
 
+def volumes_have_their_data(model: Model, seen: Observation) -> Iterator[str]:
+    """A claim's directory on its node has the data of the last backup or later, while a copy of that exists."""
+    disks = {each.disk for each in seen.machines.values() if each.is_on}
+    for claim in sorted(model.contents.claims):
+        volume, view = model.volumes[claim], seen.volumes.get(claim)
+        if view is None or view.node not in seen.machines:
+            yield f"the volume {claim} is on no machine"
+        elif view.data is None:
+            if seen.machines[view.node].is_on:
+                yield f"the volume {claim} has no data on {view.node}"
+        elif view.data < volume.saved and disks & {volume.disk, *volume.holders}:
+            yield f"the volume {claim} has the write {view.data} on {view.node}, but its last backup has {volume.saved}"
+
+
 def machines_run_the_definition(model: Model, seen: Observation) -> Iterator[str]:
     """Every live machine runs the definition, and a new machine or master had it at its first start."""
     for name, machine in seen.machines.items():
@@ -109,6 +123,7 @@ def status_is_truthful(model: Model, seen: Observation) -> Iterator[str]:
 
 INVARIANTS: tuple[Invariant, ...] = (
     data_is_kept,
+    volumes_have_their_data,
     machines_run_the_definition,
     nodes_match_members,
     rollouts_are_at_rest,

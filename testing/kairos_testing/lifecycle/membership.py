@@ -8,6 +8,7 @@ from kairos_testing.lifecycle.commands import perform
 from kairos_testing.lifecycle.hosts import Host, ServiceHost
 from kairos_testing.lifecycle.observation import ApiView
 from kairos_testing.lifecycle.terminal import Outcome
+from kairos_testing.lifecycle.volume_recovery import make_room, require_recovered
 from kairos_testing.lifecycle.world import World
 
 MAX_MACHINES = 4
@@ -58,7 +59,8 @@ async def install(world: World, host: Host, *, version: str = "", is_first: bool
     world.terminal.note(f"  {host.name} is installed with {version}{', the role master' if role else ''}{shared}")
     await host.boot_blank()
     await engine.install(host.machine, version)
-    cloud_config = world.network.cloud_config(sections=sections, plugins={"engine": engine.name}, **role)
+    volumes = {"volumes": {"restic": world.restic}} if world.restic else {}
+    cloud_config = world.network.cloud_config(sections=sections, plugins={"engine": engine.name}, **role, **volumes)
     await host.install(cloud_config, world.model.build)
     world.hosts[host.name] = host
     is_approved = False
@@ -105,7 +107,11 @@ async def forget(world: World, host: Host) -> None:
 
 
 async def remove(world: World, host: Host) -> None:
+    is_undisturbed = world.fault is None
+    await make_room(world, host)
     await perform(world, "node", "remove", host.name, "--yes", needs=[host])
+    if is_undisturbed:
+        await require_recovered(world)
     await forget(world, host)
 
 
@@ -117,7 +123,10 @@ async def take_over(world: World, host: Host) -> None:
         is_done = [each["name"] for each in await world.members()].count(host.name) == 1
         return Outcome("", 0, "") if is_done else await world.terminal.attempt(*words)
 
+    is_undisturbed = world.fault is None
     await perform(world, *words, needs=[host], again=again)
+    if is_undisturbed:
+        await require_recovered(world)
 
 
 async def replace_or_remove(world: World, host: Host) -> None:

@@ -31,6 +31,7 @@ class Contents:
     objects: frozenset[str] = frozenset()
     colleagues: frozenset[str] = frozenset()
     cordons: Mapping[str, str] = field(default_factory=dict)
+    claims: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,6 +41,23 @@ class Backup:
     id: str
     file: Path
     contents: Contents
+
+
+@dataclass(slots=True, kw_only=True)
+class Volume:
+    """The last backup of a claim's data, which is a growing number. `disk` and `holders` are the ids of disks."""
+
+    export: Path
+    exported: str = ""  # the id of the last backup in `export`
+    backup: str = ""
+    saved: int = 0
+    disk: str = ""
+    holders: frozenset[str] = frozenset()
+
+
+def data_file(claim: str) -> Path:
+    """Return the file that has a claim's number, on the claim's machine."""
+    return Path("/var/lib/data", claim.partition("/")[2], "number")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,6 +78,7 @@ class Model:
     build: str = ""  # of Kairos, if the agents are services that run an archive
     sent: set[str] = field(default_factory=set)  # the versions of Kubernetes whose files an upgrade has sent
     backups: list[Backup] = field(default_factory=list)
+    volumes: dict[str, Volume] = field(default_factory=dict)  # by claim; a restore of the cluster keeps their data
     undoable: dict[str, Contents] = field(default_factory=dict)  # by kind of rollout: the contents before the last one
     recent: set[Definition] = field(default_factory=set)  # those that were in force since the last check
     halt: Halt | None = None

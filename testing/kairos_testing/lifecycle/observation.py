@@ -42,6 +42,14 @@ class ApiView:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class VolumeView:
+    """The node that a PersistentVolume names, and the number in its directory there, if that can be read."""
+
+    node: str
+    data: int | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Observation:
     """The machines, the laptop's status and rollouts, and Kubernetes. `api` may be why it was not read."""
 
@@ -52,6 +60,7 @@ class Observation:
     rollouts: Sequence[Row] = ()
     rollout_machines: Sequence[str] = field(default=())  # the names that a new rollout would plan
     key_holders: Sequence[str] | None = None  # the names in the list of the machines that have or had the keys
+    volumes: Mapping[str, VolumeView] = field(default_factory=dict)  # by claim
 
 
 def members_of(status: Row | None) -> list[Row]:

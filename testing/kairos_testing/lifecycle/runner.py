@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -22,6 +23,7 @@ from kairos_testing.lifecycle.sequence import Move
 from kairos_testing.lifecycle.steps import STEPS
 from kairos_testing.lifecycle.steps.objects import create_object
 from kairos_testing.lifecycle.world import World
+from kairos_testing.volumes import fetch_restic
 
 SERVICES_EVERY = 4
 """In every such seed the agents are services of systemd. Elsewhere they are forked, which takes less CPU time."""
@@ -63,6 +65,8 @@ async def play(  # noqa: PLR0913 - keyword options
     async with Lab(forks=forks, containers=True, systemd=has_services) as lab:
         world = World(lab, Host(await lab.add("laptop"), "bridge"), engine, report)
         world.random, world.model.build = Random(seed), build_name(0) if has_services else ""
+        if any(move.name.startswith("volume-") for move in moves):
+            world.restic = str(await asyncio.to_thread(fetch_restic))
         try:
             await form_cluster(world)
             await check(world)

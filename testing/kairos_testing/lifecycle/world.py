@@ -12,6 +12,7 @@ from pathlib import Path
 from random import Random
 from typing import TypeVar
 
+from kairos_sdk.kubernetes.local_volumes import nodes_of
 from kairos_testing.agents import Network
 from kairos_testing.kubernetes.kubectl import is_ready
 from kairos_testing.lab import Lab, Process
@@ -19,13 +20,14 @@ from kairos_testing.lifecycle.adapter import EngineAdapter
 from kairos_testing.lifecycle.hosts import Host
 from kairos_testing.lifecycle.key_files import authority_keys, files_with
 from kairos_testing.lifecycle.kubernetes_api import OBJECT_PREFIX, OBJECTS, ApiUnavailable, KubernetesApi
-from kairos_testing.lifecycle.model import Contents, Definition, Model, Violation
+from kairos_testing.lifecycle.model import Contents, Definition, Model, Violation, data_file
 from kairos_testing.lifecycle.observation import (
     ApiView,
     MachineView,
     Node,
     Observation,
     Row,
+    VolumeView,
     complaints_of,
     members_of,
 )
@@ -58,6 +60,7 @@ class World:
         self.absent: dict[str, int] = {}  # the steps for which a machine stays off
         self.lost: list[Host] = []  # those that have lost their disk during this step
         self.fault: Disturbance | None = None  # for the main command of this step
+        self.restic = ""  # its path, if the run has steps for volumes
         self._numbers = count(1)
 
     def number(self) -> int:
@@ -149,11 +152,24 @@ class World:
             machines=self._with_key_files(machines) if is_settled else machines,
             key_holders=[each["name"] for each in holders["machines"]] if holders else None,
             api=await self._read_api() if is_settled else "the machines are not ready",
+            volumes=await self.volumes() if is_settled else {},
             members=members,
             complaints=complaints_of(status),
             rollouts=rollouts["rollouts"],
             rollout_machines=[each["name"] for each in rollouts["machines"]],
         )
+
+    async def volumes(self) -> dict[str, VolumeView]:
+        """Return the user's volumes by claim, as Kubernetes and the disks have them. It is empty if the API fails."""
+        found = {}
+        with suppress(ApiUnavailable):
+            for claim in self.model.contents.claims:
+                [node] = nodes_of(await self.api.ask("GET", f"/api/v1/persistentvolumes/{claim.partition('/')[2]}"))
+                host, data = self.hosts.get(node), None
+                with suppress(OSError, ValueError):
+                    data = int(host.machine.path(str(data_file(claim))).read_text()) if host and host.is_on else None
+                found[claim] = VolumeView(node=node, data=data)
+        return found
 
     def _with_key_files(self, machines: dict[str, MachineView]) -> dict[str, MachineView]:
         running = {name: each.process.is_master for name, each in machines.items() if each.process}

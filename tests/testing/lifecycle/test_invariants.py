@@ -1,14 +1,15 @@
 """The lifecycle test's invariants notice each kind of damage, and accept a sound cluster."""
 
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from kairos_testing.lifecycle import KubernetesProcess
 from kairos_testing.lifecycle.checking import advised_commands
 from kairos_testing.lifecycle.invariants import problems_of
-from kairos_testing.lifecycle.model import Contents, Definition, Halt, Model
-from kairos_testing.lifecycle.observation import ApiView, MachineView, Node, Observation
+from kairos_testing.lifecycle.model import Contents, Definition, Halt, Model, Volume
+from kairos_testing.lifecycle.observation import ApiView, MachineView, Node, Observation, VolumeView
 
 MASTER = KubernetesProcess(version="v1.34.1", is_master=True, max_pods=120, has_shared_settings=True)
 API = ApiView(uid="ours", nodes={"one": Node(is_cordoned=True)}, objects=frozenset({"item-1"}))
@@ -56,6 +57,24 @@ def test_damage_is_found_and_a_healthy_status_is_then_wrong(model, damage, probl
     found = "\n".join(problems_of(model, replace(SOUND, **damage)))
     assert problem in found
     assert "the status is healthy nevertheless" in found
+
+
+@pytest.mark.parametrize(
+    ("node", "data", "holder", "problem"),
+    [
+        ("one", 5, "a", ""),
+        ("one", 6, "a", ""),
+        ("one", 4, "lost", ""),
+        ("one", 4, "a", "has the write 4 on one, but its last backup has 5"),
+        ("one", None, "lost", "has no data on one"),
+        ("gone", None, "a", "is on no machine"),
+    ],
+)
+def test_a_volume_needs_the_data_of_its_last_backup_while_a_copy_exists(model, node, data, holder, problem):
+    model.contents = replace(model.contents, claims=frozenset({"shop/db"}))
+    model.volumes["shop/db"] = Volume(export=Path(), saved=5, disk="lost", holders=frozenset({holder}))
+    found = problems_of(model, replace(SOUND, volumes={"shop/db": VolumeView(node=node, data=data)}))
+    assert found[:1] == ([f"volumes_have_their_data: the volume shop/db {problem}"] if problem else [])
 
 
 def test_a_cordon_that_the_user_did_not_set_is_found(model):

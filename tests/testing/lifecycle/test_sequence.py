@@ -10,24 +10,24 @@ from kairos_testing.lifecycle.runner import shrink
 from kairos_testing.lifecycle.sequence import pairs_of, without
 from kairos_testing.lifecycle.steps import STEPS
 
-FORTY = [generate(seed, 12) for seed in range(1, 41)]
+SEEDS = [generate(seed, 12) for seed in range(1, 54)]
 
 
-def test_forty_seeds_of_twelve_steps_make_every_step_follow_every_step():
-    assert {sum(move.name in STEPS for move in moves) for moves in FORTY} == {12}
-    assert set().union(*map(pairs_of, FORTY)) == set(product(STEPS, STEPS))
+def test_53_seeds_of_twelve_steps_make_every_step_follow_every_step():
+    assert {sum(move.name in STEPS for move in moves) for moves in SEEDS} == {12}
+    assert set().union(*map(pairs_of, SEEDS)) == set(product(STEPS, STEPS))
 
 
-def test_forty_seeds_have_every_fault_and_disturb_every_step():
-    moves = [move for moves in FORTY for move in moves]
+def test_53_seeds_have_every_fault_and_disturb_every_step():
+    moves = [move for moves in SEEDS for move in moves]
     assert {move.name for move in moves} == {*STEPS, *BETWEEN}
     assert {move.fault for move in moves} == {"", *DURING}
     assert {move.name for move in moves if move.fault} == set(STEPS)
 
 
 def test_a_seed_always_has_the_same_moves_and_they_can_be_read_back():
-    assert generate(7, 12) == FORTY[6]
-    assert [Move.parse(str(move)) for move in FORTY[6]] == FORTY[6]
+    assert generate(7, 12) == SEEDS[6]
+    assert [Move.parse(str(move)) for move in SEEDS[6]] == SEEDS[6]
 
 
 def test_a_fault_that_is_left_out_strikes_neither_between_nor_during_steps():

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-from kairos_testing.lifecycle.steps import backups, machines, masters, objects, rollouts
+from kairos_testing.lifecycle.steps import backups, machines, masters, objects, rollouts, volumes
 from kairos_testing.lifecycle.world import World
 
 STEPS: dict[str, Callable[[World], Awaitable[None]]] = {
@@ -32,4 +32,8 @@ STEPS: dict[str, Callable[[World], Awaitable[None]]] = {
     "apply-bad": rollouts.apply_bad,
     "interrupt": rollouts.interrupt,
     "undo": rollouts.undo,
+    "volume-backup": volumes.back_up,
+    "volume-restore": volumes.restore,
+    "volume-move": volumes.move,
+    "volume-export": volumes.export,
 }

@@ -1,0 +1,158 @@
+"""Steps for the data in a volume. No pod runs: the test writes a growing number into the volume's directory."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from dataclasses import replace
+
+from kairos_testing.lifecycle import membership
+from kairos_testing.lifecycle.checking import check
+from kairos_testing.lifecycle.commands import perform
+from kairos_testing.lifecycle.hosts import ENVIRONMENT, Host
+from kairos_testing.lifecycle.model import Violation, Volume, data_file
+from kairos_testing.lifecycle.steps.objects import REPLICATION
+from kairos_testing.lifecycle.terminal import Outcome
+from kairos_testing.lifecycle.volume_recovery import listed_volumes, make_room
+from kairos_testing.lifecycle.world import World
+from kairos_testing.volumes import claim_object, volume_object
+
+
+async def back_up(world: World) -> None:
+    """The application writes. The operator takes a backup, and finds it in the list."""
+    claim, host = await _any_volume(world)
+    if world.random.random() < 0.3:
+        await world.refuse("volume", "backup", "no-such-claim")
+    await _back_up(world, claim, host, is_main=True)
+
+
+async def restore(world: World) -> None:
+    """A volume goes back to its backup, on any node. If it was on a worker, that may have lost its disk."""
+    claim, host = await _any_volume(world)
+    await _back_up(world, claim, host)
+    volume, target = world.model.volumes[claim], world.random.choice(world.live)
+    _write(world, claim, host)
+    arguments = [volume.backup, "--to", target.name]
+    if world.random.random() < 0.5 and host in await world.workers():
+        await make_room(world, host)
+        await membership.switch_off(world, host, loses_disk=True)
+        world.lost.append(host)
+        arguments = []
+    needs = [*_holders(world, claim), host, target] if arguments else world.live
+    await perform(world, "volume", "restore", claim, *arguments, "--yes", seconds=5, needs=needs)
+    await _require_data(world, claim, volume.saved)
+
+
+async def move(world: World) -> None:
+    """A volume moves to another node, with the writes after its last backup."""
+    claim, host = await _any_volume(world)
+    target, written = world.random.choice([each for each in world.live if each is not host]), _write(world, claim, host)
+    if world.random.random() < 0.3:
+        await world.refuse("volume", "move", claim, host.name, "--yes")
+    words = ("volume", "move", claim, target.name, "--yes")
+
+    async def again() -> Outcome:
+        is_done = any(row["claim"] == claim and row["node"] == target.name for row in await listed_volumes(world))
+        return Outcome("", 0, "") if is_done else await world.terminal.attempt(*words)
+
+    await perform(world, *words, seconds=8, needs=[host, target], again=again)
+    await _require_data(world, claim, written)
+    await _remember_backup(world, claim, target, written)
+
+
+async def export(world: World) -> None:
+    """The operator exports a new backup, and opens it with plain restic as the manual says."""
+    claim, host = await _any_volume(world)
+    await _back_up(world, claim, host)
+    repository, opened = await _export(world, claim, is_main=True), world.new_path("opened")
+    command = (world.restic, "--no-cache", "-r", repository, f"--password-command=kairos volume password {repository}")
+    await world.laptop.machine.run(*command, "restore", "latest:/data", f"--target={opened}", env=ENVIRONMENT)
+    if (found := int((opened / data_file(claim).name).read_text())) != world.model.volumes[claim].saved:
+        raise Violation(f"the export of {claim} has the write {found} instead of {world.model.volumes[claim].saved}")
+
+
+async def _any_volume(world: World) -> tuple[str, Host]:
+    """Return a claim and its machine, after starting all machines. A new claim gets a backup and an export."""
+    world.absent.clear()
+    if off := [host for host in world.hosts.values() if not host.is_on]:
+        world.terminal.note(f"  {', '.join(host.name for host in off)}: switched on")
+        await asyncio.gather(*(host.power_on() for host in off))
+        await check(world)
+    [worker] = await membership.ensure_workers(world, 1)
+    if not world.model.contents.claims:
+        await _create(world, world.random.choice([worker, *world.live]))
+    claim = min(world.model.contents.claims)
+    return claim, world.hosts[(await world.volumes())[claim].node]
+
+
+async def _create(world: World, host: Host) -> None:
+    model, name = world.model, f"data-{world.number()}"
+    claim = f"default/{name}"
+    world.terminal.note(f"  kubectl: create the claim {name} on {host.name}")
+    host.machine.path(str(data_file(claim).parent)).mkdir(parents=True)
+    body = claim_object(name, storageClassName="", volumeName=name)
+    uid = (await world.api.ask("POST", "/api/v1/namespaces/default/persistentvolumeclaims", body))["metadata"]["uid"]
+    body = volume_object(name, host.name, str(data_file(claim).parent), uid=uid)
+    await world.api.ask("POST", "/api/v1/persistentvolumes", body)
+    await asyncio.sleep(REPLICATION)
+    model.volumes[claim] = Volume(export=world.new_path("export"))
+    model.contents = replace(model.contents, claims=model.contents.claims | {claim})
+    await world.terminal.run("volume", "enable", "--yes")
+    await _back_up(world, claim, host)
+    await _export(world, claim)
+
+
+def _write(world: World, claim: str, host: Host) -> int:
+    number = world.number()
+    world.terminal.note(f"  {claim}: write {number} on {host.name}")
+    host.machine.path(str(data_file(claim))).write_text(f"{number}\n")
+    return number
+
+
+async def _run(world: World, *words: str, is_main: bool, needs: list[Host]) -> str:
+    """Run a command. Only the main one of a step meets its fault."""
+    return await (perform(world, *words, seconds=4, needs=needs) if is_main else world.terminal.run(*words))
+
+
+async def _back_up(world: World, claim: str, host: Host, *, is_main: bool = False) -> None:
+    written, other = _write(world, claim, host), next(each for each in world.live if each is not host)
+    await _run(world, "volume", "backup", claim, is_main=is_main, needs=[host, other])
+    await _remember_backup(world, claim, host, written)
+
+
+async def _remember_backup(world: World, claim: str, host: Host, saved: int) -> None:
+    """Record the new backup that `kairos volume list` must show."""
+    volume = world.model.volumes[claim]
+
+    async def find() -> bool:
+        rows = json.loads(await world.terminal.read("volume", "list", "--json") or "[]")
+        backup = next((row["backup"] for row in rows if (row["claim"], row["node"]) == (claim, host.name)), None)
+        if backup is None or backup["id"] == volume.backup:
+            return False
+        holders = frozenset(each.disk for each in world.live if each.name in backup["holders"])
+        volume.backup, volume.saved, volume.disk, volume.holders = backup["id"], saved, host.disk, holders
+        return True
+
+    await world.until(f"the list shows {claim} on {host.name}, with a new backup", find)
+
+
+async def _export(world: World, claim: str, *, is_main: bool = False) -> str:
+    """Export the newest backup, and return its repository."""
+    volume = world.model.volumes[claim]
+    words = ("volume", "export", str(volume.export), "--claim", claim)
+    output = await _run(world, *words, is_main=is_main, needs=_holders(world, claim))
+    volume.exported, repository = re.findall(r"the backup (\w+) .* is in (\S+)", output)[-1]
+    return str(repository)
+
+
+def _holders(world: World, claim: str) -> list[Host]:
+    return [host for host in world.live if host.disk in world.model.volumes[claim].holders]
+
+
+async def _require_data(world: World, claim: str, number: int) -> None:
+    async def is_there() -> bool:
+        view = (await world.volumes()).get(claim)
+        return view is not None and view.data == number
+
+    await world.until(f"{claim} has exactly the write {number}", is_there)
