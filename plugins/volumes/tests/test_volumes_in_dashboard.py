@@ -1,0 +1,29 @@
+"""The dashboard and the metrics name a volume without a backup, from the master's entry in the ledger."""
+
+from kairos_volumes.cluster.health import facts_of, summarize
+from kairos_volumes.job import VolumesJob
+from kairos_volumes.volume import Volume
+
+from kairos_app.api.metrics import NodeCollector
+from kairos_app.builtin.dashboard.overview import overview
+from kairos_testing.control import FakeControl
+
+
+def test_a_stranded_volume_is_shown_with_the_command_that_restores_it(monkeypatch):
+    volume = Volume(claim="shop/db", uid="1", name="pv-1", node="two", machines="gone", is_stranded=True)
+    facts = facts_of(volume, None, None, members=(), is_enabled=True, has_key=True, known_for=0, unix_now=0)
+    job, control = VolumesJob(), FakeControl()
+    monkeypatch.setattr(job, "_health", lambda: summarize([facts]))
+    monkeypatch.setattr(control, "metrics", job.metrics)
+    control.change(facts=job.facts())
+    control.findings = tuple(job.examine())
+
+    shown = overview(control)
+    assert ["Volumes", "0 of 1 have a recent backup; check shop/db"] in shown["job_facts"]
+    step = shown["todo"][-1]
+    assert step["message"].startswith("the volume shop/db is stranded")
+    assert step["command"] == "kairos volume restore shop/db"
+
+    samples = {sample.name: sample for family in NodeCollector(control).collect() for sample in family.samples}
+    assert samples["kairos_volumes_without_backup"].value == 1
+    assert samples["kairos_volume_problem"].labels == {"claim": "shop/db", "reason": step["message"]}

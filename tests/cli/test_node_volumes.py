@@ -1,0 +1,59 @@
+"""`kairos node remove` names the volumes of a machine, and afterwards lets plugins recover them."""
+
+from types import SimpleNamespace
+
+import click
+import pytest
+from click.testing import CliRunner
+
+from kairos_app.cli import kubeconfig, node, plugin_commands
+from kairos_sdk.kubernetes import local_volumes
+
+
+@pytest.fixture
+def removal(monkeypatch):
+    removal = dict.fromkeys(("refusal", "is_me", "is_master", "is_etcd_member", "stays_in_network"), False)
+    removal |= {"state": "present", "name": "two", "node": "two", "peer": "peer", "alive": True}
+
+    async def volumes(*_):
+        return ["pv-1 (shop/db)"]
+
+    @click.command()
+    def recover(api, yes):
+        click.echo(f"recovers through {api}, {yes=}")
+
+    monkeypatch.setattr(node, "ApiClient", lambda _: SimpleNamespace(get=lambda *_: removal))
+    monkeypatch.setattr(node.Signer, "find", lambda *_: None)
+    monkeypatch.setattr(node, "key_holder_reason", lambda *_: "")
+    monkeypatch.setattr(node, "_request", lambda *_: None)
+    monkeypatch.setattr(node, "_wait", lambda *_: {"state": "removed"})
+    monkeypatch.setattr(kubeconfig, "fetch_kubeconfig", lambda _: "")
+    monkeypatch.setattr(local_volumes, "local_volumes", volumes)
+    offers = {"after-loss.volumes": SimpleNamespace(create=lambda: recover)}
+    monkeypatch.setattr(plugin_commands, "find_plugin_command", offers.get)
+    return removal
+
+
+def remove(*options):
+    result = CliRunner().invoke(node.remove, ["two", "--api=unix:///agent", *options])
+    assert result.exit_code == 0, result.output
+    return result.output
+
+
+@pytest.mark.parametrize("is_online", [True, False])
+def test_the_plan_names_the_volumes_and_advises_a_move_only_if_the_machine_is_online(removal, is_online):
+    removal["alive"] = is_online
+    plan = remove("--dry-run")
+    assert "leave its local volumes behind: pv-1 (shop/db)" in plan
+    assert "can be restored afterwards" in plan
+    assert ("kairos volume move" in plan) == is_online
+
+
+def test_the_plan_promises_no_restore_without_the_plugin(removal, monkeypatch):
+    monkeypatch.setattr(node, "plugin_command_names", dict)
+    assert remove("--dry-run").splitlines()[-1].endswith("pv-1 (shop/db)")
+
+
+def test_plugins_recover_after_a_removal_but_not_after_a_dry_run_or_within_json(removal):
+    assert remove("--yes").endswith("recovers through unix:///agent, yes=True\n")
+    assert "recovers" not in remove("--yes", "--dry-run") + remove("--yes", "--json")
