@@ -38,3 +38,13 @@ async def test_a_long_life_keeps_the_invariants(forks, seed):
 async def test_a_short_life_of_real_kubernetes_keeps_the_invariants(forks):
     result = await play(1, SHORT_LIFE, await asyncio.to_thread(Kubeadm), forks)
     assert not result.failure, result.describe()
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(2400)
+async def test_a_volume_survives_lost_disks_and_a_cluster_backup_from_before_its_move(forks):
+    life = (
+        "volume-backup:1 backup:0 volume-move:1 volume-export:0 restore-elsewhere:0 volume-restore:1 restore-on-new:0"
+    )
+    result = await play(1, moves(life), FakeK3s(), forks)
+    assert not result.failure, result.describe()

@@ -25,6 +25,7 @@ class Restore:
 
     `record` is the signed record of the backup, and `sources` hold its files. `password` is sealed for the target. If
     `is_move`, the backup's author takes one more backup after the pods have stopped, and that one is restored.
+    `generation` is that of the cluster when the order was given.
     """
 
     id: str
@@ -39,6 +40,7 @@ class Restore:
     sources: list[str]
     password: str = field(repr=False)
     is_move: bool = False
+    generation: int | None = None
 
 
 def key(network_id: str, kind: str, claim: str = "") -> str:

@@ -62,7 +62,7 @@ def restore(  # noqa: PLR0913 - one parameter for each option
         if directory:
             stack.enter_context(uploaded(client, chosen.record, exported[chosen.record]))
             chosen = Backup(chosen.record, {client.status["me"]["peer"]: ""})
-        order = _order(volume, chosen, target)
+        order = _order(client, volume, chosen, target)
         send("restore", claim, asdict(order))
         _finish(client, order, wait)
 
@@ -83,7 +83,7 @@ def move(claim: str, node: str, yes: bool, wait: float, api: str | None) -> None
     say(f"This moves {claim} from {volume['node']} to {target['name']}, through a backup.")
     say(_PODS)
     confirm(f"Move {claim}?", yes=yes)
-    order = _order(volume, take_backup(client, volume, wait), target, is_move=True)
+    order = _order(client, volume, take_backup(client, volume, wait), target, is_move=True)
     send("restore", claim, asdict(order))
     _finish(client, order, wait)
     say(f"The old directory stays on {volume['node']} until you delete it: {volume['path']}")
@@ -97,6 +97,9 @@ def restore_stranded(yes: bool, api: str | None) -> None:
     client, failed = VolumeClient(api), []
     try:
         volumes = client.listing()["volumes"]
+        if any(each["progress"] for each in volumes):  # a restore that waits for the lost machine ends now
+            time.sleep(2)
+            volumes = client.listing()["volumes"]
     except NotFoundError:  # the agent lacks the plugin
         return
     except ControlError as error:
@@ -118,7 +121,7 @@ def restore_stranded(yes: bool, api: str | None) -> None:
             if not (yes or click.confirm(f"Restore {claim}?", default=True, err=True)):
                 say(f"To restore it later: kairos volume restore {claim}")
                 continue
-            client.orders("restore a volume")("restore", claim, asdict(order := _order(volume, chosen, target)))
+            client.orders("restore a volume")("restore", claim, asdict(order := _order(client, volume, chosen, target)))
             _finish(client, order, WAIT)
         except KairosError as error:
             say(str(error))
@@ -135,7 +138,9 @@ def _explain(volume: Document, backup: Backup, target: Document) -> None:
         say(f"- The backup may be inconsistent, because {backup.record.live}.")
 
 
-def _order(volume: Document, backup: Backup, target: Document, *, is_move: bool = False) -> Restore:
+def _order(
+    client: VolumeClient, volume: Document, backup: Backup, target: Document, *, is_move: bool = False
+) -> Restore:
     peer, holders = PeerId.parse(target["peer"]), backup.holders
     return Restore(
         id=secrets.token_hex(4),
@@ -150,6 +155,7 @@ def _order(volume: Document, backup: Backup, target: Document, *, is_move: bool 
         sources=list(holders)[:16],
         password=seal_for(peer, password_of(backup.record), PASSWORD_CONTEXT, secrets.token_bytes(32)).hex(),
         is_move=is_move,
+        generation=client.status["generation"],
     )
 
 

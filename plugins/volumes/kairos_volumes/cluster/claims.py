@@ -98,6 +98,12 @@ def _unsupported(volume: Object, nodes: Collection[str]) -> str:
     return "several nodes use it" if len(nodes) > 1 else ""
 
 
+def with_owner(volume: Object, peer: str) -> str:
+    """Return a PersistentVolume's annotation `MACHINES`, with another machine first."""
+    earlier = filter(None, annotations_of(volume).get(MACHINES, "").split(","))
+    return ",".join(list(dict.fromkeys((peer, *earlier)))[:MAX_MACHINES])
+
+
 def successor_of(original: Object, outcome: str, place: tuple[str, str, str] | None = None) -> Object:
     """Return a copy of a PersistentVolume to create, for the same claim.
 
@@ -107,8 +113,7 @@ def successor_of(original: Object, outcome: str, place: tuple[str, str, str] | N
     spec["claimRef"] = {key: value for key, value in spec["claimRef"].items() if key != "resourceVersion"}
     if place is not None:
         peer, node, host_name = place
-        earlier = filter(None, annotations.get(MACHINES, "").split(","))
-        annotations[MACHINES] = ",".join(list(dict.fromkeys((peer, *earlier)))[:MAX_MACHINES])
+        annotations[MACHINES] = with_owner(original, peer)
         annotations |= {key: node for key in annotations if key.endswith("/selected-node")}
         if nodes_of(original) != {node}:
             rule = {"key": "kubernetes.io/hostname", "operator": "In", "values": [host_name]}

@@ -7,6 +7,9 @@
 5. The PersistentVolume is created again for the target's node. Kubernetes binds the claim, and starts the pods.
 
 After a failure in steps 2 to 4, the original PersistentVolume comes back.
+
+A restore of the cluster can bring back a PersistentVolume from before the order. The order then runs again, and points
+it at the target. If the target is gone, the volume is stranded, because the directory on its old node is stale.
 Source: kubernetes.io, concepts/storage/persistent-volumes; `syncBoundClaim` in Kubernetes' pv_controller.go.
 """
 
@@ -24,7 +27,16 @@ from kairos_sdk.errors import OperationError
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_sdk.peers.messages import Message
 from kairos_sdk.text import clean
-from kairos_volumes.cluster.claims import RESTORE, Object, annotations_of, path_of, successor_of, users_of
+from kairos_volumes.cluster.claims import (
+    MACHINES,
+    RESTORE,
+    Object,
+    annotations_of,
+    path_of,
+    successor_of,
+    users_of,
+    with_owner,
+)
 from kairos_volumes.cluster.discovery import NAMESPACE, SAVED, is_current, saved_volume
 from kairos_volumes.orders import Restore
 from kairos_volumes.parts import Parts
@@ -90,6 +102,8 @@ class Director:
             with suppress(KairosError):
                 await self._parts.ask(self._target, {"request": "abort", "order": order.id})
             wanted = successor_of(original, f"{order.id} failed {error}")
+            if self._is_repeated() and not is_online(self._parts.host, self._target):
+                wanted["metadata"]["annotations"][MACHINES] = with_owner(original, order.target)
         if config_map := await api.get("ConfigMap", NAMESPACE, self._saved_as):
             await self._delete_volume(api, original)
             await api.create(wanted)
@@ -105,7 +119,8 @@ class Director:
             raise OperationError("its PersistentVolume has changed since the order")
         node = await api.get("Node", "", order.node)
         if node is None and not self._must_finish:
-            raise OperationError(f"Kubernetes has no Node {order.node}")
+            is_coming = self._is_repeated() and is_online(self._parts.host, self._target)  # it registers again
+            raise (EngineError if is_coming else OperationError)(f"Kubernetes has no Node {order.node}")
         self.progress = f"restoring the files on {target}"
         first = {"record": order.record, "sources": order.sources}
         is_swapped = self._must_finish or (await self._call(self._target, "stage", **first)).get("is_swapped")
@@ -127,6 +142,11 @@ class Director:
         logger.info("restored the volume %s on %s", order.claim, target)
         return successor_of(original, f"{order.id} done {replaced}", place=(order.target, order.node, host_name))
 
+    def _is_repeated(self) -> bool:
+        """Return True if the cluster was restored after the order."""
+        cluster = self._parts.host.cluster
+        return cluster is not None and self.order.generation not in (None, cluster.generation)
+
     async def _call(self, peer: PeerId, step: str, **arguments: object) -> Message:
         """Ask a machine for a step until it is done. Raises OperationError."""
         heard, name, doing = time.monotonic(), self._parts.name_of(peer), self.progress
@@ -144,7 +164,8 @@ class Director:
                 if isinstance(error, Refused) or not (self._must_finish or isinstance(error, TransportError)):
                     raise OperationError(f"{name}: {error}") from None
                 why = str(error)
-            if time.monotonic() - heard > PATIENCE and not self._must_finish:
+            is_gone = peer != self._parts.me and not self._parts.host.is_member(peer)
+            if (is_gone or time.monotonic() - heard > PATIENCE) and not self._must_finish:
                 raise OperationError(f"{name} does not answer: {why}")
             self.progress = f"{doing} ({name}: {why})" if why else doing
             await asyncio.sleep(PAUSE)
