@@ -45,7 +45,7 @@ def test_a_command_keeps_its_own_output_flag_beside_the_json_option(own_flags: l
 
 WITHOUT_JSON = {
     "runs a service": "start, bridge, relay, forward, demo",
-    "prints text for people or shells": "help, completion, logs, engine logs, self test",
+    "prints text for people or shells": "help, completion, logs, engine logs, self test, volume password",
     "prints a cloud-config, which must be YAML": "create-config, init",
     "opens a browser": "dashboard",
     "makes a change, and prints only progress": """
@@ -54,7 +54,8 @@ WITHOUT_JSON = {
         cluster defragment,
         engine start, engine stop, engine restart, ledger delete, self activate, self deactivate,
         plugins install, plugins new, plugins remove, name add, name remove,
-        rollout abort, rollout pause, rollout resume, rollout undo, vpn approve-routes, vpn peer remove
+        rollout abort, rollout pause, rollout resume, rollout undo, vpn approve-routes, vpn peer remove,
+        volume backup, volume disable, volume enable, volume export, volume forget, volume move, volume restore
     """,
 }
 """The commands that print no data, by reason. Every other command needs `json_option`."""
