@@ -106,7 +106,9 @@ def restore_stranded(yes: bool, api: str | None) -> None:
         click.echo(f"The volumes were not checked: {error} See: kairos volume list", err=True)
         return
     for each in volumes:
-        if each["machines"] and not (each["is_online"] or each["is_stranded"]):  # such as the master before a restore
+        if each["progress"]:
+            say(f"The volume {each['claim']} is being restored: {each['progress']}. See: kairos volume list")
+        elif each["machines"] and not (each["is_online"] or each["is_stranded"]):  # such as the master before a restore
             say(f"The volume {each['claim']} is on {each['node']}, which is offline.")
             say(f"If that machine is lost: kairos volume restore {each['claim']}")
     for claim in (each["claim"] for each in volumes if each["is_stranded"]):
