@@ -8,6 +8,7 @@ A list names a complete repository with one snapshot. Backups of the same reposi
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
 from collections.abc import Mapping
@@ -62,9 +63,14 @@ class Record:
     signature: str = field(default="", repr=False)
 
     @property
+    def digest(self) -> str:
+        """The hash of the signed text. A node cannot give a new record the name of an old one."""
+        return hashlib.sha256(self.text.encode()).hexdigest()
+
+    @property
     def id(self) -> str:
         """The name of the backup in commands."""
-        return self.files.digest[:8]
+        return self.digest[:8]
 
     def sign(self, identity: Identity) -> Record:
         """Return this record with its author's signature."""

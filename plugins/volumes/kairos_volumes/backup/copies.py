@@ -68,7 +68,7 @@ class Copies:
                     if room <= needed:
                         raise OperationError(
                             f"the volume is too large for the {format_size(room)} that are left. Raise "
-                            "p2p.volumes.quota_mb, free some disk space, or run: kairos volume forget"
+                            "p2p.volumes.quota_mb, free some disk space, or run: kairos volume forget CLAIM"
                         )
                     self.holders.append(peer)
                 except KairosError as error:

@@ -27,13 +27,14 @@ class Freeze(AsyncExitStack):
         self._directory, self._work, self._limit = directory, work, limit
         self._pods: set[Path] = set()
         self._process: Process | None = None
+        self._exited: asyncio.Task[int] | None = None
         self._began = 0.0
 
     async def follow(self, method: str, path: str) -> None:
         """Handle a request of restic. It lists the index before it reads any file, and saves the snapshot last."""
         if (method, path) == ("GET", "index/") and self._process is None:
             await self._begin()
-        elif method == "POST" and path.startswith("snapshots/") and self.is_active:
+        elif method == "POST" and path.startswith("snapshots/") and self._process is not None:
             await self._end()
 
     async def _begin(self) -> None:
@@ -43,20 +44,30 @@ class Freeze(AsyncExitStack):
         (self._work / MARKER).write_text("\n".join(map(str, self._pods)))
         self.callback(thaw_leftovers, self._work)
         command = (sys.executable, "-I", "-S", freezer.__file__, str(self._limit), *map(str, self._pods))
-        self._began, self.is_active = time.monotonic(), True
         self._process = process = await self.enter_async_context(
             child_process(*command, group=True, grace=2.0, stdin=PIPE, stdout=PIPE, stderr=DEVNULL)
         )
         assert process.stdout is not None
         await process.stdout.readline()
+        self._began, self.is_active = time.monotonic(), True
+        self._exited = asyncio.create_task(self._watch(process))
+        self.callback(self._exited.cancel)
+        await process.stdout.readline()
         await asyncio.to_thread(touch_mapped_files, self._pods, self._directory)
 
+    async def _watch(self, process: Process) -> int:
+        """Return the freezer's exit code. If it was killed, thaw the pods now, and not when restic is done."""
+        code = await process.wait()
+        self.seconds, self.is_active = min(time.monotonic() - self._began, self._limit), False
+        thaw_leftovers(self._work)
+        return code
+
     async def _end(self) -> None:
+        assert self._exited is not None
         assert self._process is not None
         assert self._process.stdin is not None
         self._process.stdin.close()
-        code = await self._process.wait()
-        self.seconds, self.is_active = min(time.monotonic() - self._began, self._limit), False
+        code = await self._exited
         if code == freezer.TIMED_OUT:
             self.live = f"reading the changed files takes longer than p2p.volumes.freeze_limit ({self._limit:g} s)"
         elif code:
@@ -69,5 +80,5 @@ class Freeze(AsyncExitStack):
 def thaw_leftovers(work: Path) -> None:
     """Thaw the pods that a backup in this work directory has frozen."""
     with suppress(OSError):
-        freezer.thaw((work / MARKER).read_text().splitlines())
+        freezer.thaw_unless_locked((work / MARKER).read_text().splitlines())
         (work / MARKER).unlink()

@@ -2,10 +2,12 @@
 
 Usage: python -I -S freezer.py SECONDS CGROUP...
 
-It prints one line once all are frozen. It exits with 0 only if they stayed frozen until standard input closed.
+It prints one line when it starts to freeze, and one once all are frozen. It exits with 0 only if they stayed frozen
+until standard input closed. It first locks each cgroup, because two volumes of one pod must not thaw each other.
 Source: the kernel's admin-guide, cgroup-v2.rst (cgroup.freeze) and cgroup-v1/freezer-subsystem.rst.
 """
 
+import fcntl
 import os
 import select
 import signal
@@ -18,11 +20,16 @@ TIMED_OUT = 3
 """The exit code if the time was up."""
 
 
-def thaw(groups: Iterable[str]) -> None:
-    """Thaw the cgroups that still exist."""
+def thaw_unless_locked(groups: Iterable[str]) -> None:
+    """Thaw the cgroups that no running freezer looks after."""
     for group in groups:
         with suppress(OSError):
-            _set(group, is_frozen=False)
+            handle = os.open(group, os.O_RDONLY)
+            try:
+                fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                _set(group, is_frozen=False)
+            finally:
+                os.close(handle)
 
 
 def _set(group: str, *, is_frozen: bool) -> None:
@@ -39,6 +46,9 @@ def _is_frozen(group: str) -> bool:
 
 def main(seconds: float, groups: list[str]) -> int:
     """Return the exit code. Raises OSError."""
+    for group in sorted(groups):
+        fcntl.flock(os.open(group, os.O_RDONLY), fcntl.LOCK_EX)
+    os.write(1, b"locked\n")
     deadline = time.monotonic() + seconds
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     try:
@@ -52,7 +62,9 @@ def main(seconds: float, groups: list[str]) -> int:
         return 0 if all(map(_is_frozen, groups)) else 1
     finally:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
-        thaw(groups)
+        for group in groups:
+            with suppress(OSError):
+                _set(group, is_frozen=False)
 
 
 if __name__ == "__main__":

@@ -111,6 +111,10 @@ class Owner:
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout):
                 async for _ in self._host.changes():
+                    if history.last and history.last.time < (orders.read(self._host, "forget", volume.claim) or 0):
+                        history.last, history.holders, history.needed = None, [], 0  # the holders delete it
+                        self._since[volume.uid] = time.time()
+                        self._report()
                     match orders.read(self._host, "backup", volume.claim):
                         case [order, owner] if owner == volume.owner and order != history.order and is_token(order):
                             return str(order)

@@ -12,10 +12,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from kairos_core import KairosError, PeerId, seal_for
+from kairos_core import KairosError, Member, PeerId, seal_for
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError
-from kairos_volumes.backup.copies import Copies, rank_holders
+from kairos_volumes.backup.copies import COPIES, Copies, rank_holders
 from kairos_volumes.backup.freeze import Freeze
 from kairos_volumes.backup.history import History
 from kairos_volumes.parts import Parts
@@ -56,7 +56,7 @@ async def take_backup(parts: Parts, volume: Volume, history: History, order: str
 class _Backup:
     def __init__(self, parts: Parts, volume: Volume, history: History, repository: Repository, copies: Copies) -> None:
         self._parts, self._volume, self._history = parts, volume, history
-        self._repository, self._copies, self._directory = repository, copies, Path(volume.path)
+        self._repository, self._copies, self._directory = repository, copies, Path(volume.path).resolve()
         repository.on_saved = copies.send
 
     async def take(self, operator: PeerId, order: str) -> Record:
@@ -90,7 +90,8 @@ class _Backup:
             history.needed = 0 if copies.holders else copies.sent  # so that the next attempt fails early
             raise
         history.last, history.holders, history.pruned, history.needed = record, holders, pruned or self._size(), 0
-        history.error = copies.explain() if len(holders) < min(len(candidates), 2) else ""
+        is_complete = len(holders) >= min(len(self._others()), COPIES)
+        history.error = "" if is_complete else copies.explain() or "Only one other machine is online"
         await asyncio.to_thread(history.save)
         return record
 
@@ -119,11 +120,15 @@ class _Backup:
         self._copies.problems.clear()  # a machine that has lost files can still hold a new repository
         return None
 
+    def _others(self) -> list[Member]:
+        me = self._parts.host.me
+        members = (each for each in self._parts.host.members() if each.peer != me.peer)
+        return [each for each in members if each.cluster == me.cluster and each.role]
+
     def _candidates(self) -> list[PeerId]:
         """Rank the holders. A machine that is alone in its cluster holds its own backups."""
         host, history = self._parts.host, self._history
-        members = [each for each in host.members() if each.cluster == host.me.cluster and each.role]
-        if all(each.peer == self._parts.me for each in members):
+        if not (members := self._others()):
             return [self._parts.me]
         able = [each for each in members if each.peer not in self._copies.problems]
         trusted = rank_holders(host.me, (each for each in able if each.peer not in history.avoided), history.holders)

@@ -19,12 +19,12 @@ def choose_backup(volume: Document, backups: Sequence[Backup], name: str | None)
     if not backups:
         raise ControlError(f"no backup of {claim} was found. If its holders are offline, start them. See: {see}")
     if name is not None:
-        named = [each for each in backups if name and each.record.files.digest.startswith(name.lower())]
-        if len(named) != 1:
-            found = ", ".join(map(str, backups[:3]))
-            raise ControlError(
-                f"{'several backups' if named else 'no backup'} of {claim} named {name!a}. Newest: {found}"
-            )
+        named = [each for each in backups if name and each.record.digest.startswith(name.lower())]
+        if not named:
+            raise ControlError(f"no backup of {claim} named {name!a}. Newest: {', '.join(map(str, backups[:3]))}")
+        if len(named) > 1:
+            found = ", ".join(f"{each.record.digest[:24]} for {each}" for each in named[-3:])
+            raise ControlError(f"several backups of {claim} are named {name!a}. Use a longer name: {found}")
         return named[0]
     owners, ours = volume["machines"].split(","), [each for each in backups if each.record.uid == volume["uid"]]
     trusted = [each for owner in owners for each in ours if str(each.record.author) == owner]
@@ -63,4 +63,5 @@ def choose_node(volume: Document, nodes: Sequence[Document], name: str | None, h
     ]
     if not usable:
         raise ControlError("every online node is cordoned or tainted. Choose one with --to NODE")
-    return min(usable, key=lambda each: (each["peer"] not in holders, each["name"]))
+    owner = volume["machines"].partition(",")[0]  # any machine can report the name of the owner's Node
+    return min(usable, key=lambda each: (each["peer"] != owner, each["peer"] not in holders, each["name"]))

@@ -72,6 +72,9 @@ def _export(client: VolumeClient, backup: Backup, repository: Path) -> None:
     listed = repository / f"kairos/{record.id}.list"
     _download(client, backup, record.files, listed)
     files = sorted(parse_files(listed.read_bytes()).items(), key=lambda each: _rank(each[0]))
+    config = repository / "config"  # the only file whose name is not its hash
+    if config.exists() and file_digest(config) != dict(files).get("config", record.files).digest:
+        raise ControlError(f"{config} is damaged, or the backup is forged. Export to another directory")
     for done, (path, blob) in enumerate(files):
         progress.report(f"{record.claim}: {done * 10 // len(files) * 10} % of {len(files)} files")
         _download(client, backup, blob, _place(repository, path))

@@ -94,7 +94,7 @@ def _of_backups(it: Facts) -> Problem | None:
         if not it.is_online:
             reason, remedy = f"{it.owner} is offline", f"if it is lost: kairos volume restore {claim}"
         elif it.report is None and it.known_for > FIRST_REPORT:
-            reason, remedy = f"{it.owner} does not run the plugin volumes", "kairos upgrade agent"
+            reason, remedy = f"{it.owner} does not run the plugin volumes", "kairos upgrade agent ARCHIVE"
         elif report.error or (report.time and not it.copies):
             reason = report.error or "its holders have left the cluster"
         elif it.report and it.unix_now > report.deadline:

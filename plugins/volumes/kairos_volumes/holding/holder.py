@@ -17,10 +17,11 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from kairos_core import PeerId
-from kairos_sdk.blobs.store import Blob, spare_space
+from kairos_sdk.blobs.store import IN_USE, Blob, spare_space
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.peers.messages import Message, number
 from kairos_volumes import orders
+from kairos_volumes.cluster.listing import ask_master
 from kairos_volumes.holding.shelf import Shelf
 from kairos_volumes.parts import Parts
 from kairos_volumes.record import Record, parse_files, read_blob, read_peers
@@ -41,6 +42,8 @@ UPKEEP, ROUNDS = 3600.0, 168
 PAGE = 80
 """Records in one answer."""
 
+_UNKNOWN = "the master has not told it about this volume"
+
 
 class Holder:
     """Keeps the backups of other nodes, within `p2p.volumes.quota_mb`. A new backup never displaces an old one."""
@@ -50,7 +53,8 @@ class Holder:
         self._blobs = parts.open_store(parts.directory / "holder/files", parts.settings.quota_mb * 1_000_000)
         self._store = self._blobs.store
         self._shelf = Shelf(parts.directory / "holder/records", self._store)
-        self._store.pins.append(lambda: self._shelf.uses)
+        self._taken: dict[PeerId, tuple[float, set[str]]] = {}
+        self._store.pins += [lambda: self._shelf.uses, self._of_running_backups]
         self._loaded, self._changing = asyncio.Event(), asyncio.Lock()
 
     async def run(self) -> None:
@@ -67,6 +71,11 @@ class Holder:
                             break
             except TimeoutError:
                 await self._verify_some()
+
+    def _of_running_backups(self) -> set[str]:
+        """Return the files from nodes that still send some. A backup must not make room by deleting its own start."""
+        self._taken = {peer: each for peer, each in self._taken.items() if time.monotonic() - each[0] < IN_USE}
+        return {digest for _, digests in self._taken.values() for digest in digests}
 
     def _forget_orders(self) -> object:
         return self._host.signed_values(orders.key(self._host.me.cluster, "forget/"))
@@ -93,7 +102,10 @@ class Holder:
 
     async def on_take(self, caller: PeerId, request: Message) -> Message:
         await self._admit(caller)
-        await self._fetch(read_blob(request.get("file")), [caller])
+        await self._fetch(blob := read_blob(request.get("file")), [caller])
+        digests = self._taken.get(caller, (0, set()))[1]
+        digests.add(blob.digest)
+        self._taken[caller] = time.monotonic(), digests
         return {}
 
     async def on_hold(self, caller: PeerId, request: Message) -> Message:
@@ -101,6 +113,7 @@ class Holder:
         record, sources = Record.from_json(request.get("record")), [caller, *read_peers(request.get("sources"))]
         if record.author != caller:
             raise OperationError("only the author of a backup may ask a machine to hold it")
+        await self._require_own_volume(record)
         await self._parts.start("supply").copy_from(caller)
         await self._fetch(record.files, sources)
         with disk_errors(f"read from {self._store.directory}"):
@@ -112,6 +125,7 @@ class Holder:
         async with self._changing:  # so that no file expires between the check and the record
             if not (missing := len(await asyncio.to_thread(self._missing, blobs))):
                 await self._shelf.add(record, blobs)
+                self._taken.get(caller, (0, set()))[1].difference_update(blob.digest for blob in blobs)
         return {"missing": missing}
 
     async def on_backups(self, caller: PeerId, request: Message) -> Message:
@@ -143,8 +157,16 @@ class Holder:
                     if has_volumes(self._host, caller):
                         break
         except TimeoutError:
-            raise OperationError("the master has not told it about this volume") from None
+            raise OperationError(_UNKNOWN) from None
         await self._loaded.wait()
+
+    async def _require_own_volume(self, record: Record) -> None:
+        """Refuse invented volumes, whose records could crowd the real backups out of every list."""
+        if not await asyncio.to_thread(self._shelf.knows, record):
+            volumes = (await ask_master(self._parts, claim=record.claim))["volumes"]
+            owned = ((each["uid"], each["machines"].partition(",")[0]) for each in volumes)
+            if (record.uid, str(record.author)) not in owned:
+                raise OperationError(_UNKNOWN)
 
     async def _fetch(self, blob: Blob, sources: Sequence[PeerId]) -> None:
         with disk_errors(f"write to {self._store.directory}"):

@@ -17,7 +17,10 @@ _LIBRARIES = ("/lib", "/lib64", "/usr/lib", "/usr/lib64")
 
 
 def main(program: str, work: str, volume: str, *arguments: str) -> None:
-    """Run the program with WORK at /work and VOLUME at /data. It ends when the agent does."""
+    """Run the program with WORK at /work and VOLUME at /data. It ends when the agent does.
+
+    VOLUME must not be a link: a pod can reach the directory of a restore if its volume is a mount point.
+    """
     libc, root = ctypes.CDLL(None, use_errno=True), f"{work}/root"
 
     def check(result: int) -> None:
@@ -30,7 +33,8 @@ def main(program: str, work: str, volume: str, *arguments: str) -> None:
     check(libc.prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL)))
     check(libc.unshare(_CLONE_NEWNS))
     mount("", "/", _MS_REC | _MS_PRIVATE)
-    for source, name in ((work, "work"), (volume, "data")):
+    handle = os.open(volume, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
+    for source, name in ((work, "work"), (f"/proc/self/fd/{handle}", "data")):
         os.makedirs(f"{root}/{name}", exist_ok=True)
         mount(source, f"{root}/{name}", _MS_BIND)
     for name in filter(os.path.isdir, _LIBRARIES):  # a distribution's restic needs the C library

@@ -43,19 +43,24 @@ class Replacement:
         finally:
             os.close(handle)
 
+    def is_ready(self) -> bool:
+        """Return True if the restored files are there. In a mount point, a pod can put links in their place."""
+        paths = (self.staging, self.replaced, self.staging / "data", self.staging / "arriving")
+        return (self.staging / "data").is_dir() and not any(path.is_symlink() for path in paths)
+
     def swap(self) -> None:
         """Put the restored files in place. After a power cut, a second call does the rest."""
         restored = self.staging / "data"
         if self._is_mount:
             self._swap_entries(restored, self.staging / "arriving")
         elif restored.exists():
-            if self.volume.exists():
+            if self.volume.exists() and not self.replaced.exists():  # the kubelet may have created an empty one
                 self.volume.rename(self.replaced)
             restored.rename(self.volume)
         with suppress(OSError):
             self.replaced.rmdir()  # it is empty
-        self.discard()
         sync_to_disk(self.staging.parent)
+        self.discard()
 
     def _swap_entries(self, restored: Path, arriving: Path) -> None:
         if restored.exists():

@@ -5,7 +5,8 @@
 {"request": "abort", "order"}                       delete them
 
 This machine saves the state of each order, and never carries one out twice. That matters after a restore of the
-cluster, when Kubernetes no longer knows that the volume has moved.
+cluster, when Kubernetes no longer knows that the volume has moved. Nor does it ever stage an older backup over a newer
+one, which a second master would ask for in the middle of a move.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import asyncio
 import json
 import shutil
 import time
+from collections import defaultdict
 from contextlib import suppress
 from typing import Any
 
@@ -36,6 +38,7 @@ VALID = 3600
 """Seconds in which a restore must begin. An older order would surprise its operator."""
 
 STAGING, STAGED, SWAPPING, DONE, FAILED = "staging", "staged", "swapping", "done", "failed"
+_GONE = {"state": "refused", "message": "the restored files are gone. Run the command again"}
 
 
 class Target:
@@ -43,6 +46,7 @@ class Target:
 
     def __init__(self, parts: Parts) -> None:
         self._parts, self._directory, self._steps = parts, parts.directory / "target", Steps()
+        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)  # two masters may ask for steps
 
     async def run(self) -> None:
         """Delete the files of restores that a later order has replaced."""
@@ -87,9 +91,18 @@ class Target:
         return order if order and order.target == str(self._parts.me) else None
 
     async def _stage(self, order: Restore, record: Record, sources: list[PeerId]) -> Message:
-        if self._saved(order.id).get("backup") == record.files.digest:
-            return {"state": "done"}
-        await self._save(order.id, state=STAGING, path=order.path)
+        async with self._locks[order.id]:
+            saved = {"state": STAGING, "rank": 0} | self._saved(order.id)
+            if saved["state"] in (SWAPPING, DONE, FAILED):
+                return {"state": "working"}  # the next request gets the answer for that state
+            rank = record.time if record.order == order.id else 0
+            if rank > saved["rank"] or (rank == saved["rank"] and saved["state"] == STAGING):
+                await self._save(order.id, state=STAGING, path=order.path, rank=rank)
+                await self._restore_files(order, record, sources)
+                await self._save(order.id, state=STAGED, path=order.path, rank=rank)
+        return {"state": "done"}
+
+    async def _restore_files(self, order: Restore, record: Record, sources: list[PeerId]) -> None:
         async with open_repository(self._parts, self._directory / order.id) as repository:
             try:
                 password = unseal(self._parts.host.identity, bytes.fromhex(order.password), PASSWORD_CONTEXT)
@@ -112,21 +125,25 @@ class Target:
                 options = ("--target=/data", "--sparse", "--delete", "--no-lock")
                 await repository.restic(place.staging, "restore", "latest", *options)
                 await asyncio.to_thread(place.sync)
-        await self._save(order.id, state=STAGED, path=order.path, backup=record.files.digest)
-        return {"state": "done"}
 
     async def _swap(self, order: Restore) -> Message:
+        async with self._locks[order.id]:
+            return await self._swap_directories(order)
+
+    async def _swap_directories(self, order: Restore) -> Message:
         state = self._saved(order.id).get("state")
         with disk_errors(f"replace {order.path}"):
             place = Replacement(order.path, order.id)
-            if state == STAGED and (place.staging / "data").is_dir():
+            if state == STAGED:
                 try:
                     await require_stopped(order.path)
                 except OperationError as error:
                     return {"state": "refused", "message": str(error)}
+                if not place.is_ready():
+                    return _GONE
                 await self._save(order.id, state=SWAPPING, path=order.path)
             elif state not in (SWAPPING, DONE):
-                return {"state": "refused", "message": "the restored files are gone. Run the command again"}
+                return _GONE
             if state != DONE:
                 await uninterrupted(asyncio.to_thread(place.swap))
                 await self._save(order.id, state=DONE, path=order.path)
@@ -146,7 +163,7 @@ class Target:
             return json.loads((self._directory / f"{order}.json").read_bytes())
         return {}
 
-    async def _save(self, order: str, **state: str) -> None:
+    async def _save(self, order: str, **state: object) -> None:
         with disk_errors(f"write to {self._directory}"):
             await uninterrupted(
                 asyncio.to_thread(write_file, self._directory / f"{order}.json", json.dumps(state).encode())
