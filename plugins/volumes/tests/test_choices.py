@@ -1,0 +1,107 @@
+"""The choice of the holders of a backup, and of the backup and the node of a restore."""
+
+import random
+
+import pytest
+from kairos_volumes.backup.copies import rank_holders
+from kairos_volumes.cli.choices import choose_backup, choose_node
+from kairos_volumes.cli.client import Backup
+
+from kairos_core import ControlError, Member, Role
+from kairos_testing.volume_records import identity, signed_record
+
+
+def member(number, **fields):
+    return Member(identity(number).peer_id, f"node-{number}", **{"cluster": "kairos", "role": Role.WORKER, **fields})
+
+
+def volume(*owners, **fields):
+    machines = ",".join(str(identity(number).peer_id) for number in owners)
+    return {"claim": "default/db", "uid": "uid", "machines": machines, "mode": "", "node": "node-1", **fields}
+
+
+def backup(number, time, **fields):
+    return Backup(signed_record(number, time=time, **fields), {})
+
+
+def node(number, **fields):
+    name = f"node-{number}"
+    return {"peer": str(identity(number).peer_id), "name": name, "node": name, "takes_pods": True, **fields}
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_one_holder_is_at_this_site_and_one_at_another(seed):
+    draw = random.Random(seed)
+    sites = ["home", "away", *draw.choices(["home", "away", ""], k=draw.randrange(8))]
+    members = {each.peer: each for each in (member(number, site=site) for number, site in enumerate(sites, 2))}
+    me, previous = member(1, site="home"), draw.sample(list(members), 2)
+    ranked = rank_holders(me, [me, *members.values()], previous)
+    assert [members[peer].site == "home" for peer in ranked[:2]] == [True, False]
+    assert sorted(ranked) == sorted(members)
+    assert rank_holders(me, reversed(members.values()), ranked[:2])[:2] == ranked[:2]
+
+
+def test_earlier_holders_stay_and_only_online_nodes_of_the_cluster_count():
+    able = [member(number) for number in range(2, 8)]
+    unable = [member(8, alive=False), member(9, role=None), member(10, cluster="other")]
+    previous = rank_holders(member(1), able, ())[-2:]
+    ranked = rank_holders(member(1), [*unable, *able], previous)
+    assert (ranked[:2], len(ranked)) == (previous, len(able))
+
+
+def test_the_newest_backup_of_the_owner_is_chosen_whatever_others_sign():
+    wanted = backup(1, 20)
+    assert choose_backup(volume(1), [backup(1, 10), wanted, backup(2, 30), backup(1, 40, uid="old")], None) is wanted
+
+
+def test_after_a_move_the_earlier_node_counts_until_the_new_one_has_a_backup():
+    before, after = backup(1, 10), backup(2, 20)
+    assert choose_backup(volume(2, 1), [before], None) is before
+    assert choose_backup(volume(2, 1), [before, after], None) is after
+
+
+@pytest.mark.parametrize(
+    ("owners", "right", "other", "words"),
+    [
+        ((2, 1), backup(2, 10), backup(1, 20), "an earlier node has a newer backup"),
+        ((1,), backup(1, 10), backup(1, 20, live="of a timeout"), "inconsistent, because of a timeout"),
+        ((1,), backup(1, 20, uid="old"), backup(2, 10), "an earlier claim"),
+    ],
+    ids=["stale", "live", "deleted"],
+)
+def test_a_doubtful_backup_must_be_named_and_the_advice_works(owners, right, other, words):
+    with pytest.raises(ControlError, match=words) as refusal:
+        choose_backup(volume(*owners), [right, other], None)
+    assert choose_backup(volume(*owners), [right, other], str(refusal.value).split()[-1]) is right
+
+
+def test_a_live_backup_is_chosen_if_the_claim_asks_for_those():
+    live = backup(1, 20, live="of the annotation")
+    assert choose_backup(volume(1, mode="live"), [backup(1, 10), live], None) is live
+
+
+def test_a_name_must_match_exactly_one_backup():
+    backups = [backup(1, time) for time in range(17)]  # so two names start with the same digit
+    digits = [each.record.id[0] for each in backups]
+    with pytest.raises(ControlError, match=r"Use a longer name: [0-9a-f]{24} for"):
+        choose_backup(volume(1), backups, max(digits, key=digits.count))
+    for name in ("", "nothing"):
+        with pytest.raises(ControlError, match="no backup of default/db named"):
+            choose_backup(volume(1), backups, name)
+    with pytest.raises(ControlError, match="If its holders are offline"):
+        choose_backup(volume(1), [], None)
+
+
+def test_the_owner_comes_first_then_a_holder_that_takes_pods():
+    own, pretender = node(1, takes_pods=False), node(5, node="node-1", name="a")
+    others = [node(2), node(3, takes_pods=False), node(4)]
+    holders = [each["peer"] for each in (*others[1:], pretender)]
+    assert choose_node(volume(1), [pretender, own, *others], None, holders) is own
+    assert choose_node(volume(1), others, None, holders) is others[2]
+    assert choose_node(volume(1), others, "node-3", holders) is others[1]
+
+
+@pytest.mark.parametrize(("name", "words"), [(None, "cordoned"), ("nod-2", "node-2"), ("node-2", "Use a peer ID")])
+def test_an_impossible_choice_of_node_is_explained(name, words):
+    with pytest.raises(ControlError, match=words):
+        choose_node(volume(1), [node(2, takes_pods=False), node(3, name="node-2", takes_pods=False)], name, ())

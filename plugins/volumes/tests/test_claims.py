@@ -1,0 +1,132 @@
+"""How a master describes PersistentVolumes, and judges their backups."""
+
+import json
+from dataclasses import replace
+
+import pytest
+from kairos_volumes.cluster.claims import BACKUP, MACHINES, MAX_MACHINES, RESTORE, describe, successor_of, users_of
+from kairos_volumes.cluster.health import Facts, problem_of, summarize
+from kairos_volumes.topics import MAX_ENTRY
+from kairos_volumes.volume import Report, Volume
+
+from kairos_core import Member
+from kairos_testing.volume_records import identity
+from kairos_testing.volumes import volume_object
+
+ONE, TWO = (Member(identity(number).peer_id, f"node-{number}", node=f"node-{number}") for number in (1, 2))
+VOLUME = Volume(claim="default/db", uid="uid", name="db", path="/data", node="node-1", machines=str(ONE.peer))
+GOOD = Report(time=900, deadline=2000, holders=TWO.peer.short)
+
+
+def volume(owner="", **spec):
+    item = volume_object("db", "node-1", "/data", uid="uid", resourceVersion="7")
+    item["metadata"] |= {"uid": "old", "annotations": {MACHINES: str(owner)}}
+    return item | {"spec": {key: value for key, value in (item["spec"] | spec).items() if value is not None}}
+
+
+def described(item, members=(ONE, TWO), used_on=(), **metadata):
+    return describe(item, {"metadata": {"uid": "uid", **metadata}}, used_on, members)
+
+
+def facts(report=GOOD, **fields):
+    known = {"volume": VOLUME, "owner": "node-1", "members": {ONE.peer.short, TWO.peer.short}, "known_for": 1000}
+    good = {"is_online": True, "is_enabled": True, "has_key": True, "unix_now": 1000}
+    return Facts(report=report, **known | good | fields)
+
+
+def test_the_machine_of_the_node_owns_a_new_volume():
+    assert described(volume()) == VOLUME
+    assert described(volume(), [ONE, replace(TWO, node="node-1")]).owner == ""
+
+
+def test_a_host_path_without_affinity_belongs_to_the_node_of_its_pods():
+    item = volume(local=None, nodeAffinity=None, hostPath={"path": "/data"})
+    assert described(item, used_on=["node-1"]) == VOLUME
+    assert described(item) == replace(VOLUME, node="", machines="")
+    assert described(item, used_on=["node-1", "node-2"]).unsupported == "several nodes use it"
+    item["metadata"]["annotations"][MACHINES] = str(ONE.peer)
+    assert described(item) == VOLUME
+    assert described(item, used_on=["node-2"]).is_stranded
+
+
+@pytest.mark.parametrize("members", [[TWO], [replace(TWO, node="node-1")], [replace(ONE, node="renamed")]])
+def test_a_volume_is_stranded_when_its_machine_is_no_longer_its_node(members):
+    assert described(volume(ONE.peer), members) == replace(VOLUME, is_stranded=True)
+
+
+@pytest.mark.parametrize(
+    ("spec", "reason"),
+    [
+        ({"local": None, "csi": {"driver": "ebs"}}, "it belongs to the CSI driver ebs"),
+        ({"local": None, "nfs": {"path": "/"}}, "its type is nfs"),
+        ({"volumeMode": "Block"}, "it is a block device"),
+    ],
+)
+def test_other_kinds_of_volumes_are_named(spec, reason):
+    found = described(volume(**spec))
+    assert (found.owner, found.is_stranded) == ("", False)
+    assert problem_of(facts(None, volume=found))[:2] == (False, f"has no backup, because {reason}")
+
+
+@pytest.mark.parametrize(("text", "mode"), [("no", "no"), (" False", "no"), ("live", "live"), ("typo", "")])
+def test_the_annotation_of_the_claim_sets_the_mode(text, mode):
+    assert described(volume(), annotations={BACKUP: text}).mode == mode
+
+
+def test_an_ephemeral_volume_needs_no_backup():
+    assert summarize([facts(None, volume=described(volume(), ownerReferences=[{"kind": "Pod"}]))]) is None
+
+
+def test_only_placed_pods_that_have_not_ended_use_a_claim():
+    def pod(claim="db", node="node-1", phase="Running"):
+        volumes = [{"emptyDir": {}}, {"persistentVolumeClaim": {"claimName": claim}}]
+        return {"spec": {"nodeName": node, "volumes": volumes}, "status": {"phase": phase}}
+
+    assert users_of("default/db", [pod(), pod("other"), pod(node=""), pod(phase="Failed")]) == [pod()]
+
+
+def test_a_successor_points_to_the_new_node_and_remembers_the_last_owners():
+    new = successor_of(volume(f"a,{TWO.peer},b,c,d"), "id done ", (str(TWO.peer), "node-2", "node-2"))
+    found = described(new)
+    assert (found.node, found.restore, found.is_stranded) == ("node-2", "id done", False)
+    assert found.machines.split(",") == [str(TWO.peer), "a", "b", "c", "d"][:MAX_MACHINES]
+    assert "uid" not in new["metadata"]
+    assert new["spec"]["claimRef"] == {"namespace": "default", "name": "db", "uid": "uid"}
+    assert successor_of(volume("a"), "id failed")["metadata"]["annotations"] == {MACHINES: "a", RESTORE: "id failed"}
+
+
+@pytest.mark.parametrize(
+    ("it", "is_wrong", "words"),
+    [
+        (facts(None, has_key=False), False, "no operator key"),
+        (facts(None, is_enabled=False), False, "kairos volume enable"),
+        (facts(volume=replace(VOLUME, is_stranded=True)), True, "kairos volume restore default/db"),
+        (facts(None, volume=replace(VOLUME, machines="")), True, "two machines are named node-1"),
+        (facts(None), True, "does not run the plugin"),
+        (facts(Report(deadline=2000, error="too large")), True, "no backup yet: too large"),
+        (facts(unix_now=3000), True, "since 1970-01-01 00:15 UTC: node-1 is late"),
+        (facts(unix_now=3000, is_online=False), True, "node-1 is offline"),
+        (facts(members={ONE.peer.short}), True, "its holders have left"),
+        (facts(GOOD._replace(error="disk full")), False, "the last attempt had a problem: disk full"),
+        (facts(GOOD._replace(holders=ONE.peer.short)), False, "only on its own machine"),
+        (facts(GOOD._replace(live="of a timeout")), False, "inconsistent, because of a timeout"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_each_problem_has_its_reason(it, is_wrong, words):
+    problem = problem_of(it)
+    assert problem.is_wrong is is_wrong
+    assert words in f"{problem.reason} {problem.remedy}"
+
+
+def test_a_recent_backup_and_a_new_volume_are_no_problem():
+    fine = [facts(), facts(None, known_for=1), facts(Report(deadline=2000))]
+    assert summarize(fine) == {"count": 3, "recent": 1, "problems": [], "more": 0}
+
+
+def test_a_summary_of_many_problems_fits_the_ledger_and_starts_with_the_worst():
+    notes = [facts(GOOD._replace(error="x" * 400), volume=replace(VOLUME, claim=f"a/{n}")) for n in range(500)]
+    summary = summarize([*notes, facts(None)])
+    assert summary["problems"][0][:2] == ["default/db", True]
+    assert len(summary["problems"]) + summary["more"] == 501
+    assert len(json.dumps(summary)) < MAX_ENTRY + 200
