@@ -8,7 +8,7 @@ from kairos_volumes.cli.choices import choose_backup, choose_node
 from kairos_volumes.cli.client import Backup
 
 from kairos_core import ControlError, Member, Role
-from kairos_testing.volume_records import identity, signed_record
+from plugins.volumes.tests.records import identity, signed_record
 
 
 def member(number, **fields):

@@ -10,8 +10,8 @@ from kairos_volumes.topics import MAX_ENTRY
 from kairos_volumes.volume import Report, Volume
 
 from kairos_core import Member
-from kairos_testing.volume_records import identity
 from kairos_testing.volumes import volume_object
+from plugins.volumes.tests.records import identity
 
 ONE, TWO = (Member(identity(number).peer_id, f"node-{number}", node=f"node-{number}") for number in (1, 2))
 VOLUME = Volume(claim="default/db", uid="uid", name="db", path="/data", node="node-1", machines=str(ONE.peer))

@@ -21,8 +21,8 @@ from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.k3s import objects
 from kairos_testing.k3s.api import ErrorAnswer
 from kairos_testing.k3s.store import Store
-from kairos_testing.volume_records import identity, signed_record
 from kairos_testing.volumes import claim_object, volume_object
+from plugins.volumes.tests.records import identity, signed_record
 
 OLD, NEW = (Member(identity(number).peer_id, f"node-{number}", node=f"node-{number}") for number in (1, 2))
 FIRST, LAST = signed_record(time=1), signed_record(time=2, order="order")

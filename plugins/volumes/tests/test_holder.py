@@ -22,7 +22,7 @@ from kairos_sdk.blobs import store as store_module
 from kairos_sdk.blobs.store import IN_USE, Blob, BlobStore
 from kairos_sdk.errors import OperationError
 from kairos_testing.jobs import FakeJobHost
-from kairos_testing.volume_records import identity, signed_record
+from plugins.volumes.tests.records import identity, signed_record
 
 NODE = identity(1).peer_id
 
@@ -134,7 +134,7 @@ async def test_a_slow_backup_that_exceeds_the_quota_does_not_evict_its_own_files
         os.utime(tmp_path / "volumes/holder/files" / first.digest, (time.time() - 2 * IN_USE,) * 2)
         with pytest.raises(OperationError, match=r"Raise p2p\.volumes\.quota_mb"):
             await holder.on_take(NODE, {"file": [second.digest, second.size]})
-        monkeypatch.setattr(holder_module, "IN_USE", 0)  # the node has given up
+        monkeypatch.setattr(holder_module, "GIVEN_UP", 0)  # the node has given up
         assert await holder.on_room(NODE, {"needed": second.size}) == {"bytes": 1_000_000}
 
 

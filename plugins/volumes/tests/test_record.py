@@ -11,7 +11,7 @@ from kairos_volumes.volume import Report, Volume
 
 from kairos_core import ProtocolError
 from kairos_sdk.blobs.store import Blob
-from kairos_testing.volume_records import identity, signed_record
+from plugins.volumes.tests.records import identity, signed_record
 
 ODD_VALUES = (None, True, -1, 1 << 70, 1.5, "", "../x", "\x1b[2J", [], [[]], ["a", 1], {}, {"a": 1})
 

@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from kairos_core import PeerId
-from kairos_sdk.blobs.store import IN_USE, Blob, spare_space
+from kairos_sdk.blobs.store import Blob, spare_space
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.peers.messages import Message, number
 from kairos_volumes import orders
@@ -38,6 +38,9 @@ GOSSIP_TIME = 5.0
 
 UPKEEP, ROUNDS = 3600.0, 168
 """Seconds between two rounds of expiry and verification, and the rounds in which each file is read once: a week."""
+
+GIVEN_UP = 600.0
+"""Seconds without a new file after which a node has given up its backup."""
 
 PAGE = 80
 """Records in one answer."""
@@ -74,7 +77,7 @@ class Holder:
 
     def _of_running_backups(self) -> set[str]:
         """Return the files from nodes that still send some. A backup must not make room by deleting its own start."""
-        self._taken = {peer: each for peer, each in self._taken.items() if time.monotonic() - each[0] < IN_USE}
+        self._taken = {peer: each for peer, each in self._taken.items() if time.monotonic() - each[0] < GIVEN_UP}
         return {digest for _, digests in self._taken.values() for digest in digests}
 
     def _forget_orders(self) -> object:
