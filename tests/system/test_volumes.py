@@ -179,7 +179,7 @@ async def test_an_upgraded_cluster_is_asked_first_and_then_names_each_unprotecte
     await cluster.until_problem("db", "backups of volumes are off")
     await asyncio.sleep(11)
     assert not held_files(master)
-    assert "nothing was changed" in await answer_no(cluster, "volume enable")
+    assert "nothing was changed" in await answer(cluster, "n", "volume enable")
 
     await cluster.kairos("volume", "enable", "--yes")
     await cluster.until_problem("large", "too large")
@@ -196,8 +196,8 @@ async def test_an_upgraded_cluster_is_asked_first_and_then_names_each_unprotecte
     await check_named(master, {"alone": "No other machine is online"})
 
 
-async def answer_no(cluster, words):
-    script = f"echo n | KAIROS_OPERATOR_KEY=/etc/kairos/operator.key kairos {words}"
+async def answer(cluster, reply, words):
+    script = f"yes {reply} | KAIROS_OPERATOR_KEY=/etc/kairos/operator.key kairos {words}"
     done = await cluster.laptop.machine.run("sh", "-c", script, check=False, timeout=TIMEOUT)
     return done.stdout + done.stderr
 
@@ -390,8 +390,8 @@ async def test_each_command_that_gives_up_a_machine_brings_its_volumes_back(lab:
     await cluster.kairos("backup", "create")
     await wait_for_copies(cluster)
     await cluster.lose(master)
-    said = await cluster.kairos("restore", "--to", last.name, "--yes")
-    assert "default/c" in said
+    said = await answer(cluster, "y", f"restore --to {last.name}")
+    assert f"default/c is on {master.name}, which is offline" in said
     files = [directory_of(each, "c") / "file" for each in cluster.nodes]
     assert [file.read_text() for file in files if file.exists()] == ["c"], said
 

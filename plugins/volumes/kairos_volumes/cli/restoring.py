@@ -106,13 +106,18 @@ def restore_stranded(yes: bool, api: str | None) -> None:
         click.echo(f"The volumes were not checked: {error} See: kairos volume list", err=True)
         return
     for each in volumes:
+        claim, is_stranded = each["claim"], each["is_stranded"]
         if each["progress"]:
-            say(f"The volume {each['claim']} is being restored: {each['progress']}. See: kairos volume list")
-        elif each["machines"] and not (each["is_online"] or each["is_stranded"]):  # such as the master before a restore
-            say(f"The volume {each['claim']} is on {each['node']}, which is offline.")
-            say(f"If that machine is lost: kairos volume restore {each['claim']}")
-    for claim in (each["claim"] for each in volumes if each["is_stranded"]):
-        say(f"The volume {claim} is stranded: the machine with its data is gone.")
+            say(f"The volume {claim} is being restored: {each['progress']}. See: kairos volume list")
+        if is_stranded:
+            say(f"The volume {claim} is stranded: the machine with its data is gone.")
+        elif each["progress"] or each["is_online"] or not each["machines"]:
+            continue
+        else:  # such as the master before a restore. It may return with newer data, so only a person decides
+            say(f"The volume {claim} is on {each['node']}, which is offline.")
+            if yes:
+                say(f"If that machine is lost: kairos volume restore {claim}")
+                continue
         if not (backups := client.backups(claim)):
             say("No online machine has a backup of it.")
             continue
@@ -120,7 +125,7 @@ def restore_stranded(yes: bool, api: str | None) -> None:
             volume, nodes = client.find(claim)
             chosen = choose_backup(volume, backups, None)
             _explain(volume, chosen, target := choose_node(volume, nodes, None, chosen.holders))
-            if not (yes or click.confirm(f"Restore {claim}?", default=True, err=True)):
+            if not (yes or click.confirm(f"Restore {claim}?", default=is_stranded, err=True)):
                 say(f"To restore it later: kairos volume restore {claim}")
                 continue
             client.orders("restore a volume")("restore", claim, asdict(order := _order(client, volume, chosen, target)))
