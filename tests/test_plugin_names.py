@@ -38,6 +38,7 @@ SAME_WORD = {
     "crypto/token.py": {"dht", "mdns"},
     "install/init_system.py": {"relay"},  # the command that `kairos install --relay` installs
     "install/definition.py": {"relay"},
+    "install/purge.py": {"volumes"},  # a directory in the agent's state
 }
 """The words of other formats that are spelled like a plugin."""
 

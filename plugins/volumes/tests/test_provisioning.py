@@ -16,8 +16,9 @@ from kairos_volumes.cluster.master import Master, needs_storage_class
 from kairos_volumes.parts import Parts
 from kairos_volumes.pods import Mount
 from kairos_volumes.provisioning import directories, provisioner
+from kairos_volumes.provisioning.claims import KIND, PROVISIONER, SELECTED_NODE
 from kairos_volumes.provisioning.provisioner import Provisioner
-from kairos_volumes.provisioning.storage_class import IS_DEFAULT, KIND, PROVISIONER, SELECTED_NODE, add_class
+from kairos_volumes.provisioning.storage_class import IS_DEFAULT, add_class
 from kairos_volumes.restore.directories import Replacement
 from kairos_volumes.settings import VolumeSettings
 

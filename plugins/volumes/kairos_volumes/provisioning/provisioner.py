@@ -17,8 +17,8 @@ from kairos_sdk.errors import OperationError
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_volumes.cluster.claims import MACHINES, annotations_of, path_of
 from kairos_volumes.parts import Parts
+from kairos_volumes.provisioning.claims import KIND, PROVISIONER, SELECTED_NODE, selected_node
 from kairos_volumes.provisioning.directories import ROOT
-from kairos_volumes.provisioning.storage_class import KIND, PROVISIONER, SELECTED_NODE, selected_node
 from kairos_volumes.topics import is_online
 
 logger = logging.getLogger(__name__)

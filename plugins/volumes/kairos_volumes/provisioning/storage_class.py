@@ -10,18 +10,16 @@ import logging
 from contextlib import suppress
 
 from kairos_core import EngineError
-from kairos_sdk.kubernetes.client import KubernetesClient, Object, Watch
+from kairos_sdk.kubernetes.client import KubernetesClient, Watch
 from kairos_volumes.cluster.master import NAMESPACE, Master
 from kairos_volumes.parts import Parts
+from kairos_volumes.provisioning.claims import CLASS, KIND, PROVISIONER, selected_node
 
 logger = logging.getLogger(__name__)
-
-KIND, CLASS, PROVISIONER = "storage.k8s.io/v1/StorageClass", "local-path", "kairos.io/local-path"
 
 ADDED = "kairos-storage-class-added"
 """The empty ConfigMap of a cluster that has got the class. From then on, the class belongs to the administrator."""
 
-SELECTED_NODE = "volume.kubernetes.io/selected-node"
 IS_DEFAULT = "storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"
 
 RETRY_DELAYS = (2.0, 60.0)
@@ -68,13 +66,6 @@ class StorageClass:
             logger.debug("cannot provide the StorageClass %s: %s", CLASS, error)
             return False
         return is_done
-
-
-def selected_node(claim: Object) -> str | None:
-    """Return the node that the scheduler has selected for a claim, if the claim waits for our provisioner."""
-    annotations = claim["metadata"].get("annotations") or {}
-    is_ours = annotations.get("volume.kubernetes.io/storage-provisioner") == PROVISIONER
-    return annotations.get(SELECTED_NODE) if is_ours and not claim["spec"].get("volumeName") else None
 
 
 async def add_class(api: KubernetesClient, *, is_new: bool) -> None:
