@@ -38,7 +38,7 @@ class World(KubernetesClient):
     def __init__(self, directory, monkeypatch):
         self.store, self.volume = Store(directory / "state.json", shared=False), directory / "volume"
         self.step, self.fault, self.steps, self.failing = -1, PowerCut(), itertools.count(), ""
-        host = SimpleNamespace(members=lambda: [OLD, NEW], cluster=object(), identity=identity(2))
+        host = SimpleNamespace(members=lambda: [OLD, NEW], cluster=SimpleNamespace(generation=2), identity=identity(2))
         host.is_alive = host.is_member = lambda peer: True
         self.parts = SimpleNamespace(
             host=host, me=NEW.peer, directory=directory, ask=self.ask, name_of=str, require_master=lambda peer: None
@@ -183,3 +183,12 @@ async def test_a_restore_of_the_cluster_does_not_repeat_a_move_over_newer_data(w
         records.update(before)
     await world.direct()
     assert await world.outcome() == (NEW.node, "done", "newer")
+
+
+@pytest.mark.parametrize(("generation", "is_stranded"), [(1, True), (2, False)])
+async def test_a_lost_target_strands_the_volume_only_if_the_cluster_was_restored_since(world, generation, is_stranded):
+    world.order, world.failing = replace(world.order, generation=generation), "stage"
+    world.parts.host.identity, world.parts.host.is_alive = identity(1), lambda peer: False
+    await world.direct()
+    [volume] = await find_volumes(world, [OLD])
+    assert (volume.node, volume.is_stranded) == (OLD.node, is_stranded)
