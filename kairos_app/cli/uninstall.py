@@ -118,7 +118,10 @@ def _purge(installation: Installation | None, agent: AgentService | None, state:
     """Remove the service, the state and Kubernetes from this machine; return the steps done. Raises KairosError."""
     config, plugins = configuration(agent.configs if agent else ())
     engine, networks = make_engine(config, plugins), make_networks(config, plugins)
-    remains = Leftovers(installation, engine, state, DEFAULT_RUN, (log,) if log else (), networks)
+    logs = (log,) if log else ()
+    remains = Leftovers(
+        installation, engine, state, DEFAULT_RUN, logs, networks, remove_jobs=lambda: remove_jobs(config, plugins)
+    )
     done = asyncio.run(remove_all(remains))
     with contextlib.suppress(OSError):  # with a different --state, it contained only the engine's record
         DEFAULT_STATE.rmdir()
