@@ -28,6 +28,7 @@ from kairos_deploy.new_config import Choices, new_config
 from kairos_deploy.preflight import UNCHANGED, check_machines, examine_machines, find_seeds
 from kairos_deploy.processes import DeployError
 from kairos_deploy.readiness import replace_namesakes, wait_for_other_machines, wait_until_ready
+from kairos_deploy.restic_supply import bring_restic
 
 SEARCH_TIME = 8.0
 """Seconds in which the bridge looks for an existing cluster of the file. Seeds and mDNS answer within one or two."""
@@ -115,7 +116,13 @@ class Deployment:
         if has_cluster:
             blank = [machine for machine in changing if not _is_installed(machine)]
             await replace_namesakes(blank, bridge, yes=self._options.yes, timeout=self._options.timeout)
-        await wait_until_ready(self._machines, bridge, self._options.timeout)
+        restic = asyncio.create_task(bring_restic(self._machines, config, always=self._options.bring_k3s))
+        try:
+            await wait_until_ready(self._machines, bridge, self._options.timeout)
+            await restic
+        finally:
+            restic.cancel()
+            await asyncio.wait({restic})
         config.mark_deployed()
         await set_up_kubectl(bridge, self._cluster_id(), self._options.bridge)
 

@@ -152,13 +152,24 @@ unpack() {
     mv "$STAGE/unpacking/kairos" "$STAGE/kairos"
 }
 
-# check_k3s_download VERSION URL: uses the proxy of the agent's environment file, if there is one.
-check_k3s_download() {
-    for name in HTTPS_PROXY HTTP_PROXY NO_PROXY SSL_CERT_FILE; do
+# Exports the proxy and the mirror of the agent's environment file, if there is one.
+use_agent_environment() {
+    for name in HTTPS_PROXY HTTP_PROXY NO_PROXY SSL_CERT_FILE KAIROS_RESTIC_URL; do
         value=$(sed -n "s/^$name=\"\{0,1\}\([^\"]*\).*/\1/p" /etc/kairos/agent.env 2>/dev/null) || true
         if [ -n "$value" ]; then export "$name=$value"; fi
     done
+}
+
+# check_k3s_download VERSION URL
+check_k3s_download() {
+    use_agent_environment
     if staged_kairos k3s download --check --url "$2" "$1"; then say has download; fi
+}
+
+# A Kairos without this command exits with 2, and needs no restic.
+check_restic_download() {
+    use_agent_environment
+    installed_kairos volume fetch-restic --check || if [ $? = 1 ]; then say has no-download; fi
 }
 
 begin_k3s() { mkdir "$STAGE/k3s"; }
@@ -194,6 +205,19 @@ discard() {
 # -- Steps that change the machine -----------------------------------------------------------------------------
 
 start() { service_control start >/dev/null; }
+
+# begin_restic FILE SHA256
+begin_restic() {
+    (umask 077 && mkdir -p "${1%/*}")
+    if [ -f "$1" ] && [ "$(sha256sum <"$1")" = "$2  -" ]; then say has restic; fi
+}
+
+# commit_restic FILE SHA256
+commit_restic() {
+    verify "$1.new" "$2"
+    sync "$1.new"
+    mv "$1.new" "$1"
+}
 
 # open_firewall COMMANDS: those that the doctor on this machine has suggested.
 open_firewall() { sh -ec "$1" >/dev/null; }

@@ -18,6 +18,7 @@ from kairos_testing.kubernetes import fetch_kubernetes
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Machine
 from kairos_testing.lab.sshd import start_sshd
+from tests.system.restic_release import publish_restic
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1500)]
 
@@ -204,7 +205,9 @@ async def test_an_interrupted_deployment_can_be_resumed(site):
     assert "Run the same command again" in interrupted.last_lines()
     assert not (await site.laptop.run("pgrep", "-u", "admin", "-f", "ssh|bridge", check=False)).stdout
 
+    site.env |= {"KAIROS_RESTIC_URL": site.env["KAIROS_K3S_URL"], "PYTHONPATH": f"{site.home}/mirror"}
     resumed = await site.sh("kairos deploy first")
+    assert "first  warning: backups of volumes need restic" in resumed.stdout, "the mirror lacks it so far"
     assert "copying Kairos" not in resumed.stdout
     assert "first  ready (master)" in resumed.stdout
     assert not first.path("/opt/kairos/.deploy").exists()
@@ -218,7 +221,9 @@ async def test_an_interrupted_deployment_can_be_resumed(site):
     await site.sh("kairos rotate --yes")
     (site.mirror / "stable").write_text("v2.0.0+k3s1")
     await site.start_user_manager()
+    restic = publish_restic(site.mirror, b"restic")
     added = await site.sh("kairos deploy second --bridge service")
+    assert second.path(f"/var/lib/kairos/volumes/restic/{restic.name}").read_bytes() == restic.read_bytes()
     assert "approved with the operator key" in added.stdout
     assert "second  ready (worker)" in added.stdout
     assert version in (await second.run("/usr/local/bin/k3s", "--version")).stdout
