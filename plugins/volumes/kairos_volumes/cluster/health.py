@@ -102,12 +102,12 @@ def _of_backups(it: Facts) -> Problem | None:
         return Problem(True, f"has no backup {since}: {reason}", remedy) if reason else None
     if report.error:
         return Problem(False, f"has a backup, but the last attempt had a problem: {report.error}", again)
+    if report.live and it.volume.mode != "live":
+        return Problem(False, f"has a backup that may be inconsistent, because {report.live}", again)
     if it.copies == [it.volume.owner[-8:]]:
         return Problem(
             False, "has backups only on its own machine", "add a machine, or run: kairos volume export DIRECTORY"
         )
-    if report.live and it.volume.mode != "live":
-        return Problem(False, f"has a backup that may be inconsistent, because {report.live}", again)
     return None
 
 
