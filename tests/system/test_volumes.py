@@ -210,7 +210,8 @@ async def check_named(agent, reasons):
         writer.write(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n")
         metrics = (await reader.read()).decode()
         writer.close()
-        status, doctor = [await agent.machine.run("kairos", word, check=False) for word in ("status", "doctor")]
+        status = await agent.machine.run("kairos", "status", "--verbose", check=False)
+        doctor = await agent.machine.run("kairos", "doctor", check=False)
         for name, reason in reasons.items():
             if f"default/{name}" not in status.stdout:
                 raise LabError(f"the status lacks {name}: {status.stdout}")
