@@ -107,17 +107,8 @@ def restore_stranded(yes: bool, api: str | None) -> None:
         return
     for each in volumes:
         claim, is_stranded = each["claim"], each["is_stranded"]
-        if each["progress"]:
-            say(f"The volume {claim} is being restored: {each['progress']}. See: kairos volume list")
-        if is_stranded:
-            say(f"The volume {claim} is stranded: the machine with its data is gone.")
-        elif each["progress"] or each["is_online"] or not each["machines"]:
+        if not _announce(each, yes=yes):
             continue
-        else:  # such as the master before a restore. It may return with newer data, so only a person decides
-            say(f"The volume {claim} is on {each['node']}, which is offline.")
-            if yes:
-                say(f"If that machine is lost: kairos volume restore {claim}")
-                continue
         if not (backups := client.backups(claim)):
             say("No online machine has a backup of it.")
             continue
@@ -135,6 +126,22 @@ def restore_stranded(yes: bool, api: str | None) -> None:
             failed.append(claim)
     if failed:
         raise ControlError(f"not restored: {', '.join(failed)}. To try again: kairos volume restore {failed[0]}")
+
+
+def _announce(volume: Document, *, yes: bool) -> bool:
+    """Say what has happened to a volume, if anything. Return True if a restore should be offered."""
+    claim = volume["claim"]
+    if volume["progress"]:
+        say(f"The volume {claim} is being restored: {volume['progress']}. See: kairos volume list")
+    if volume["is_stranded"]:
+        say(f"The volume {claim} is stranded: the machine with its data is gone.")
+        return True
+    if volume["progress"] or volume["is_online"] or not volume["machines"]:
+        return False
+    say(f"The volume {claim} is on {volume['node']}, which is offline.")  # such as the master before a restore
+    if yes:  # it may return with newer data, so only a person decides
+        say(f"If that machine is lost: kairos volume restore {claim}")
+    return not yes
 
 
 def _explain(volume: Document, backup: Backup, target: Document) -> None:
