@@ -323,6 +323,9 @@ class EngineService(ABC):
 class Engine(ABC):
     """Runs Kubernetes on this node."""
 
+    needs_storage_class: bool = False
+    """True if the distribution brings no StorageClass. The plugin `volumes` then provides one."""
+
     @abstractmethod
     async def installed(self) -> str | None:
         """Return the version of the installed binary, or None if it is not installed."""

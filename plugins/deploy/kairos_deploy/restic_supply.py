@@ -27,7 +27,7 @@ async def bring_restic(machines: Sequence[Machine], config: ConfigFile, *, alway
     The machines do not know this machine's mirror, so with one they all get a copy.
     """
     mirror, settings = os.environ.get("KAIROS_RESTIC_URL"), config.summary.settings.get("p2p.volumes")
-    if mirror == "off" or getattr(settings, "restic", "") or getattr(settings, "enable", None) is False:
+    if mirror == "off" or getattr(settings, "restic", None) or getattr(settings, "enable", None) is False:
         return
     lock, downloads = asyncio.Lock(), dict[str, Path | DeployError]()
 

@@ -71,6 +71,8 @@ class K0sEngine(Engine):
     changes only what differs; no sentinel file freezes the configuration. All paths are relative to `root`.
     """
 
+    needs_storage_class = True
+
     def __init__(
         self,
         controller: ControllerSettings | None = None,

@@ -61,6 +61,8 @@ class KubeadmEngine(Engine):
     `root` is put before the paths that the engine reads and writes; kubeadm itself always works on the real root.
     """
 
+    needs_storage_class = True
+
     def __init__(
         self, settings: KubeadmSettings | None = None, *, root: Path = Path("/"), supervisor: Supervisor | None = None
     ) -> None:

@@ -12,7 +12,7 @@ from kairos_engine_k0s.engine import K0sEngine
 from kairos_engine_k3s.engine import K3sEngine
 from kairos_engine_kubeadm.engine import KubeadmEngine
 from kairos_volumes.cluster.claims import MACHINES, successor_of
-from kairos_volumes.cluster.master import Master, needs_storage_class
+from kairos_volumes.cluster.master import Master
 from kairos_volumes.parts import Parts
 from kairos_volumes.pods import Mount
 from kairos_volumes.provisioning import directories, provisioner
@@ -134,11 +134,11 @@ async def test_a_deleted_class_does_not_come_back(cluster):
 
 def test_kubeadm_and_k0s_need_the_class_and_k3s_does_not(tmp_path):
     engines = KubeadmEngine, K0sEngine, K3sEngine
-    assert [needs_storage_class(each(root=tmp_path)) for each in engines] == [True, True, False]
+    assert [each(root=tmp_path).needs_storage_class for each in engines] == [True, True, False]
 
 
 async def test_an_engine_without_the_trait_gets_no_class(cluster):
-    cluster.host.engine = object()
+    cluster.host.engine = SimpleNamespace(needs_storage_class=False)
     await cluster.start_master()
     assert await cluster.classes() == {}
 

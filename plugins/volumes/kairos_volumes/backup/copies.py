@@ -56,6 +56,7 @@ class Copies:
         self.problems: dict[PeerId, str] = {}
         self.sent = 0
         self._parts, self._repository, self._tasks = parts, repository, tasks
+        self._deferred: dict[str, Blob] = {}
         self._pending: set[asyncio.Task[None]] = set()
         self._slots = asyncio.Semaphore(IN_TRANSIT)
 
@@ -75,19 +76,28 @@ class Copies:
                     self.problems[peer] = str(error)
         self._require(self.holders)
 
-    async def send(self, path: str, blob: Blob, *, may_wait: bool = True) -> None:
-        """Start to copy a new file. Raises OperationError if no holder is left."""
+    async def send(self, path: str, blob: Blob, *, is_deferred: bool = False) -> None:
+        """Start to copy a new file. Raises OperationError if no holder is left.
+
+        A deferred file waits on the disk for the next call, so that frozen pods do not wait for the network or the CPU.
+        """
         if not path.startswith("locks/"):
             self.sent += blob.size
-            self._pending.add(task := self._tasks.create_task(self._send(blob, is_pack=path.startswith("data/"))))
-            task.add_done_callback(self._pending.discard)
-        while may_wait and len(self._pending) > BACKLOG:
-            await asyncio.wait(self._pending, return_when=asyncio.FIRST_COMPLETED)
-        self._require(self.holders)
+            self._deferred[path] = blob
+        if not is_deferred:
+            await self._send_deferred(BACKLOG)
 
     async def flush(self) -> None:
         """Wait until the holders have all new files. Raises OperationError if no holder is left."""
-        await asyncio.gather(*self._pending)
+        await self._send_deferred(0)
+
+    async def _send_deferred(self, backlog: int) -> None:
+        while self._deferred:
+            path, blob = self._deferred.popitem()
+            self._pending.add(task := self._tasks.create_task(self._send(blob, is_pack=path.startswith("data/"))))
+            task.add_done_callback(self._pending.discard)
+        while len(self._pending) > backlog:
+            await asyncio.wait(self._pending, return_when=asyncio.FIRST_COMPLETED)
         self._require(self.holders)
 
     async def _send(self, blob: Blob, *, is_pack: bool) -> None:

@@ -164,7 +164,7 @@ class _Backup:
                 freeze.live = "the claim has the annotation kairos.io/backup=live"
             else:
                 self._repository.before = freeze.follow
-            self._repository.on_saved = lambda path, blob: self._copies.send(path, blob, may_wait=not freeze.is_active)
+            self._repository.on_saved = lambda path, blob: self._copies.send(path, blob, is_deferred=freeze.is_active)
             summary = await self._snapshot(nice=URGENT if self._volume.mode != "live" else BACKGROUND)
         if "unreadable" in summary:
             return summary, f"some files are missing: {summary['unreadable']}", freeze.seconds

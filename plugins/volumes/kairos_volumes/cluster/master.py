@@ -33,11 +33,6 @@ NAMESPACE, ON_BY_DEFAULT = "kube-system", "kairos-volumes-on-by-default"
 """The empty ConfigMap of a cluster that has had this plugin from its start."""
 
 
-def needs_storage_class(engine: object) -> bool:
-    """Return True if an engine's distribution has no StorageClass. An engine can say so in `needs_storage_class`."""
-    return getattr(engine, "needs_storage_class", type(engine).__name__ in ("KubeadmEngine", "K0sEngine"))
-
-
 class Master:
     """Without volumes, this only watches for the first PersistentVolume, and loads nothing else."""
 
@@ -79,7 +74,7 @@ class Master:
 
     def _on_change(self) -> None:
         self._is_stale.set()
-        if self._parts.settings.storage_class and needs_storage_class(self._host.engine):
+        if self._parts.settings.storage_class and self._host.engine and self._host.engine.needs_storage_class:
             self._parts.start("storage_class").wake(has_volumes=bool(self._watch.objects))
 
     async def _keep_reading(self) -> None:
