@@ -37,7 +37,7 @@ POD = """
 top=/sys/fs/cgroup; [ -e $top/cgroup.controllers ] || top=$top/freezer
 group=$top/kubepods/pod00000000-0000-0000-0000-000000000001
 mkdir -p $group /run/data; echo $$ >$group/cgroup.procs
-exec unshare --mount sh -ec 'mount --bind "$0" /run/data; exec python -c "$1" /run/data/db 40000 >/run/transfers' "$@"
+exec unshare --mount sh -ec 'mount --bind "$0" /run/data; exec python -c "$1" /run/data/db 48000 >/run/transfers' "$@"
 """
 
 

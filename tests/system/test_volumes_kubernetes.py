@@ -24,7 +24,7 @@ from tests.system.test_kubernetes import KEY, TIMEOUT, cluster_of, kairos
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(2400)]
 
 PYTHON = "/usr/bin/python3"
-ROWS = 40_000  # 50 MB
+ROWS = 48_000  # 50 MB
 
 
 async def settings():

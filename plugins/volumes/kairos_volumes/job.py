@@ -37,7 +37,7 @@ class VolumesJob(Job):
                 if (host.state_directory / NAME).exists():
                     self.parts().resume()
                 async for _ in host.changes():
-                    if host.kubeconfig is not None:
+                    if host.kubeconfig is not None and host.cluster is not None:
                         self.parts().start("master")
                     if has_volumes(host, host.me.peer):
                         self.parts().start("owner")

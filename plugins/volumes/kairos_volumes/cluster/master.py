@@ -29,6 +29,9 @@ logger = logging.getLogger(__name__)
 REFRESH, RETRY = 60.0, 3.0
 """Seconds between two reads of the claims and their annotations while there are volumes, and after a failed read."""
 
+PATIENCE = 7.0
+"""Seconds that a request waits for the API server. The caller's own limit is a little higher."""
+
 NAMESPACE, ON_BY_DEFAULT = "kube-system", "kairos-volumes-on-by-default"
 """The empty ConfigMap of a cluster that has had this plugin from its start."""
 
@@ -116,6 +119,15 @@ class Master:
             self._update()
         return volumes
 
+    async def _read_patiently(self) -> list[Volume]:
+        """Read the volumes for a command. The API server of a busy master is often unready for a few seconds."""
+        deadline = time.monotonic() + PATIENCE
+        while time.monotonic() < deadline:
+            with suppress(EngineError):
+                return await self._read()
+            await asyncio.sleep(0.5)
+        return await self._read()
+
     def _update(self) -> None:
         from kairos_volumes.cluster.health import summarize  # noqa: PLC0415
 
@@ -183,7 +195,7 @@ class Master:
 
         start, claim = number(request, "skip"), request.get("claim")
         is_fresh = bool(request.get("is_fresh")) and start == 0
-        volumes = await self._read() if is_fresh or self._volumes is None else self._volumes
+        volumes = await self._read_patiently() if is_fresh or self._volumes is None else self._volumes
         volumes = [each for each in volumes if claim in (None, "", each.claim)]
         volumes = [each for each in volumes if each.owner == str(caller) or not request.get("only_mine")]
         reply = {
