@@ -97,10 +97,10 @@ class Repository:
         The summary has the key "unreadable" if a backup lacks some files.
         """
         environment = {
-            "RESTIC_REPOSITORY": "rest:http+unix:///work/socket:/",
+            "RESTIC_REPOSITORY": "rest:http+unix:///state/socket:/",
             "RESTIC_PASSWORD": self.password,
-            "RESTIC_CACHE_DIR": "/work/cache",
-            "TMPDIR": "/work/tmp",
+            "RESTIC_CACHE_DIR": "/state/cache",
+            "TMPDIR": "/state/tmp",
         }
         places = map(str, (self._program, self._work, directory))
         command = (sys.executable, "-I", "-S", sandbox.__file__, *places, *arguments)

@@ -17,7 +17,7 @@ _LIBRARIES = ("/lib", "/lib64", "/usr/lib", "/usr/lib64")
 
 
 def main(program: str, work: str, volume: str, *arguments: str) -> None:
-    """Run the program with WORK at /work and VOLUME at /data. It ends when the agent does.
+    """Run the program with WORK at /state and VOLUME at /data. It ends when the agent does.
 
     VOLUME must not be a link: a pod can reach the directory of a restore if its volume is a mount point.
     """
@@ -34,7 +34,7 @@ def main(program: str, work: str, volume: str, *arguments: str) -> None:
     check(libc.unshare(_CLONE_NEWNS))
     mount("", "/", _MS_REC | _MS_PRIVATE)
     handle = os.open(volume, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
-    for source, name in ((work, "work"), (f"/proc/self/fd/{handle}", "data")):
+    for source, name in ((work, "state"), (f"/proc/self/fd/{handle}", "data")):
         os.makedirs(f"{root}/{name}", exist_ok=True)
         mount(source, f"{root}/{name}", _MS_BIND)
     for name in filter(os.path.isdir, _LIBRARIES):  # a distribution's restic needs the C library
