@@ -30,7 +30,7 @@ from kairos_testing.volumes import BANK, add_fake_volume, fetch_restic
 CASES = {"200MB": (200, 1_000_000), "2GB": (2000, 1_000_000), "100000files": (100_000, 4000)}
 """The number of files and their size. A directory has 100 files."""
 
-HEADINGS = ("CASE", "RESTIC", "KAIROS", "RATIO", "SENT AFTER 1 %", "PER COPY", "AGENT +PEAK", "HOLDER +PEAK")
+HEADINGS = ("CASE", "RESTIC", "KAIROS", "RATIO", "SENT AFTER 1 %", "PER COPY", "AGENT", "HOLDER")
 HOME = "/var/lib/rancher/volumes"
 
 POD = """
@@ -79,7 +79,7 @@ async def measure(fleet: LabFleet, case: str, restic: Path) -> tuple[str, ...]:
     for task in sampling:
         task.cancel()
     shutil.rmtree(node.machine.path(path))
-    peaks = (f"{(each.peak - each.before) / 1e6:.0f} MB" for each in meters)
+    peaks = (f"{each.before / 1e6:.0f} to {each.peak / 1e6:.0f} MB" for each in meters)
     return (
         case,
         f"{baseline:.1f} s",
@@ -105,7 +105,7 @@ async def measure_freezes(fleet: LabFleet) -> None:
         await fleet.kairos("volume", "backup", "bank")
     backups = json.loads(await fleet.kairos("volume", "list", "bank", "--json"))
     rows = [(f"{each['size'] / 1e6:.0f} MB", f"{each['frozen_ms'] / 1000:.2f} s", each["live"]) for each in backups]
-    print(format_columns(("DATABASE", "FREEZE", "INCONSISTENT"), rows[::-1]))
+    print(format_columns(("WITH ITS LOG", "FREEZE", "INCONSISTENT"), rows[::-1]))
 
 
 async def run(cases: tuple[str, ...], restic: Path) -> None:

@@ -11,6 +11,7 @@ import pytest
 from kairos_testing.agents import Network, install_engine, launch, until
 from kairos_testing.fleets import LabFleet
 from kairos_testing.lab import Lab, Machine
+from kairos_testing.volumes import add_fake_volume
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
@@ -39,6 +40,7 @@ async def test_prometheus_scrapes_through_the_vpn_and_raises_an_alert_for_a_dead
     assert "Set p2p.metrics.enable to true" in await fleet.kairos("metrics", "config", code=1)
     await fleet.apply("p2p: {metrics: {enable: true}}")
 
+    await add_fake_volume(master.machine, "db", "worker", "", local=None, csi={"driver": "example.org"})
     laptop, rules = fleet.laptop.machine, await fleet.kairos("metrics", "rules")
     laptop.path("/run/prometheus.yml").write_text(FAST + await fleet.kairos("metrics", "config"))
     laptop.path("/run/kairos-alerts.yml").write_text(rules)
@@ -47,7 +49,8 @@ async def test_prometheus_scrapes_through_the_vpn_and_raises_an_alert_for_a_dead
     await wait_for_labels(laptop, "up == 1", "instance", {"master", "worker"})
     used = set(re.findall(r"kairos_(?!etcd_)\w+", rules))  # this cluster has no etcd: see test_etcd_space.py
     await wait_for_labels(laptop, f'{{__name__=~"{"|".join(used)}"}}', "__name__", used)
-    await wait_for_labels(laptop, "ALERTS", "alertname", set())
+    await wait_for_labels(laptop, "ALERTS", "alertname", {"KairosVolumeBackupProblem"})
+    await wait_for_labels(laptop, "ALERTS", "claim", {"default/db"})
 
     if state == "firing":  # only the thorough run has time for a second rollout
         await fleet.apply("p2p: {plugins: {transport: pigeon}}", "--node", "worker", code=1)

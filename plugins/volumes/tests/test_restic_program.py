@@ -122,7 +122,9 @@ async def test_a_copied_file_is_used_and_a_damaged_program_is_unpacked_again(add
     assert not server.asked
 
 
-@pytest.mark.parametrize("wrong", [b"", b"short", bytes(len(PACKED["amd64"])), bytes(10**6)], ids=len)
+@pytest.mark.parametrize(
+    "wrong", [b"", b"short", bytes(len(PACKED["amd64"])), bytes(10**6)], ids=["empty", "short", "zeros", "long"]
+)
 async def test_members_come_before_the_download_and_their_wrong_files_are_refused(add, server, wrong):
     one, damaged, good = await add("one"), await add("damaged"), await add("good")
     for node, content in ((one, wrong), (damaged, wrong), (good, PACKED["amd64"])):
