@@ -34,7 +34,11 @@ def test_the_data_plane_imports_only_three_small_core_modules() -> None:
     loaded = subprocess.run([sys.executable, "-c", source], check=True, capture_output=True, text=True).stdout.split()
     assert not {"pydantic", "asyncio", "logging", "pyroute2"} & set(loaded)
     core = {name for name in loaded if name.startswith("kairos_core.")}
-    assert core == {"kairos_core.deprecation", "kairos_core.net.prefixes", "kairos_core.net.rate_limit"}
+    assert core - {"kairos_core.net"} == {
+        "kairos_core.deprecation",
+        "kairos_core.net.prefixes",
+        "kairos_core.net.rate_limit",
+    }
 
 
 @pytest.mark.parametrize(

@@ -38,5 +38,5 @@ def test_changing_a_core_module_of_the_data_plane_changes_the_source_digest(
 ) -> None:
     before, changed = name_of_program(), tmp_path / "changed.py"
     changed.write_text("new")
-    monkeypatch.setattr(f"kairos_core.{module}.__file__", str(changed))
+    monkeypatch.setattr(f"kairos_core.net.{module}.__file__", str(changed))
     assert name_of_program() != before
