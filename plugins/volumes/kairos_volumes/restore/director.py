@@ -117,7 +117,7 @@ class Director:
         order, target = self.order, self._parts.name_of(self._target)
         if (original["spec"].get("claimRef", {}).get("uid"), path_of(original)) != (order.uid, order.path):
             raise OperationError("its PersistentVolume has changed since the order")
-        node = await api.get("Node", "", order.node)
+        node = await self._find_node(api)
         if node is None and not self._must_finish:
             is_coming = self._is_repeated() and is_online(self._parts.host, self._target)  # it registers again
             raise (EngineError if is_coming else OperationError)(f"Kubernetes has no Node {order.node}")
@@ -146,6 +146,14 @@ class Director:
         """Return True if the cluster was restored after the order."""
         cluster = self._parts.host.cluster
         return cluster is not None and self.order.generation not in (None, cluster.generation)
+
+    async def _find_node(self, api: KubernetesClient) -> Object | None:
+        """Wait for the target's Node. After a restore of the cluster, a new machine registers it again."""
+        deadline = time.monotonic() + PATIENCE
+        while (node := await api.get("Node", "", self.order.node)) is None and time.monotonic() < deadline:
+            self.progress = f"waiting for the Node {self.order.node}"
+            await asyncio.sleep(PAUSE)
+        return node
 
     async def _call(self, peer: PeerId, step: str, **arguments: object) -> Message:
         """Ask a machine for a step until it is done. Raises OperationError."""
