@@ -1,4 +1,4 @@
-"""A stand-in for restic's release file, which tests cannot download."""
+"""A fake of restic's release file, which tests cannot download."""
 
 import bz2
 import hashlib

@@ -46,7 +46,7 @@ _HANDLERS = {
 
 
 class Parts:
-    """What the parts on one machine share. `stores` are the file stores from which peers may fetch."""
+    """The state that the parts on one machine share. `stores` are the file stores from which peers may fetch."""
 
     def __init__(self, host: JobHost, tasks: asyncio.TaskGroup, settings: VolumeSettings, unix_started: float) -> None:
         self.host, self.settings, self.me = host, settings, host.identity.peer_id

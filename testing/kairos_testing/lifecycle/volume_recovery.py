@@ -1,4 +1,4 @@
-"""What the operator does for volumes after a machine is lost. These functions raise Violation."""
+"""The operator's steps for volumes after a machine is lost. These functions raise Violation."""
 
 from __future__ import annotations
 

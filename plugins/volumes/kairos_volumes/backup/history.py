@@ -1,4 +1,4 @@
-"""What a node remembers about the backups of one volume. Losing it costs only a full backup."""
+"""A node's saved state for the backups of one volume. Losing it costs only a full backup."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ class Problem(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """What a master knows about one volume. `members` are short peer IDs, and `known_for` is in seconds."""
+    """A master's facts about one volume. `members` are short peer IDs, and `known_for` is in seconds."""
 
     volume: Volume
     report: Report | None
