@@ -111,7 +111,7 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
             spec, labels = {**found[0]["spec"], **body.get("spec", {})}, body.get("metadata", {}).get("labels", {})
             self.api.store.patch(name, is_cordoned=spec.get("unschedulable") is True, labels=labels)
             self.api.store.taint(name, spec.get("taints") or [])
-        return json.dumps(found[0])
+        return json.dumps({"kind": "Node", "apiVersion": "v1", **found[0]})  # only the items of a list lack these
 
     def _members(self, body: Mapping[str, Any]) -> str:
         """Return the etcd members. For a DELETE request, first remove the member that the request body names."""
