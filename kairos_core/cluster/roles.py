@@ -265,9 +265,8 @@ def role_of(view: View, decision: Decision, peer: PeerId) -> Role | None:
 
 
 SECOND_MASTER = (
-    "this cluster was created without p2p.auto.ha, so it has exactly one master. To get more, set "
-    "p2p.auto.ha.enable: true on all nodes and restart their agents. Then `kairos cluster new-generation --force` "
-    "replaces the cluster with an empty one, and `kairos cluster adopt CLUSTER` on the old master makes it join"
+    "this cluster has a single master, and a role cannot add another. To promote workers, run "
+    "`kairos cluster grow --masters 3`. To change the master, run `kairos cluster move-master NODE`"
 )
 """Why a cluster without HA refuses another master, and what works instead."""
 

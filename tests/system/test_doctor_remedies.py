@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from kairos_testing.agents import CONFIG, Agent, Network, Status, install_engine, launch, until
+from kairos_testing.agents import CONFIG, Agent, Network, install_engine, launch, until
 from kairos_testing.lab import Lab
 from tests.system.test_doctor_advice import KEY, configured, finding, findings, follow_advice
+from tests.system.test_restore import create, names, until_roles
 
 pytestmark = pytest.mark.system
 
@@ -46,39 +47,30 @@ async def test_doctor_advice_starts_a_stopped_agent_and_stopped_kubernetes(lab: 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("has_key", [False, True])
-async def test_a_second_master_is_refused_without_ha(lab: Lab, has_key: bool) -> None:
+@pytest.mark.timeout(600)
+async def test_the_advice_after_refusing_a_second_master_keeps_the_data(lab: Lab, has_key: bool) -> None:
     install_engine(lab)
-    network = Network.new(1, operator=has_key)
-    master, worker = await lab.add("master"), await lab.add("worker")
-    master.path(KEY["KAIROS_OPERATOR_KEY"]).touch(0o600)
-    master.path(KEY["KAIROS_OPERATOR_KEY"]).write_text(network.operator_key)
+    network, key = Network.new(1, operator=has_key), KEY if has_key else {}
+    laptop, master, *workers = [await lab.add(name) for name in ("laptop", "master", "one", "two")]
+    laptop.path(KEY["KAIROS_OPERATOR_KEY"]).write_text(network.operator_key)
+    Agent(laptop).configure(network.cloud_config())
+    await laptop.start("kairos", "bridge", "--config", CONFIG, env=key)
     agents = await launch([master], network)
     await ready(agents)
-    agents += await launch([worker], network)
+    agents += await launch(workers, network)
     await ready(agents)
-    await until(agents, lambda seen: all(len(each["machines"]) == 2 for each in seen), 60, "both are known")
-    refused = await master.run("kairos", "role", "set", "worker", "master", env=KEY if has_key else {}, check=False)
-    assert (refused.code, "p2p.auto.ha.enable" in refused.stderr) == (1, True), refused.stderr
-    assert await ready(agents) == ["master", "worker"]
-    for agent in agents:
-        await agent.stop()
-        agent.configure(network.cloud_config(auto={"ha": {"enable": True, "master_nodes": 1, "replace_after": 10}}))
-        await agent.start()
-    await ready(agents)
-    await until(agents, lambda seen: all(m["alive"] for each in seen for m in each["machines"]), 60, "they meet")
-    before = (await until(agents, bool, 30, "the status"))[0]["cluster_id"]
-    command = refused.stderr.split("`")[1].split()
-    await master.run(*command, "--yes", env=KEY if has_key else {})
+    await create(agents[0], "kept")
+    await until([*agents, Agent(laptop)], lambda seen: len({each["digest"] for each in seen}) == 1, 60, "one ledger")
 
-    def is_replaced(seen: list[Status]) -> bool:
-        return seen[0]["cluster_id"] == seen[1]["cluster_id"] not in (None, before)
-
-    [status, _] = await until(agents, is_replaced, 45, "a new cluster")
-    await until(agents[:1], lambda seen: "kairos cluster adopt" in seen[0]["me"]["message"], 45, "the advice")
-    await master.run(*refused.stderr.split("`")[3].replace("CLUSTER", status["cluster_id"]).split())
-    masters = {"master/clusterinit", "master/ha"}
-    seen = await until(agents, lambda seen: {each["me"]["role"] for each in seen} == masters, 45, "two masters")
-    assert seen[0]["cluster_id"] == seen[1]["cluster_id"]
+    refused = await laptop.run("kairos", "role", "set", "one", "master", env=key, check=False)
+    assert refused.code == 1
+    assert await ready(agents) == ["master", "worker", "worker"]
+    grow, move = refused.stderr.replace("NODE", "one").split("`")[1::2]
+    await laptop.run(*move.split(), "--yes", env=key, timeout=240)
+    await until_roles(dict(zip(agents, ("worker", "master", "worker"), strict=True)))
+    await laptop.run(*grow.split(), "--yes", env=key, timeout=240)
+    assert all(role.startswith("master") for role in await ready(agents))
+    assert "kept" in await names(agents[2], "namespaces")
 
 
 async def test_the_suggested_command_demotes_a_second_manually_configured_master(lab: Lab) -> None:
