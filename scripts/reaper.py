@@ -56,6 +56,8 @@ def _run(command: list[str]) -> int:
 
     Orphaned processes are reaped meanwhile, because tests check that processes are gone.
     """
+    # A shell ignores SIGINT in a background job, and so would every program that a test wants to interrupt.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     program = subprocess.Popen(command)
     # A terminal sends Ctrl-C to the command too. SIG_IGN is not used, because the command would inherit it.
     signal.signal(signal.SIGINT, lambda *_: _interrupt_workers(program.pid))

@@ -31,6 +31,10 @@ def test_a_command_killed_by_a_signal_gives_the_exit_code_that_a_shell_would() -
     assert reap("kill -TERM $$").returncode == 128 + 15
 
 
+def test_a_command_in_a_background_job_can_be_interrupted() -> None:
+    assert reap(f"'{sys.executable}' '{REAPER}' sh -c 'kill -INT $$' & wait $!").returncode == 128 + 2
+
+
 def test_a_process_that_exits_shortly_after_the_command_is_not_reported() -> None:
     assert reap("sleep 0.2 >/dev/null 2>&1 &").returncode == 0
 
