@@ -51,7 +51,7 @@ async def test_a_backup_is_tested_and_then_restored_with_its_files_and_its_versi
         assert "two is not a master" in await refusal(laptop, "backup", "test", "--on", "two")
         master.machine.path(POLICY).unlink()
         assert f"does not include {POLICY} (missing)" in await kairos(laptop, "backup", "create")
-        await until_status(master, f"nor {POLICY}")
+        await until_status(master, f"it lacks {POLICY}")
         assert f"the backup lacks {POLICY}" in await refusal(laptop, "backup", "test")
         assert not list(master.machine.path("/var/lib/kairos/fleet/restore").iterdir())
 

@@ -234,7 +234,7 @@ async def stays_flat(operator: Operator, crowd: Process) -> None:
 
 async def test_without_a_sign_in_the_dashboard_shows_commands_that_work(lab: Lab, operator: Operator) -> None:
     laptop, page, agent = operator.laptop, operator.page, Agent(await lab.add("node-1"))
-    key = {"KAIROS_OPERATOR_KEY": "/var/lib/kairos/operator.key", "KUBECONFIG": "/var/lib/kairos/kubeconfig"}
+    key = {"KAIROS_OPERATOR_KEY": "/var/lib/kairos/operator.key"}
 
     async def run_the_command() -> None:
         await laptop.run(
@@ -265,9 +265,8 @@ async def test_without_a_sign_in_the_dashboard_shows_commands_that_work(lab: Lab
     await phone.run("ping", "-n", "-c1", "-w25", me["address"])
 
     await operator.click("Kubeconfig")
-    await run_the_command()
-    await operator.click("Close", "Kubeconfig")
-    assert f"server: https://{me['address']}" in await operator.download()
+    await operator.sees("the API token is not enough", "#dialog")
+    await operator.sees("^kairos dashboard$", "#dialog .command")
     await operator.click("Close", "node-1", "Revoke…")
     await operator.sees(f"kairos revoke {me['peer']}", "#dialog")
     await operator.sees("^kairos dashboard$", "#dialog .command")

@@ -11,7 +11,8 @@ import pytest
 import yaml
 
 from kairos_testing.agents import Agent, Network, Status, install_engine, statuses, until
-from kairos_testing.lab import Lab
+from kairos_testing.kubernetes.kubectl import eventually
+from kairos_testing.lab import Lab, LabError
 
 pytestmark = pytest.mark.system
 
@@ -229,12 +230,13 @@ async def test_an_elastic_ip_change_takes_effect_when_the_agents_restart(lab: La
         await agent.stop()
         agent.configure(network.cloud_config())
         await agent.start()
+
+    async def has_no_kube_vip() -> None:
+        if "kube-vip" in (await master.machine.run(*deployed)).stdout:
+            raise LabError("kube-vip is still deployed")
+
+    await eventually(has_no_kube_vip, FORMED)  # the master restarts k3s when it has its turn
     await until(agents, all_ready, FORMED, "a cluster without an elastic IP")
-    for _ in range(100):  # k3s scans its manifests periodically
-        if "kube-vip" not in (found := (await master.machine.run(*deployed)).stdout):
-            break
-        await asyncio.sleep(0.1)
-    assert "kube-vip" not in found
 
 
 async def test_a_cluster_recovers_its_state_after_all_machines_lose_power(lab: Lab) -> None:

@@ -85,7 +85,9 @@ async def test_a_compromised_worker_cannot_perform_administrator_actions(fleet: 
     attacker.configure(fleet.network.cloud_config(role="master", **own))
     await attacker.start()
     await until([attacker], lambda seen: bool(seen[0]["cluster_id"]), DEADLINE, "the attacker's agent")
-    await kairos(attacker, f"role set {(await kairos(attacker, 'uuid')).strip()} master")
+    peer = (await kairos(attacker, "uuid")).strip()
+    assert "has a single master" in await kairos(attacker, f"role set {peer} master", 1)
+    await kairos(attacker, f"role spare {peer}")
     await kairos(attacker, "cluster new-generation --yes --force")
     for agent in honest:
         await eventually(agent, "kairos ledger get decisions", "kairos/2/")
@@ -109,7 +111,7 @@ async def test_the_operator_key_authorizes_administrator_actions(fleet: Fleet) -
     await kairos(laptop, f"vpn approve-routes {other.name} 172.29.1.0/24")
     assert "172.29.2.0" not in await eventually(worker, "ip route", "172.29.1.0/24")
 
-    assert "lives" in await kairos(laptop, "cluster new-generation --yes", 1)
+    assert f"is running on {fleet.master.name}" in await kairos(laptop, "cluster new-generation --yes", 1)
     await fleet.master.stop()
     await kairos(laptop, f"role spare {worker.name}")
     assert json.loads(await kairos(laptop, "cluster new-generation --yes --force --json")) == {"generation": 2}

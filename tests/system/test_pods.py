@@ -9,6 +9,7 @@ import shutil
 import signal
 import sys
 import time
+from functools import partial
 from itertools import pairwise, permutations
 from pathlib import Path
 
@@ -17,6 +18,7 @@ import pytest
 
 from kairos_testing.agents import CONFIG, Agent, Network, Status, install_engine, launch, until
 from kairos_testing.k3s.flannel import POD, TUNNEL, Node
+from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, Machine, Process
 from kairos_testing.repeats import is_thorough
 
@@ -200,8 +202,9 @@ async def test_pod_traffic_survives_a_rolling_upgrade_and_a_rolling_config_chang
             agent.configure(network.cloud_config() + CHANGED)
             await agent.stop(signal.SIGTERM)
             await agent.start()
+            # A master stays ready with the old arguments until it has its turn.
+            await eventually(partial(agent.machine.run, "pgrep", "-f", "changed=yes"), FORMED)
             await until([agent], lambda seen: seen[0]["me"]["engine"] == "ready", FORMED, f"{agent.name} has changed")
-            assert await running(agent.machine, "changed=yes")
     assert talk.outage <= OUTAGE
 
 

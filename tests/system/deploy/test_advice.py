@@ -56,7 +56,7 @@ UNFIT_CONTAINERD = f"""
 [plugins."{CRI}".containerd.runtimes.runc.options]
 SystemdCgroup = true
 [plugins."{CRI}".cni]
-bin_dir = "/usr/lib/cni"
+bin_dir = "/opt/no-cni"
 """
 
 
@@ -128,7 +128,7 @@ async def test_real_kubernetes_starts_after_the_advised_changes_to_containerd(si
     config.write_text(f'disabled_plugins = ["{CRI}"]\n{config.read_text()}{UNFIT_CONTAINERD}')
     await sh(node, "systemctl restart containerd")
 
-    for causes in (["CRI plugin is disabled"], ["uses the cgroup driver systemd", "CNI plugins in /usr/lib/cni"]):
+    for causes in (["CRI plugin is disabled"], ["uses the cgroup driver systemd", "CNI plugins in /opt/no-cni"]):
         found = (await problems(site, "node"))["node"].split(" Also, ")
         for cause, problem in zip(causes, found, strict=True):
             assert cause in problem
