@@ -20,6 +20,14 @@ hierarchies() {
 # Source: the kernel's admin-guide/cgroup-v2.rst, "Top-down Constraint" and "No Internal Process Constraint".
 delegate() { sed 's/[^ ][^ ]*/+&/g' "$1/cgroup.controllers" >"$1/cgroup.subtree_control"; }
 
+# Give a lab's group the default CPU weight once for each machine. Otherwise a whole cluster gets as much of a busy host
+# as one process outside of it, and etcd loses its leader. Source: cgroup-v2.rst, "Weights".
+weigh() {
+    machines=$(find "$1" -mindepth 1 -maxdepth 1 -type d | head -n 100 | wc -l) # cpu.weight ends at 10000
+    if [ -e "$1/cpu.weight" ]; then echo $((100 * machines)) >"$1/cpu.weight"; fi
+    if [ -e "$1/cpu.shares" ]; then echo $((1024 * machines)) >"$1/cpu.shares"; fi
+}
+
 # A container may have read-only cgroups, or refuse to delegate.
 can_branch() { [ -n "$(hierarchies)" ] && { ! is_cgroup_v2 || delegate /sys/fs/cgroup 2>/dev/null; }; }
 
@@ -38,6 +46,7 @@ if [ "$stage" = first ] && [ "$kind" != plain ] && can_branch; then
             done
         done
         if is_cgroup_v2; then delegate "$hierarchy/$lab"; fi
+        weigh "$hierarchy/$lab"
         echo 0 >"$branch/cgroup.procs"
     done
     exec unshare --cgroup -- sh "$0" "$@" second
