@@ -91,6 +91,7 @@ async def test_a_name_a_certificate_and_private_ports(lab):
 
 @pytest.mark.thorough
 @pytest.mark.timeout(2400)
+@pytest.mark.kubernetes
 async def test_three_commands_show_an_application_with_a_trusted_certificate(forks, tmp_path):
     async with cluster_of(forks, 3, elects=False, p2p={"apps": {"private": True}}) as cluster:
         laptop, kubectl = cluster.laptop, cluster.kubectl

@@ -157,6 +157,7 @@ def test_the_demo_can_keep_running_for_shell_access_until_it_is_interrupted(
 @needs_root
 @pytest.mark.thorough
 @pytest.mark.timeout(900)
+@pytest.mark.kubernetes
 def test_the_default_demo_with_real_kubernetes_cleans_up_when_it_is_killed(tmp_path: Path) -> None:
     absent = [path for path in ("/lib/modules", "/opt/cni", "/usr/libexec/kubernetes") if not os.path.exists(path)]
     with kept(tmp_path, signal.SIGKILL) as running:

@@ -29,6 +29,7 @@ async def test_the_k0s_engine_passes_the_conformance_checks(lab: Lab):
 
 @pytest.mark.thorough
 @pytest.mark.timeout(900)
+@pytest.mark.kubernetes
 async def test_the_kubeadm_engine_passes_the_conformance_checks():
     distribution = fetch_kubernetes()
     async with Lab(1, containers=True) as lab:

@@ -21,7 +21,7 @@ from kairos_testing.lab import ForkServer, Lab, LabError, Machine
 from kairos_testing.lab.link import ipv4_of
 from kairos_testing.volumes import claim_object
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.timeout(2400)]
 
 TIMEOUT = 400.0
 """Seconds for one step. The longest takes a minute on two idle CPUs, and other tests share them."""

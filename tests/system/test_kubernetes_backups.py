@@ -16,7 +16,7 @@ from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError
 from tests.system.test_kubernetes import KEY, TIMEOUT, are_ready, kairos
 
-pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(1800)]
 
 KEY_FILE, POLICY = "/etc/kubernetes/pki/encryption.yaml", "/etc/audit-policy/policy.yaml"
 API_SERVER = {

@@ -15,7 +15,7 @@ from kairos_testing.lab import LabError
 from tests.system.test_kubernetes import NO_VPN, TIMEOUT, cluster_of, kairos
 from tests.system.test_kubernetes_certificates import age_certificates
 
-pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(1800)]
 
 KUBELET = "/var/lib/kubelet/pki"
 

@@ -14,7 +14,7 @@ from kairos_testing.lab import LabError
 from kairos_testing.lab.site import add_site
 from tests.system.test_kubernetes import TIMEOUT, cluster_of, kairos
 
-pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(1200)]
 
 AS_NOBODY = ("unshare", "--mount", "sh", str(Path(__file__).with_name("as_nobody.sh")), "", sys.base_prefix)
 FETCH = """

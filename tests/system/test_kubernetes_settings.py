@@ -11,7 +11,7 @@ from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import LabError
 from tests.system.test_kubernetes import TIMEOUT, cluster_of, kairos
 
-pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(1800)]
 
 
 async def until_capacity(cluster, pods):

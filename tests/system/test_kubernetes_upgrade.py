@@ -14,7 +14,7 @@ from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import LabError
 from tests.system.test_kubernetes import KEY, TIMEOUT, cluster_of
 
-pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(3000)]
+pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(3000)]
 
 PROBER = str(Path(__file__).with_name("prober.py"))
 LONGEST_GAP = 5.0

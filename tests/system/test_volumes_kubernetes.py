@@ -21,7 +21,7 @@ from kairos_testing.volumes import (
 )
 from tests.system.test_kubernetes import KEY, TIMEOUT, cluster_of, kairos
 
-pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(2400)]
 
 PYTHON = "/usr/bin/python3"
 ROWS = 48_000  # 50 MB

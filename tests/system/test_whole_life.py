@@ -35,6 +35,7 @@ async def test_a_long_life_keeps_the_invariants(forks, seed):
 
 @pytest.mark.thorough
 @pytest.mark.timeout(3600)
+@pytest.mark.kubernetes
 async def test_a_short_life_of_real_kubernetes_keeps_the_invariants(forks):
     result = await play(1, SHORT_LIFE, await asyncio.to_thread(Kubeadm), forks)
     assert not result.failure, result.describe()

@@ -108,6 +108,7 @@ async def test_on_a_terminal_the_firewall_is_opened_only_if_the_user_agrees(site
     assert "7373" in await rules()
 
 
+@pytest.mark.kubernetes
 async def test_real_kubernetes_starts_after_the_advised_changes_to_containerd(site):
     async def follow(problem: str) -> None:
         path, change, command = re.search(r"To fix it: in (\S+), (.*); then: (.*)", problem).groups()

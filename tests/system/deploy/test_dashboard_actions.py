@@ -158,6 +158,7 @@ async def test_the_dashboard_of_a_bridge_started_with_sudo_adds_and_removes_a_ph
     await until(lambda: peers("guest"), [])
 
 
+@pytest.mark.kubernetes
 async def test_the_dashboard_shows_upgrades_and_changes_a_real_kubernetes(site):
     distribution = await asyncio.to_thread(fetch_older_kubernetes)
     await site.deploy_cluster(real=True, distribution=distribution)

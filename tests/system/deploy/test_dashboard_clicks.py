@@ -10,7 +10,7 @@ import pytest
 from kairos_testing.kubernetes.distribution import OLDER, VERSION, fetch_older_kubernetes
 from tests.system.browser import Operator, open_browser
 
-pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(2400)]
 
 TIMEOUT = 600.0
 README_PICTURE = {"width": 1280, "height": 810}

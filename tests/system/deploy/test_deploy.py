@@ -70,6 +70,7 @@ async def hide_python(machine: Machine) -> None:
     assert (await machine.run("sh", "-c", f"{sys.executable} -V || /usr/bin/python3 -V", check=False)).code
 
 
+@pytest.mark.kubernetes
 async def test_the_readme_commands_set_up_real_kubernetes_on_machines_without_python(site):
     distribution = await asyncio.to_thread(fetch_kubernetes)
 

@@ -18,7 +18,7 @@ from kairos_deploy.builder.wheels import download_wheels
 from kairos_testing.kubernetes.conda import install_packages
 from tests.system.deploy.conftest import ARCH, ROOT
 
-pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1500)]
+pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(1500)]
 
 
 @pytest.fixture(scope="module")

@@ -11,7 +11,7 @@ from kairos_testing.kubernetes import fetch_kubernetes
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab.sshd import add_user, start_sshd
 
-pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1500)]
+pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(1500)]
 
 
 async def reinstall(site, machine, distribution) -> None:

@@ -20,7 +20,7 @@ from tests.system.deploy.conftest import ROOT
 from tests.system.deploy.test_deploy import ON_A_TERMINAL
 from tests.system.test_wireguard_guests import join
 
-pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(1800)]
 
 PAGE = (ROOT / "docs/tutorial/first-application.md").read_text()
 
