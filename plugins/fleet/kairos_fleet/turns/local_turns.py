@@ -28,6 +28,9 @@ INVENTORY_TIMEOUT = 90.0
 DOWN_TIMEOUT = 90.0
 """Seconds without a ready Kubernetes after which a master no longer waits for offline masters."""
 
+ONLY_MASTER_DOWN_TIMEOUT = 5.0
+"""The same for the only master, which has no quorum to protect. It may need the restart to become ready."""
+
 LONG_WAIT = 900.0
 """Seconds of waiting after which the status shows a warning."""
 
@@ -82,7 +85,8 @@ class LocalTurns:
             self._rollouts.without_turns = ignored = self._without_turns(view, now - began)
             if view.me not in cluster.masters or (granted and granted.is_set() and failed is None):
                 return
-            if (now - last_ready >= DOWN_TIMEOUT or is_urgent()) and _active_master(view) is None:
+            down_timeout = DOWN_TIMEOUT if len(cluster.masters) > 1 else ONLY_MASTER_DOWN_TIMEOUT
+            if (now - last_ready >= down_timeout or is_urgent()) and _active_master(view) is None:
                 return
             if failed is not None:  # rollouts and renewals must not wait for this master
                 await lock.aclose()
