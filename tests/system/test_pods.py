@@ -257,6 +257,9 @@ async def test_replacing_an_unplugged_master_does_not_affect_pods_on_other_nodes
     def is_told(seen: list[Status]) -> bool:
         return all(verdict(status).startswith(f"{lost.name} does not answer") for status in seen)
 
+    def is_removed(seen: list[Status]) -> bool:
+        return {each["state"] for one in seen for each in one["machines"] if each["name"] == lost.name} == {"removed"}
+
     async with PodPings(*[agent.machine for agent in rest]) as talk:
         await lost.machine.link.down()
         began = time.monotonic()
@@ -265,7 +268,7 @@ async def test_replacing_an_unplugged_master_does_not_affect_pods_on_other_nodes
         await asyncio.sleep(began + UNPLUGGED / 2 - time.monotonic())
         await until(rest, lambda seen: is_told(seen) and has_masters(seen, 2), FORMED, "it keeps its place meanwhile")
         await asyncio.sleep(began + UNPLUGGED - time.monotonic())
-        await until(rest, lambda seen: is_told(seen) and has_masters(seen, 3), FORMED, "the worker has its place")
+        await until(rest, lambda seen: is_removed(seen) and has_masters(seen, 3), FORMED, "the worker has its place")
         await lost.machine.link.up()
         await until([lost], lambda seen: has_masters(seen, 0), FORMED, "it is back as a worker")
         await until(agents, lambda seen: {*map(verdict, seen)} == {"all 4 machines are ready"}, FORMED, "well again")
