@@ -9,6 +9,7 @@ import shutil
 import signal
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from importlib import import_module
 from pathlib import Path
@@ -39,6 +40,16 @@ POLL uses a quarter of a CPU. Higher values detect the end of a long wait later.
 REST = 3.0
 """The pause after polling all agents, as a multiple of the time that took. A lower value detects changes sooner on a
 busy machine, but agents that are polled constantly do no other work."""
+
+_IMPORTED_LATE = (
+    "kairos_apps.master",
+    "kairos_engine_k3s.datastore",
+    "kairos_fleet.backup.master",
+    "kairos_fleet.definition.start",
+    "kairos_fleet.routes",
+    "kairos_volumes.cluster.master",
+)
+"""Large modules that an agent imports only once it has a cluster."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +118,9 @@ def preload() -> None:
     import_module("kairos_sdk.host.fork_call")
     import_module("kairos_testing.k3s.kubectl")
     import_module("pyroute2")
+    for module in _IMPORTED_LATE:
+        with suppress(ModuleNotFoundError):  # the plugin is not installed
+            import_module(module)
     parse_config([("preload", Network.new(1).cloud_config())], load_plugins().sections())
 
 

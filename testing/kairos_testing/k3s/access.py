@@ -161,7 +161,7 @@ class Access:
 
 
 def _unverified() -> ssl.SSLContext:
-    context = ssl.create_default_context()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # the default context would parse all of the host's CAs
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     return context
