@@ -29,7 +29,7 @@ DOWN_TIMEOUT = 90.0
 """Seconds without a ready Kubernetes after which a master no longer waits for offline masters."""
 
 ONLY_MASTER_DOWN_TIMEOUT = 5.0
-"""The same for the only master, which has no quorum to protect. It may need the restart to become ready."""
+"""The same for the only master with new arguments. It has no quorum to protect, and may need them to become ready."""
 
 LONG_WAIT = 900.0
 """Seconds of waiting after which the status shows a warning."""
@@ -85,7 +85,7 @@ class LocalTurns:
             self._rollouts.without_turns = ignored = self._without_turns(view, now - began)
             if view.me not in cluster.masters or (granted and granted.is_set() and failed is None):
                 return
-            down_timeout = DOWN_TIMEOUT if len(cluster.masters) > 1 else ONLY_MASTER_DOWN_TIMEOUT
+            down_timeout = ONLY_MASTER_DOWN_TIMEOUT if stops_at_failure and len(cluster.masters) == 1 else DOWN_TIMEOUT
             if (now - last_ready >= down_timeout or is_urgent()) and _active_master(view) is None:
                 return
             if failed is not None:  # rollouts and renewals must not wait for this master
