@@ -169,6 +169,17 @@ async def test_a_master_delays_its_restart_while_another_master_has_invalid_argu
     assert waits_for(first) == ""
 
 
+async def test_the_only_master_does_not_wait_for_itself_to_become_ready(network, monkeypatch):
+    monkeypatch.setattr("kairos_fleet.turns.local_turns.DOWN_TIMEOUT", 1e9)
+    monkeypatch.setattr("kairos_fleet.turns.local_turns.ONLY_MASTER_DOWN_TIMEOUT", 0.05)
+    [master] = await masters(network, 1)
+    await master.stop()
+    master.engine_state = EngineState.STARTING
+    await master.start()
+    await asyncio.wait_for(take_turn(master), 30)
+    assert waits_for(master) == ""
+
+
 @pytest.mark.parametrize("has_inventory", [True, False])
 async def test_a_restarting_master_waits_neither_for_a_worker_nor_for_an_older_agent(
     network, monkeypatch, has_inventory
