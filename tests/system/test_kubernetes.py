@@ -471,6 +471,14 @@ async def test_node_remove_takes_an_online_worker_and_an_offline_master_out_of_k
         await kairos(cluster.laptop, "node", "remove", worker.name, "--yes")
         assert worker.name not in await cluster.kubectl.nodes()
         await lost.machine.power_off()
+        # While etcd elects a leader, no master is ready, and the command advises waiting.
+        await eventually(lambda: cluster.workload.add_service("new"), TIMEOUT)
+        await until(
+            [*masters, Agent(cluster.laptop)],
+            lambda seen: all("the other 2 are ready" in each["verdict"]["message"] for each in seen),
+            TIMEOUT,
+            "two ready masters",
+        )
         await kairos(cluster.laptop, "node", "remove", lost.name, "--yes")
         await eventually(has_only_the_remaining_masters, 30)
 

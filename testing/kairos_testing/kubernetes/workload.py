@@ -124,6 +124,7 @@ class Workload:
             "image": BUSYBOX,
             "imagePullPolicy": "Never",
             "command": ["sh", "-c", _SERVER],
+            "resources": {"requests": {"cpu": "100m"}},  # without a request, a pod gets almost no time on a busy master
             "env": [{"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}],
         }
         pod = {
