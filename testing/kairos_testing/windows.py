@@ -40,7 +40,9 @@ _ENVIRONMENT = {
 }
 
 # Without drive Z, programs cannot find Linux's /proc. Rust's wheels need bcryptprimitives.dll, which Wine 8 lacks.
+# Debian's package creates zlib1.dll only when it is configured.
 _SET_UP = f"""
+dpkg-deb --info "$3"/libwine_*.deb postinst | sh -s configure
 mkdir -p "$WINEPREFIX" "$2"
 /usr/lib/wine/wineserver64 --persistent
 {_WINE} winecfg -v win10
@@ -75,7 +77,7 @@ class WindowsLaptop:
         cache = await asyncio.to_thread(_fetch_python, _libraries(*projects.values()))
         await install_packages(machine, "wine", ["wine64", "libwine", "binutils-x86-64-linux-gnu"])
         script = f"exec >/var/log/wine.log 2>&1; {_SET_UP}"  # Wine's servers would keep a pipe open
-        arguments = str(cache), str(cache_directory() / "windows-bytecode")
+        arguments = str(cache), str(cache_directory() / "windows-bytecode"), str(cache_directory() / "wine")
         await machine.run("sh", "-ec", script, "-", *arguments, env=_ENVIRONMENT, timeout=TIMEOUT)
         for project in projects.values():
             _link(project, machine.path(f"{_PREFIX}/drive_c/kairos"))
