@@ -101,6 +101,7 @@ async def eventually(machine: Machine, *command: str) -> str:
     return done.stdout
 
 
+@pytest.mark.system
 @pytest.mark.thorough
 def test_the_archive_of_the_other_architecture_passes_its_self_test_under_qemu(
     archive_for: Callable[[str], Path], tmp_path: Path
@@ -117,6 +118,7 @@ def test_the_archive_of_the_other_architecture_passes_its_self_test_under_qemu(
     assert {f"kairos-{each.name.replace('_', '-')}" for each in ROOT.glob("plugins/*/")} <= versions.keys()
 
 
+@pytest.mark.system
 @pytest.mark.thorough
 @pytest.mark.parametrize("laptop", ["installed archive", "macOS"])
 def test_other_laptops_build_the_same_archive(
@@ -153,6 +155,7 @@ def wheel(directory: Path, name: str, code: str = "", *, requires: tuple[str, ..
     return path
 
 
+@pytest.mark.system
 @pytest.mark.thorough
 def test_a_plugin_written_for_the_last_release_survives_an_archive_upgrade(
     archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
