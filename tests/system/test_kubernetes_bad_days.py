@@ -1,4 +1,4 @@
-"""Real kubeadm clusters that were off until their certificates expired, or whose etcd is full."""
+"""Real kubeadm clusters with expired certificates, an interrupted join, or a full etcd."""
 
 import asyncio
 import base64
@@ -40,6 +40,20 @@ async def test_a_cluster_whose_certificates_expired_while_it_was_off_comes_back(
         for agent in cluster.agents:
             newest = max(agent.machine.path(KUBELET).glob("kubelet-client-2*.pem"))
             assert days_left(newest.read_bytes()) > 300
+
+
+async def test_etcd_keeps_its_quorum_if_the_second_master_loses_power_at_the_end_of_its_join(forks):
+    async with cluster_of(forks, 2, masters=2, elects=False) as cluster:
+        (first, second), uid = cluster.masters, await cluster.uid()
+        await second.machine.power_off()
+        await second.machine.power_on()
+        record = second.machine.path("/var/lib/kairos/engine_kubeadm/membership.json")
+        record.write_text(json.dumps(json.loads(record.read_text()) | {"is_complete": False}))
+        await second.start()
+        await cluster.until_working()
+        assert json.loads(record.read_text())["is_complete"]
+        assert await cluster.etcd_members(first) == sorted([first.name, second.name])
+        assert await cluster.uid() == uid
 
 
 async def test_a_full_etcd_is_reported_and_repaired(forks):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import shutil
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 
 from kairos_core import ClusterObjects, EngineError, NodePlan, sync_to_disk
@@ -61,6 +61,18 @@ class Bootstrap:
             has_etcd_data=self._disk.path(self._etcd_data).exists(),
             etcd_directory=self._settings.etcd_directory,
         )
+
+    async def leave_etcd_after_failed_join(self, plan: NodePlan, secrets: JoinSecrets, hosts: Sequence[str]) -> None:
+        """Remove the etcd member of an unfinished join, through the other masters' `hosts`. Call it before `prepare`.
+
+        The member may already have a vote. If it stopped first, a cluster of two would never have a quorum again.
+        """
+        record = self.record()
+        if record is None or record.is_complete or not record.is_master or not record.is_same_cluster(secrets):
+            return
+        await run_kubeadm(self._disk, "version")  # waits for a join that a killed agent has left running
+        if self._found().has_etcd_data and all(map(self._disk.read, paths.ETCD_CLIENT)):
+            await etcd.remove_member(self._disk, hosts, plan.node_name, [record.address])
 
     async def prepare(self, plan: NodePlan, secrets: JoinSecrets) -> None:
         """Clean up after the previous kubeadm run, and save the state of the new run. Stop the kubelet first.

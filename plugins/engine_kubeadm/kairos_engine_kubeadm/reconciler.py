@@ -200,6 +200,9 @@ class Reconciler:
     async def _run_kubeadm(self, action: Action) -> None:
         is_init = action is Action.INIT
         self.activity = "kubeadm is creating the cluster" if is_init else "kubeadm is joining the cluster"
+        if not is_init:
+            hosts = [each.host for each in self._masters()]
+            await self._bootstrap.leave_etcd_after_failed_join(self.plan, self.secrets, hosts)
         await self._reset()
         self._addons, self._nodes.subnets = (None, 0.0), None
         masters = [] if is_init else self._masters()

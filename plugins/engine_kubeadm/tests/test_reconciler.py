@@ -3,12 +3,12 @@
 from dataclasses import replace
 
 import pytest
-from kairos_engine_kubeadm import KubeadmSettings, paths, reconciler
+from kairos_engine_kubeadm import KubeadmSettings, etcd, paths, reconciler
 from kairos_engine_kubeadm.bootstrap import Bootstrap
 from kairos_engine_kubeadm.membership import Action, Membership
 from kairos_engine_kubeadm.tokens import JoinSecrets
 
-from kairos_core import EngineError, Role
+from kairos_core import Address, EngineError, Role
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 from kairos_testing.plans import NETWORKS, plan_of
@@ -55,3 +55,18 @@ async def test_a_join_waits_for_its_old_node_but_reports_other_failures(work, mo
     with pytest.raises(EngineError, match="no leader"):
         await work._run_kubeadm_patiently(Action.JOIN)
     assert "previous kubelet" in work.activity
+
+
+async def test_an_unfinished_join_keeps_its_etcd_data_until_it_has_left_etcd(work, tmp_path, monkeypatch):
+    async def refuse(disk, host, verb, body):
+        raise OSError("no leader")
+
+    monkeypatch.setattr(etcd, "_call", refuse)
+    disk, data = Disk(paths.HOME, tmp_path), "/var/lib/etcd/member/snap/db"
+    for name in ("/usr/bin/kubeadm", data, *paths.ETCD_CLIENT):
+        disk.write(File(name, "#!/bin/sh", 0o755))
+    Bootstrap(disk, work.settings).save(Membership(is_master=True, address="10.1.0.7", secret=work.secrets.secret))
+    work.servers = [Address("10.1.0.8", 6443)]
+    with pytest.raises(EngineError, match=r"cannot remove .* from etcd.*10.1.0.8: no leader"):
+        await work._run_kubeadm(Action.JOIN)
+    assert disk.path(data).exists()
