@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import gc
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
@@ -32,6 +34,21 @@ run_dir_option = click.option(
 )
 
 
+@contextmanager
+def permanent_objects() -> Iterator[None]:
+    """Pause the garbage collector, then exempt all existing objects from later collections (`gc.freeze`).
+
+    Use it once, around the imports at startup: modules and classes are never freed, and each full collection would scan
+    them for 70 ms. Reference cycles that are already garbage stay too (0.4 MB in an agent).
+    """
+    gc.disable()
+    try:
+        yield
+        gc.freeze()
+    finally:
+        gc.enable()
+
+
 @click.command()
 @config_option(f"Cloud-config file or directory; may be repeated.  [default: {PLACES}]")
 @state_option
@@ -40,7 +57,6 @@ run_dir_option = click.option(
 def start(paths: tuple[Path, ...], state: Path, run_dir: Path, api: str | None) -> None:
     """Run the agent: find peers, take a role, start Kubernetes."""
     from kairos_app.install.trial import watched
-    from kairos_core.host.memory import permanent_objects
 
     _use_one_arena()
     with watched(state):
