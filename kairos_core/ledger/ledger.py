@@ -11,14 +11,14 @@ Reads include the `archive`, which keeps persistent entries after their lease ex
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from itertools import chain, islice
 from typing import Any, Protocol
 
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ProtocolError
-from kairos_core.ledger.archive import Archive
+from kairos_core.ledger.archive import Archive, Place
 from kairos_core.ledger.buckets import (
     CARRIED,
     Policy,
@@ -97,6 +97,8 @@ class Ledger:
         self.is_exempt: Callable[[Entry, float], bool] = lambda _entry, _unix_now: False
         """Returns True for an entry that even a full ledger accepts: a signed order."""
         self.archive = Archive(self._on_archived)
+        self.outdated: set[Place] = set()
+        """The keys for which a peer has renewed an older value than the archive's. The caller clears this set."""
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -272,14 +274,16 @@ class Ledger:
         self._declined.trim(self.quota, unix_now)
         return gone
 
-    def renewals(self, peer: PeerId, unix_now: float) -> list[Entry]:
+    def renewals(self, peer: PeerId, unix_now: float, *, among: Iterable[Place] | None = None) -> list[Entry]:
         """Return up to MAX_RENEWALS entries that this node must sign again now so that they do not expire.
 
         These are its own entries, and those that others set for it (such as its role), whose authors may be offline. An
         entry is due after a quarter of its lease, or if it is in the future because the clock was set back. An archived
         entry is also due if the ledger holds a different one, which a node renewed without knowing of the change.
+        `among` limits the search to these keys of the archive.
         """
-        mine = (entry for entry in self.standing() if entry.author == peer or entry.key == str(peer))
+        entries = self.standing() if among is None else filter(None, (self.archive.get(*place) for place in among))
+        mine = (entry for entry in entries if entry.author == peer or entry.key == str(peer))
         due = (_renewal_of(entry) for entry in mine if self._is_due(entry, unix_now) and self._has_room_again(entry))
         return list(islice(due, MAX_RENEWALS))
 
@@ -344,6 +348,8 @@ class Ledger:
         elif not self._is_archived(entry):
             self._notify(entry, stands=True)
             self.changed(change)
+        else:
+            self.outdated.add((entry.bucket, entry.key))
         if entry.bucket == CARRIED:
             self._archive_republished(entry, unix_now)
         return change

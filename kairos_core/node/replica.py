@@ -52,6 +52,7 @@ class Replica:
         self._late: dict[Place, bytes] = {}  # saved entries that have expired according to our clock
         self._published: dict[Place, Any] = {}  # own values that this node has published; see `republish`
         self._written: set[Place] = set()  # the `lww` keys that were written here since the start
+        self._corrected: set[Place] = set()  # the keys that `_correct_outdated` has seen since the last housekeeping
 
     def tick(self, now: float, unix_now: float) -> None:
         """Set the current time in all parts of the node. Call this before each input; see `NetworkTime.read`."""
@@ -63,6 +64,8 @@ class Replica:
 
     def ready(self) -> Ready:
         """Return the work that has accumulated since the last call."""
+        if self.ledger.outdated and self.is_introduced:
+            self._correct_outdated()
         while (event := self.gossip.next_event()) is not None:
             self._handle(event)
         ready, self.output = self.output, Ready()
@@ -239,6 +242,7 @@ class Replica:
         self.output.entries.update(dict.fromkeys([*((entry.bucket, entry.key) for entry in over), *self._late]))
         self.output.is_changed |= bool(over)
         self._late = {}
+        self._corrected.clear()
         self._republish_offline()
         self._renew()
         if self.clock.recheck():
@@ -255,12 +259,23 @@ class Replica:
         for key, value in self.carrier.plan(live, self.unix_now).items():
             self.publish_or_log(CARRIED, key, value)
 
-    def _renew(self, lag: float = 0.0) -> None:
-        """Renew this node's ledger entries that are due for renewal.
+    def _correct_outdated(self) -> None:
+        """Sign this node's values again at once if a peer has renewed older ones, as happens in a partition.
+
+        Until then only this node has the newer value, and it may go offline before its next housekeeping. A key is
+        corrected once between two housekeepings, so that a member cannot use up this node's rate limit.
+        """
+        places = self.ledger.outdated - self._corrected
+        self.ledger.outdated.clear()
+        self._corrected |= places
+        self._renew(among=sorted(places))
+
+    def _renew(self, lag: float = 0.0, *, among: Iterable[Place] | None = None) -> None:
+        """Renew this node's ledger entries that are due for renewal: all, or those `among` some archived keys.
 
         If entries were written while the clock was `lag` seconds slow, their timestamps are corrected.
         """
-        for entry in self.ledger.renewals(self.me, self.unix_now):
+        for entry in self.ledger.renewals(self.me, self.unix_now, among=among):
             is_younger = (entry.bucket, entry.key) in self._written
             again = replace(renewed(entry), author=self.me, epoch=entry.epoch + ceil(lag * is_younger))
             try:

@@ -58,11 +58,36 @@ def test_many_machines_join_through_a_few_known_peers(machines: int) -> None:
         ("moves_and_growth", 51),  # a former master is promoted again, and its old tokens are still in the ledger
         ("restores", 675),  # an old master restarts while it is being removed
         ("long_absences", 303),  # two nodes that joined after the proposal expired form a quorum
+        ("long_absences", 247372948),  # the author of a value goes offline within a minute after a partition
     ],
 )
 def test_seeds_that_once_failed_now_pass(name: str, seed: int) -> None:
     run = play(SCENARIOS[name], seed)
     assert run.failure is None, f"{run.failure.reason}\nreplay: {run.failure.replay}"
+
+
+def test_a_renewed_older_value_is_corrected_at_once_but_once_per_housekeeping() -> None:
+    world, place = World(seed=0), ("values", "colour")
+    stale, author = (world.add(Rules("kairos", quorum=2)) for _ in range(2))
+    world.meet_all(within=1.0)
+    world.settle(AGREE)
+    stale.publish(*place, "old")
+    old = stale.ledger.held(*place)
+    world.run(until=world.now + 2.0)
+    world.part([stale], [author])
+    author.publish(*place, "new")
+
+    def after_a_renewal() -> str:
+        world.run(until=world.now + 1.0)
+        renewal = stale.ledger.write(stale.replica.gossip.identity, old, author.unix_now()).entry
+        author.tick()
+        author.replica.take_entries([renewal.raw], stale.peer)
+        author.flush()
+        return author.ledger.held(*place).content
+
+    assert [after_a_renewal(), after_a_renewal()] == ["new", "old"]
+    author.replica.keep_house()
+    assert (author.ledger.held(*place).content, after_a_renewal()) == ("new", "new")
 
 
 @pytest.mark.parametrize("seed", range(3))
