@@ -246,6 +246,8 @@ class Reconciler:
         before, self.actions = self.actions, actions
         if _introduction(actions.local.durable) != _introduction(before.local.durable):
             self.introduce()
+        if actions.decision != before.decision:  # this run has read the join tokens of no cluster, or of another
+            self._replica.output.is_changed = True
         self.refusal = None
         self._publish(actions, tokens)
         if (report_at := self._report(actions, seen)) < actions.wake_at:
