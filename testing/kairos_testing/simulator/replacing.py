@@ -88,6 +88,11 @@ def _add(world: World, rules: Rules, host_name: str) -> SimulatedNode:
 
 def _request(world: World, dead: SimulatedNode, heir: SimulatedNode) -> None:
     master = world.random.choice([node for node in world.up() if node.durable.served and node is not heir])
+    deadline = world.now + AGREE
+    while heir.peer not in master.view().nodes:  # the command can name only a machine that it knows
+        if world.now > deadline:
+            raise Violation(f"{master.name} has not learned of the new machine {heir.name}")
+        world.run(until=world.now + 0.1)
     names = {"name": dead.durable.name or dead.name, "node": dead.durable.node_name}
     request = {**LEAVE_REQUEST, **names, "successor": str(heir.peer), "master": bool(dead.durable.served)}
     if isinstance(master, GovernedNode):
