@@ -144,7 +144,8 @@ class GuestFilter:
                 "type filter hook prerouting priority -150; policy accept;",
                 *(f"{entry} {match} jump guests" for _, match in _matches("saddr", everyone)),
             ],
-            "guests": ["ct direction reply return", "ct state related meta l4proto { icmp, ipv6-icmp } return"],
+            # icmpv6 is a keyword of nft. The name ipv6-icmp needs /etc/protocols, which minimal systems lack.
+            "guests": ["ct direction reply return", "ct state related meta l4proto { icmp, icmpv6 } return"],
         }
         for number, (access, sources) in enumerate(groups.items()):
             chains["guests"] += [f"{match} jump rules_{number}" for _, match in _matches("saddr", sources)]

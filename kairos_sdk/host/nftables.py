@@ -24,6 +24,9 @@ NFT_TIMEOUT = 5.0
 _DEPTH = 16
 """Maximum depth of jumps between chains, the same as the kernel's NFT_JUMP_STACK_SIZE."""
 
+_PROTOCOL_NUMBERS: dict[int | str, int] = {"tcp": 6, "udp": 17}
+"""nft lists these instead of the names on a system without /etc/protocols."""
+
 Ruleset = Sequence[Mapping[str, Any]]
 
 Chain = tuple[str, str, str]
@@ -260,7 +263,7 @@ def _contains(right: Any, value: int | str) -> bool | None:
     if isinstance(right, str) and right.endswith("*"):  # an interface name pattern
         return str(value).startswith(right[:-1])
     if not isinstance(right, list | dict):
-        return right == value if isinstance(right, int | str) else None
+        return right in (value, _PROTOCOL_NUMBERS.get(value)) if isinstance(right, int | str) else None
     body: Any
     kind, body = ("set", right) if isinstance(right, list) else next(iter(right.items()))
     if kind in ("set", "elem"):

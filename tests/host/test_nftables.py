@@ -150,3 +150,9 @@ def test_the_output_of_the_real_nft_is_evaluated_correctly(text: str, expected: 
     policy, *given = text.split("; ")
     chain = f"type filter hook input priority 0; {policy};\n" + "\n".join(given)
     assert passage(listed(f"chain input {{\n{chain}\n}}"), PEERS) is expected
+
+
+@pytest.mark.parametrize(("protocols", "expected"), [(17, OPEN), ({"set": [6, 17]}, OPEN), (6, SHUT)])
+def test_protocols_may_be_listed_as_numbers(protocols: Any, expected: Passage) -> None:
+    ruleset = rules("drop", [match({"meta": {"key": "l4proto"}}, protocols), {"accept": None}])
+    assert passage(ruleset, PEERS) is expected

@@ -181,6 +181,7 @@ nft 'add table ip service; add chain ip service in { type nat hook prerouting pr
 
 async def test_a_restricted_guest_reaches_only_its_allowed_destinations(lab: Lab) -> None:
     node, phone = await lab.add("node-1"), await lab.add("phone")
+    await node.run("mount", "--bind", "/dev/null", "/etc/protocols")  # as on a minimal system
     (agent,) = await launch([node], Network.new(1), role="none", vpn={"exit_node": True})
     await until([agent], lambda seen: bool(seen[0]["networks"].get("vpn")), FORMED, "the VPN")
     await node.start(sys.executable, "-c", SERVE, "443", "6443", "22")
