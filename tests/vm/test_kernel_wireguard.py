@@ -28,10 +28,12 @@ FORMED = 300.0
 REKEYED = 125
 """Seconds within which the kernel rekeys an active session: 120, plus timer delays."""
 SIZE = 2_000_000
+PORT = 30001
+"""A NodePort, which guests may reach by default."""
 
 RECEIVE = f"""
 import socket, sys
-with socket.create_server((sys.argv[1], 5001)) as server:
+with socket.create_server((sys.argv[1], {PORT})) as server:
     server.settimeout(120)
     connection, _ = server.accept()
     received = 0
@@ -46,7 +48,7 @@ SEND = f"""
 import socket, sys, time
 for attempt in range(60):
     try:
-        connection = socket.create_connection((sys.argv[1], 5001), 30)
+        connection = socket.create_connection((sys.argv[1], {PORT}), 30)
         break
     except OSError:
         time.sleep(1)
