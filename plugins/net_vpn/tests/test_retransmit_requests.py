@@ -321,6 +321,20 @@ def test_a_duplicate_caused_by_a_retransmission_is_not_counted_as_a_replay() -> 
     assert line.opener.drops == {VpnDrop.UNNEEDED: 2, VpnDrop.REPLAYED: 1}
 
 
+def test_late_answers_for_an_abandoned_group_are_not_counted_as_replays() -> None:
+    line = Line(lambda place: place == 3, delay=60)
+    line.send(tcp(0))
+    line.rest(2)
+    assert line.opener.drops == {VpnDrop.INCOMPLETE: 1}
+    answers = [line.find(0, 0, member) for member in range(14)]
+    line._receive(answers)
+    assert line.frames == [tcp(0)]
+    line._receive(answers[2:3])
+    line._receive(answers)
+    assert line.frames == [tcp(0)]
+    assert line.opener.drops == {VpnDrop.INCOMPLETE: 1, VpnDrop.UNNEEDED: 2}
+
+
 def test_retransmits_are_requested_only_for_gso_packets() -> None:
     opener, sealer = Opener(KEY, Counter(), BufferPool()), Sealer(KEY, 1 << 20, chacha=False)
     first, _, last = sealer.seal_control_frame(bytes(4000), SIZE)

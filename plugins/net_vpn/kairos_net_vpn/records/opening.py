@@ -230,7 +230,7 @@ class Opener:
             self.drops[VpnDrop.UNSEAL] += 1
             return None
         if not self._window.accept(counter):  # another copy was opened meanwhile
-            self.drops[VpnDrop.REPLAYED] += 1
+            self.drops[self.reassembler.drop_for_duplicate(counter)] += 1
             return None
         self.losses.note(counter, 1, members)
         self.last_counter = counter
@@ -379,9 +379,9 @@ class Opener:
         return frame
 
     def _open_group(self, run: GroupRun, i: int, at: int) -> None:
-        """Decrypt chunk number `i` into the output buffer at offset `at`. Raises Refused (replayed, unseal)."""
+        """Decrypt chunk `i` into the output buffer at offset `at`. Raises Refused (replayed, unneeded, unseal)."""
         if not self._window.is_fresh(run.counter + i):
-            raise Refused(VpnDrop.REPLAYED)
+            raise Refused(self.reassembler.drop_for_duplicate(run.counter + i))
         self._decrypt(run, i, at)
 
     def _decrypt(self, run: GroupRun, i: int, at: int) -> None:

@@ -29,8 +29,8 @@ from kairos_net_vpn.records.timers import NEVER
 MAX_WAITING = 32
 """Maximum incomplete groups in a session. Raising it tolerates more reordering, and recovers losses on longer paths.
 Each costs 64 KiB, which an attacker on the path can make us allocate with forged datagrams."""
-MAX_RECOVERED = 1024
-"""How many groups that retransmits completed are remembered. A duplicate of their datagrams then counts as `unneeded`
+MAX_REQUESTED = 1024
+"""How many groups with retransmit requests are remembered. A duplicate of their datagrams then counts as `unneeded`
 instead of `replayed`."""
 
 
@@ -106,12 +106,12 @@ class Reassembler:
     `is_fresh` returns True for a counter that is not a replay. Incomplete groups use buffers from the pool `buffers`.
     """
 
-    __slots__ = ("_buffers", "_drops", "_is_fresh", "_recovered_counters", "due", "recovered", "undecided", "waiting")
+    __slots__ = ("_buffers", "_drops", "_is_fresh", "_requested", "due", "recovered", "undecided", "waiting")
 
     def __init__(self, drops: Counter[VpnDrop], is_fresh: Callable[[int], bool], buffers: BufferPool) -> None:
         self._drops, self._is_fresh, self._buffers = drops, is_fresh, buffers
-        self._recovered_counters: dict[int, None] = {}
-        """Counters of the last MAX_RECOVERED groups that retransmits completed."""
+        self._requested: dict[int, None] = {}
+        """Counters of the last MAX_REQUESTED groups with retransmit requests."""
         self.recovered: list[FragmentBuffer] = []
         """Groups that retransmits completed. `RetransmitRequests` reads and clears this list."""
         self.waiting: dict[bytes, FragmentBuffer] = {}
@@ -135,6 +135,16 @@ class Reassembler:
         fragments = self.waiting.pop(name)
         fragments.is_over = True
         self._buffers.give_back(fragments.buffer)
+
+    def note_request(self, counter: int) -> None:
+        """Remember a retransmit request for an encrypted chunk. The answer may arrive after the chunk was given up."""
+        self._requested[counter] = None
+        if len(self._requested) > MAX_REQUESTED:
+            del self._requested[next(iter(self._requested))]
+
+    def drop_for_duplicate(self, counter: int) -> VpnDrop:
+        """Return the drop reason for a counter that was already received."""
+        return VpnDrop.UNNEEDED if counter in self._requested else VpnDrop.REPLAYED
 
     def count_before(self, counter: int) -> int:
         """Return how many incomplete encrypted chunks have a counter less than or equal to `counter`."""
@@ -212,7 +222,7 @@ class Reassembler:
         """
         counter = _counter(head)
         if counter >= MAX_COUNTER or not self._is_fresh(counter):
-            raise Refused(VpnDrop.UNNEEDED if counter in self._recovered_counters else VpnDrop.REPLAYED)
+            raise Refused(self.drop_for_duplicate(counter))
         header = wire.headers[HEADER_SIZE * at : HEADER_SIZE * (at + 1)]
         header[6] = 0
         name = bytes(header)
@@ -245,9 +255,6 @@ class Reassembler:
     def _note_recovered(self, fragments: FragmentBuffer) -> None:
         self.recovered.append(fragments)
         self.due = 0.0
-        if len(self._recovered_counters) >= MAX_RECOVERED:
-            del self._recovered_counters[next(iter(self._recovered_counters))]
-        self._recovered_counters[fragments.counter] = None
 
     def _begin_group(
         self, name: bytes, members: int, counter: int, group: int = 0, *, is_super: bool = True

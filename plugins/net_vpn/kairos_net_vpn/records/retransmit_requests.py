@@ -144,6 +144,7 @@ class RetransmitRequests:
                 fragments.is_hopeless = True
                 self._awaited_until = 0.0
             else:
+                reassembler.note_request(fragments.counter)
                 requests.append(self._open_request(fragments, missing, now))
         reassembler.due = 0.0 if reassembler.undecided else self._due
         return requests
