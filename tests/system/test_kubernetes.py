@@ -85,12 +85,12 @@ class Cluster:
         return await self.kubectl.run("exec", pod.name, "--", "sh", "-c", script, timeout=TIMEOUT)
 
     async def etcd_members(self, master):
+        """Ask the master's etcd directly. Its mirror Pod, which `kubectl exec` needs, can be missing after a join."""
+        etcdctl = (await asyncio.to_thread(fetch_kubernetes)).prefix / "bin/etcdctl"
         pki = "/etc/kubernetes/pki/etcd"
         tls = (f"--cacert={pki}/ca.crt", f"--cert={pki}/peer.crt", f"--key={pki}/peer.key")
-        listed = await self.kubectl.run(
-            "-n", "kube-system", "exec", f"etcd-{master.name}", "--", "etcdctl", *tls, "member", "list"
-        )
-        return sorted(line.split(", ")[2] for line in listed.splitlines())
+        listed = await master.machine.run(str(etcdctl), *tls, "--command-timeout=60s", "member", "list", timeout=90)
+        return sorted(line.split(", ")[2] for line in listed.stdout.splitlines())
 
 
 @asynccontextmanager
@@ -447,6 +447,7 @@ async def test_three_masters_survive_a_power_cut_data_loss_and_one_master_leavin
         on_first = Kubectl(first.machine, "/etc/kubernetes/admin.conf")
         assert (await on_first.get("namespace", "kube-system"))["metadata"]["uid"] == namespace
         assert await cluster.etcd_members(first) == sorted(agent.name for agent in cluster.masters)
+        await eventually(lambda: cluster.kubectl.run("logs", "-n", "kube-system", f"etcd-{first.name}"), TIMEOUT)
 
         await kairos(cluster.laptop, "role", "spare", worker.name)
         await check_leave(cluster, third)
