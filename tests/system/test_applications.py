@@ -15,7 +15,7 @@ from kairos_testing.kubernetes.ingress import application_objects, ingress_objec
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import LabError
 from tests.system.browser import open_browser
-from tests.system.test_kubernetes import KEY, TIMEOUT, are_ready, cluster_of, kairos
+from tests.system.real_cluster import KEY, TIMEOUT, are_ready, cluster_of, kairos
 from tests.system.test_rootless_bridge import KAIROS as WITHOUT_ROOT
 from tests.system.test_wireguard_guests import join
 

@@ -13,7 +13,7 @@ from kairos_testing.agents import CONFIG, until
 from kairos_testing.fleets import LabFleet
 from kairos_testing.images import REGISTRY, oci_archive, pull, web_application
 from kairos_testing.lab import Lab, LabError, Machine
-from tests.system.test_kubernetes import TIMEOUT, cluster_of, kairos
+from tests.system.real_cluster import TIMEOUT, cluster_of, kairos
 
 pytestmark = pytest.mark.system
 

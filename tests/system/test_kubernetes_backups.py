@@ -14,7 +14,7 @@ from kairos_testing.agents import CONFIG, SOCKET, Agent, Network, until
 from kairos_testing.kubernetes import fetch_kubernetes
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError
-from tests.system.test_kubernetes import KEY, TIMEOUT, are_ready, kairos
+from tests.system.real_cluster import KEY, TIMEOUT, are_ready, kairos
 
 pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(1800)]
 

@@ -12,7 +12,7 @@ from kairos_testing.certificates import about_to_expire, days_left
 from kairos_testing.kubernetes import fetch_kubernetes
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import LabError
-from tests.system.test_kubernetes import NO_VPN, TIMEOUT, cluster_of, kairos
+from tests.system.real_cluster import NO_VPN, TIMEOUT, cluster_of, kairos
 from tests.system.test_kubernetes_certificates import age_certificates
 
 pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(1800)]

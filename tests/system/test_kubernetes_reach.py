@@ -12,7 +12,7 @@ from kairos_testing.kubernetes.images import BUSYBOX
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import LabError
 from kairos_testing.lab.site import add_site
-from tests.system.test_kubernetes import TIMEOUT, cluster_of, kairos
+from tests.system.real_cluster import TIMEOUT, cluster_of, kairos
 
 pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(1200)]
 

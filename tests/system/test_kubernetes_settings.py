@@ -9,7 +9,7 @@ from kairos_testing.agents import CONFIG
 from kairos_testing.kubernetes import fetch_kubernetes
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import LabError
-from tests.system.test_kubernetes import TIMEOUT, cluster_of, kairos
+from tests.system.real_cluster import TIMEOUT, cluster_of, kairos
 
 pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(1800)]
 

@@ -12,7 +12,7 @@ from kairos_testing.kubernetes.distribution import OLDER, VERSION, fetch_older_k
 from kairos_testing.kubernetes.images import BUSYBOX
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import LabError
-from tests.system.test_kubernetes import KEY, TIMEOUT, cluster_of
+from tests.system.real_cluster import KEY, TIMEOUT, cluster_of
 
 pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(3000)]
 

@@ -19,7 +19,7 @@ from kairos_testing.volumes import (
     import_host_image,
     volume_object,
 )
-from tests.system.test_kubernetes import KEY, TIMEOUT, cluster_of, kairos
+from tests.system.real_cluster import KEY, TIMEOUT, cluster_of, kairos
 
 pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(2400)]
 

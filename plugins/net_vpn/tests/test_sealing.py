@@ -1,156 +1,38 @@
-"""The record codec: sealed data is opened unchanged or not at all. Includes independent packet builders and parsers."""
+"""The record codec: sealed data is opened unchanged or not at all."""
 
 from __future__ import annotations
 
 import itertools
 import random
-import sys
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
-from importlib import import_module
-from ipaddress import ip_address
-from pathlib import Path
-from typing import Any, NamedTuple
+from collections.abc import Callable
+from typing import Any
 
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from kairos_net_vpn.dataplane.underlay import split
 from kairos_net_vpn.records import vnet
-from kairos_net_vpn.records.bundle import bundle, find_runs
 from kairos_net_vpn.records.ciphers import derive_cipher
-from kairos_net_vpn.records.datagrams import HEADER_SIZE, TAG, Buffer, ReceiveBuffer
+from kairos_net_vpn.records.datagrams import TAG, Buffer
 from kairos_net_vpn.records.drops import Refused, VpnDrop
-from kairos_net_vpn.records.fragment_buffer import BufferPool
 from kairos_net_vpn.records.headers import CHACHA, LAST, MAX_COUNTER
-from kairos_net_vpn.records.opening import Opener
-from kairos_net_vpn.records.reassembly import MAX_WAITING, Span
-from kairos_net_vpn.records.sealing import Sealer
-from kairos_net_vpn.records.vnet import GSO_NONE, GSO_TCPV4, GSO_TCPV6, GSO_UDP_L4, NEEDS_CSUM, NO_OFFLOADS, VNET_FIELDS
+from kairos_net_vpn.records.reassembly import MAX_WAITING
+from kairos_net_vpn.records.vnet import GSO_NONE
 
-sys.path.insert(0, str(Path(__file__).parent))
-sealing: Any = import_module("sealing")
-KEY = bytes(range(32))
-INDEX = 0xAABBCCDD
-SPARE = 1 << 18
-PORTS = b"\x30\x39\x14\x51"
-
-
-def reference_sum(data: bytes) -> int:
-    """Add 16-bit words as RFC 1071 says, one by one."""
-    total = 0
-    for at in range(0, len(data), 2):
-        total += int.from_bytes(data[at : at + 2].ljust(2, b"\0"))
-        total = (total & 0xFFFF) + (total >> 16)
-    return total
-
-
-def super_packet(version: int, protocol: int, payload: bytes, gso_size: int, *, flags: int = 0x18) -> bytearray:
-    """Return a super-packet as the kernel hands it over: checksum field with the sum of the pseudo-header."""
-    if protocol == vnet.TCP:
-        options = b"\1\1\x08\x0a" + bytes(8)
-        layer4 = (
-            b"\x30\x39\x14\x51" + (0xFFFFFF00).to_bytes(4) + bytes(4) + bytes([0x80, flags]) + b"\1\0\0\0\0\0" + options
-        )
-    else:
-        layer4 = PORTS + ((8 + len(payload)) & 0xFFFF).to_bytes(2) + b"\0\0"
-    size = len(layer4) + len(payload)
-    if version == 4:
-        addresses = ip_address("10.1.0.1").packed + ip_address("10.1.0.2").packed
-        ip = bytearray(
-            b"\x45\0" + (20 + size).to_bytes(2) + b"\xff\xff\x40\0\x40" + bytes([protocol, 0, 0]) + addresses
-        )
-        ip[10:12] = (0xFFFF ^ reference_sum(bytes(ip))).to_bytes(2)
-    else:
-        addresses = ip_address("fd00::1").packed + ip_address("fd00::2").packed
-        ip = bytearray(b"\x60\0\0\0" + size.to_bytes(2) + bytes([protocol, 64]) + addresses)
-    kind = GSO_UDP_L4 if protocol == vnet.UDP else (GSO_TCPV4 if version == 4 else GSO_TCPV6)
-    offset = 16 if protocol == vnet.TCP else 6
-    header = VNET_FIELDS.pack(NEEDS_CSUM, kind, len(ip) + len(layer4), gso_size, len(ip), offset)
-    frame = bytearray(header + ip + layer4 + payload)
-    pseudo = reference_sum(addresses + size.to_bytes(4) + protocol.to_bytes(4))
-    frame[10 + len(ip) + offset : 12 + len(ip) + offset] = pseudo.to_bytes(2)
-    if len(payload) <= gso_size:
-        frame[1], frame[4:6] = GSO_NONE, b"\0\0"
-    return frame
-
-
-class Parsed(NamedTuple):
-    """A parsed packet whose checksums were verified."""
-
-    version: int
-    protocol: int
-    sequence: int
-    flags: int
-    payload: bytes
-    identification: int
-
-
-def parse(packet: bytes) -> Parsed:
-    """Parse a packet, and verify its lengths and checksums."""
-    version = packet[0] >> 4
-    if version == 4:
-        assert int.from_bytes(packet[2:4]) == len(packet)
-        assert reference_sum(packet[:20]) == 0xFFFF
-        protocol, addresses, layer4 = packet[9], packet[12:20], packet[20:]
-    else:
-        assert int.from_bytes(packet[4:6]) + 40 == len(packet)
-        protocol, addresses, layer4 = packet[6], packet[8:40], packet[40:]
-    assert reference_sum(addresses + len(layer4).to_bytes(4) + protocol.to_bytes(4) + layer4) == 0xFFFF
-    identification = int.from_bytes(packet[4:6]) if version == 4 else 0
-    if protocol == vnet.TCP:
-        start = (layer4[12] >> 4) * 4
-        return Parsed(version, protocol, int.from_bytes(layer4[4:8]), layer4[13], layer4[start:], identification)
-    assert int.from_bytes(layer4[4:6]) == len(layer4)
-    return Parsed(version, protocol, 0, 0, layer4[8:], identification)
-
-
-def segments(frame: bytes | bytearray | memoryview) -> list[Parsed]:
-    assert int.from_bytes(frame[2:4], "little") <= len(frame) - 10, "the kernel refuses a longer hdr_len"
-    return [parse(bytes(packet)) for packet in vnet.segment(memoryview(bytearray(frame)))]
-
-
-def pair(*, chacha: bool = False) -> tuple[Sealer, Opener]:
-    return Sealer(KEY, INDEX, chacha=chacha), Opener(KEY, Counter(), BufferPool())
-
-
-def seal(sealer: Sealer, frame: bytes | bytearray, size: int = 1472, members: int = 8) -> list[bytes]:
-    """Return the datagrams of a super-packet."""
-    return datagrams(split((sealing.SendBuffers().seal(sealer, frame, size, members),), size))
-
-
-def datagrams(sealed: list[memoryview]) -> list[bytes]:
-    return [bytes(each) for each in sealed]
-
-
-def receives(sent: Iterable[bytes], size: int) -> Iterator[bytes]:
-    """Yield what a socket with UDP_GRO would give: runs of one size, of which the last may be shorter."""
-    run: list[bytes] = []
-    for datagram in sent:
-        if run and (len(datagram) > size or len(run) == 64):
-            yield b"".join(run)
-            run = []
-        run.append(datagram)
-        if len(datagram) != size:
-            yield b"".join(run)
-            run = []
-    if run:
-        yield b"".join(run)
-
-
-def opened(opener: Opener, sent: Iterable[bytes], size: int) -> list[bytes]:
-    """Return the frames in datagrams, received in batches of this size, by a template where one matches."""
-    frames = []
-    for wire in receives(sent, size):
-        received = ReceiveBuffer.copy(wire, size)
-        usual = opener.open_by_known_template(received)
-        if usual is not None:
-            frames.append(bytes(usual[0]))
-        elif received.tail >= HEADER_SIZE:
-            frames += [bytes(frame) for frame in opener.open(received, Span(0, received.count, received.tail))]
-    return frames
-
+from plugins.net_vpn.tests.reference_packets import (
+    INDEX,
+    KEY,
+    SPARE,
+    Parsed,
+    datagrams,
+    opened,
+    pair,
+    seal,
+    segments,
+    super_packet,
+)
+from plugins.net_vpn.tests.sealing import SendBuffers
 
 SHAPES = [(4, vnet.TCP), (6, vnet.TCP), (4, vnet.UDP), (6, vnet.UDP)]
 
@@ -386,7 +268,7 @@ def test_an_oversized_fragment_is_not_stored_for_reassembly() -> None:
 def test_padding_does_not_leak_data_from_an_earlier_packet() -> None:
     """With UDP, a group has free space after its last whole packet. Old buffer content must not be sent in it."""
     sealer, _ = pair()
-    buffers = sealing.SendBuffers()
+    buffers = SendBuffers()
     buffers.frame[:] = b"S" * len(buffers.frame)
     wire = buffers.seal(sealer, super_packet(4, vnet.UDP, bytes(1400 * 3), 1400), 1472, 2)
     first = bytearray(wire[: 2 * 1472])
@@ -395,98 +277,6 @@ def test_padding_does_not_leak_data_from_an_earlier_packet() -> None:
     assert len(wire) > len(first)
     assert len(plain) == 2 * 1456 - TAG
     assert b"S" not in plain
-
-
-# -- bundles
-
-
-def udp(payload: bytes, identification: int = 0, port: int = 53) -> bytes:
-    frame = super_packet(4, vnet.UDP, payload, 0xFFFF)
-    frame[10 + 20 + 2 : 10 + 20 + 4] = port.to_bytes(2)
-    frame[14:16] = identification.to_bytes(2)
-    frame[20:22] = b"\0\0"
-    frame[20:22] = (0xFFFF ^ reference_sum(bytes(frame[10:30]))).to_bytes(2)
-    return bytes(frame)
-
-
-def through(frames: list[bytes], size: int = 1472) -> list[bytes]:
-    sealer, opener = pair()
-    views = [memoryview(bytearray(frame)) for frame in frames]
-    sealed = sealer.seal_bundles(list(bundle(find_runs(views), size - HEADER_SIZE - TAG)), size, Buffer(1 << 20))
-    return [frame for one in datagrams(sealed) for frame in opened(opener, [one[:size]], max(size, len(one)))]
-
-
-def test_small_packets_of_one_flow_share_a_header_and_arrive_in_order() -> None:
-    frames = [udp(bytes([i]) * 64, i) for i in range(50)]
-    arrived = through(frames)
-    assert len(arrived) == 3  # 22 payloads of 64 bytes and one header in 1440
-    assert [piece.payload for one in arrived for piece in segments(one)] == [bytes([i]) * 64 for i in range(50)]
-
-
-@settings(max_examples=60, deadline=None)
-@given(
-    kinds=st.lists(st.tuples(st.integers(0, 3), st.integers(1, 1392), st.integers(1, 3)), min_size=1, max_size=20),
-    size=st.sampled_from([1296, 1448, 1472, 9000]),
-)
-def test_mixed_small_packets_arrive_unchanged_and_in_order_within_each_flow(
-    kinds: list[tuple[int, int, int]], size: int
-) -> None:
-    frames = []
-    for kind, length, count in kinds:
-        payload = random.Random(length).randbytes(length)
-        one = {
-            0: udp(payload, port=53),
-            1: udp(payload, port=54),
-            2: bytes(super_packet(4, vnet.TCP, payload[:1348], 1360)),
-            3: NO_OFFLOADS + b"\x45\0" + (20 + length).to_bytes(2) + bytes(4) + b"\x40\xfd\0\0" + bytes(8) + payload,
-        }[kind]
-        frames += [one] * count
-    arrived = through(frames, size)
-    assert by_flow(arrived) == by_flow(frames)
-
-
-def by_flow(frames: list[bytes]) -> dict[bytes, list[bytes]]:
-    """Return packets in their order by protocol and, of UDP, ports."""
-    flows: dict[bytes, list[bytes]] = {}
-    for frame in frames:
-        for packet in packets(frame):
-            flows.setdefault(packet[9:10] + (packet[20:24] if packet[9] == vnet.UDP else b""), []).append(packet)
-    return flows
-
-
-def test_interleaved_flows_are_merged_into_a_few_frames() -> None:
-    sizes = (64, 320, 96, 512)
-    frames = [udp(bytes([turn]) * size, turn, port) for turn in range(8) for port, size in enumerate(sizes)]
-    arrived = through(frames)
-    assert len(arrived) <= 3 * len(sizes)
-    assert by_flow(arrived) == by_flow(frames)
-
-
-def test_a_change_in_packet_size_ends_the_merged_gso_packet() -> None:
-    frames = [udp(bytes([i]) * size, i) for i, size in enumerate((64, 64, 40, 64, 64, 90))]
-    arrived = through(frames)
-    assert [len(packets(one)) for one in arrived] == [3, 2, 1]
-    assert by_flow(arrived) == by_flow(frames)
-
-
-def packets(frame: bytes) -> list[bytes]:
-    """Return the packets of a frame, with the IPv4 identification and header checksum zeroed."""
-    plain = [bytearray(packet) for packet in vnet.segment(memoryview(bytearray(frame)))]
-    for packet in plain:
-        packet[4:6] = packet[10:12] = b"\0\0"
-    return [bytes(packet) for packet in plain]
-
-
-def test_packets_that_may_be_fragmented_keep_their_ip_id_field() -> None:
-    def fragmentable(identification: int) -> bytes:
-        frame = bytearray(udp(bytes(64), identification))
-        frame[16] = 0
-        frame[20:22] = b"\0\0"
-        frame[20:22] = (0xFFFF ^ reference_sum(bytes(frame[10:30]))).to_bytes(2)
-        return bytes(frame)
-
-    frames = [fragmentable(number) for number in (7, 3, 9)]
-    assert through(frames) == frames
 
 
 def test_a_loss_report_round_trips() -> None:

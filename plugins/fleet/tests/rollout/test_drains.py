@@ -1,0 +1,147 @@
+"""Which nodes a rollout drains and uncordons, and what its plan says about their pods."""
+
+import asyncio
+import json
+import re
+
+import pytest
+from kairos_fleet.rollout import cordons, driver
+from kairos_fleet.rollout.client import Options, Proposal, RolloutClient
+
+from kairos_sdk.engine.drain import Kubectl
+from plugins.fleet.tests.rollout.fake_cluster import state_of
+
+
+async def test_a_master_uncordons_a_node_that_an_earlier_rollout_step_left_cordoned(cluster):
+    await cluster.start()
+    cluster.cordoned.add("w1")
+    cluster.network.elect(cluster.nodes[0])
+    await cluster.until(lambda: not cluster.cordoned)
+
+
+@pytest.mark.parametrize("had_rollout", [True, False])
+async def test_a_master_uncordons_a_node_that_is_cordoned_in_a_restored_backup(cluster, monkeypatch, had_rollout):
+    master, checks = cluster.nodes[0], []
+
+    async def has_cordons(_):
+        checks.append(bool(cluster.cordoned))
+        return checks[-1]
+
+    if had_rollout:
+        await cluster.start()
+    monkeypatch.setattr(driver.cordons, "has_cordons", has_cordons)
+    cluster.network.elect(master)
+    await cluster.until(lambda: checks or not had_rollout)
+    cluster.cordoned.add("w1")
+    cluster.network.elect(master, origin="backup", generation=2)
+    await cluster.until(lambda: not cluster.cordoned)
+
+
+@pytest.mark.parametrize("name", ["M1", "", "--all", 7])
+async def test_a_worker_is_not_drained_if_its_node_name_is_invalid_or_belongs_to_a_master(cluster, name):
+    cluster.network.topics["peers"][cluster.nodes[2].peer] = {"kind": "node", "node": name}
+    error = await cluster.start()
+    assert "cannot drain w1" in error
+    assert (cluster.log, cluster.cordoned) == (["m1", "m2"], set())
+    [advice] = re.findall(r"kairos rollout (resume --skip \w+)", error)
+    assert "The rollout is complete" in await cluster.rollout(*advice.split())
+
+
+async def test_a_worker_is_drained_although_another_worker_reports_the_same_node_name(cluster):
+    old = await cluster.add("old")
+    await old.stop()
+    cluster.network.topics["peers"][old.peer] = {"kind": "node", "node": "w1"}
+    assert await cluster.start() == ""
+    assert cluster.versions() == [2, 2, 2, 2, 1]
+
+
+async def test_a_failed_uncordon_halts_the_rollout_is_reported_everywhere_and_is_retried(cluster):
+    (gate := cluster.nodes[3].action.gate).clear()
+    command = asyncio.create_task(cluster.start())
+    await cluster.until(lambda: "w2" in cluster.log)
+    cluster.webhook_is_down = True
+    gate.set()
+    assert "halted: w2 is still cordoned: failed calling webhook" in await command
+    assert "halted: w2 is still cordoned" in await cluster.rollout("resume")
+    await cluster.rollout("abort")
+    [finding] = cluster.nodes[2].fleet.rollouts.examine()
+    assert finding.message.startswith("after a rollout, w2 is still cordoned")
+    cluster.webhook_is_down = False
+    await cluster.until(lambda: not cluster.cordoned and not cluster.findings())
+
+
+async def test_a_worker_that_finishes_its_change_after_an_abort_stays_cordoned_until_then(cluster):
+    (gate := cluster.nodes[2].action.gate).clear()
+    await cluster.start(wait=False)
+    await cluster.until(lambda: "w1" in cluster.log)
+    await cluster.rollout("abort")
+    assert "still finishing: w1" in await cluster.rollout("status")
+    await cluster.until(lambda: not any(state_of(node).turn for node in cluster.nodes))
+    assert cluster.cordoned == {"w1"}
+    gate.set()
+    await cluster.until(lambda: not cluster.cordoned)
+    assert cluster.versions() == [2, 2, 2, 1]
+
+
+async def test_the_only_node_is_not_drained(cluster):
+    cluster.network.elect(cluster.nodes[0])
+    for node in cluster.nodes[1:]:
+        await node.stop()
+    cluster.blocked = "m1"
+    assert await cluster.start() == ""
+    assert cluster.log == ["m1"]
+
+
+def pod(name, controller="", *, scratch=False, phase="Running", **metadata):
+    owners = [{"kind": controller, "controller": True}] if controller else [{"kind": "ConfigMap"}]
+    return {
+        "metadata": {"namespace": "default", "name": name, "ownerReferences": owners, **metadata},
+        "spec": {"volumes": [{"emptyDir": {}}]} if scratch else {},
+        "status": {"phase": phase},
+    }
+
+
+async def drain_plan(cluster, directory, capsys, pods, nodes=("m1", "w1")):
+    """Return the output of a dry run that drains w1, on masters whose kubectl lists these pods and nodes."""
+    ready = {"conditions": [{"type": "Ready", "status": "True"}]}
+    (directory / "nodes").write_text(json.dumps({"items": [{"metadata": {"name": n}, "status": ready} for n in nodes]}))
+    (directory / "pods").write_text(json.dumps({"items": pods}))
+    for node in cluster.nodes[:2]:
+        node.engine.drainer = lambda: asyncio.sleep(0, Kubectl(("sh", "-c", 'cat "$0/$2"', str(directory))))
+
+    def command():
+        client = RolloutClient(cluster)
+        machines = [client.find("w1")]
+        client.start(
+            Proposal(kind="restart", title="Reboot", machines=machines, drained=machines), Options(dry_run=True)
+        )
+
+    await asyncio.to_thread(command)
+    return capsys.readouterr().out
+
+
+async def test_the_plan_names_only_the_pods_that_lose_something_in_a_drain(cluster, tmp_path, capsys):
+    pods = [
+        pod("shell"),
+        pod("cache", "ReplicaSet", scratch=True),
+        pod("web", "ReplicaSet"),
+        pod("logs", "DaemonSet", scratch=True),
+        pod("finished", phase="Succeeded"),
+        pod("static", annotations={"kubernetes.io/config.mirror": "1"}),
+    ]
+    assert (await drain_plan(cluster, tmp_path, capsys, pods)).splitlines()[1:-2] == [
+        "The drains permanently delete:",
+        "  w1: the emptyDir data of the pod default/cache",
+        "  w1: the pod default/shell, which has no controller",
+    ]
+    assert "These nodes have none now" in await drain_plan(cluster, tmp_path, capsys, pods[2:])
+    assert "The only node is not drained" in await drain_plan(cluster, tmp_path, capsys, pods, nodes=["w1"])
+
+
+async def test_the_plan_is_short_and_has_a_general_warning_if_no_master_can_list_pods(cluster, tmp_path, capsys):
+    many = await drain_plan(cluster, tmp_path, capsys, [pod(f"shell-{at}\x1b") for at in range(500)])
+    assert ("and 480 more pods" in many, "\x1b" in many, len(many.splitlines())) == (True, False, 25)
+    assert cordons.general_warning() in await drain_plan(cluster, tmp_path, capsys, [{"metadata": 1}])
+    for node in cluster.nodes[:2]:
+        del node.fleet.handlers[cordons.REQUEST]  # as in version 0.2.0
+    assert cordons.general_warning() in await drain_plan(cluster, tmp_path, capsys, [pod("shell")])
