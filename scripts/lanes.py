@@ -4,7 +4,7 @@
 
 System tests wait for timers and use less than half a CPU each, so they get more workers than there are CPUs. The other
 tests fill the gaps, and `nice` keeps them from delaying tests with deadlines. Each worker collects only its lane's
-tests. Without lanes, this plugin only prints the command to rerun each failed test.
+tests. Without lanes, this plugin only prints each failure when it happens, and the command to rerun its test.
 """
 
 from __future__ import annotations
@@ -32,6 +32,9 @@ CHUNKS = {SYSTEM: 1}
 CHUNK = 2
 """Tests sent to a worker at a time: one in the system lane, so that no slow test queues behind another, and CHUNK in
 the cpu lane. Workers with fast tests are sent more than they finish, so they never wait; slow tests come first."""
+
+MAX_ERROR_LINES = 30
+"""The most lines that are printed when a test fails. The summary at the end has the whole traceback."""
 
 MAX_RERUN_HINTS = 20
 """The most failed tests for which a rerun command is printed."""
@@ -178,6 +181,16 @@ class Controller:
         """Use the `Lanes` scheduler if the workers are divided into groups (lanes)."""
         assert self._session is not None
         return Lanes(self._session, log) if any("lane=" in spec for spec in config.getvalue("tx")) else None
+
+    @pytest.hookimpl(trylast=True)
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        """Print a failure's error at once. pytest prints it only when the run ends, which may be hours later."""
+        assert self._session is not None
+        terminal = self._session.config.pluginmanager.get_plugin("terminalreporter")
+        if report.failed and terminal is not None:
+            lines = [line for line in report.longreprtext.splitlines() if line.startswith(("> ", "E "))]
+            terminal.write_line("\n".join(["", f"{report.nodeid} failed:", *lines[:MAX_ERROR_LINES]]), red=True)
+            terminal.flush()
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         """Print the command that reruns each failed test."""

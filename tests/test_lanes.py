@@ -55,6 +55,14 @@ def test_a_failure_prints_the_command_that_reruns_the_test(tmp_path: Path) -> No
     assert done.returncode == 1
 
 
+def test_a_failure_is_printed_before_the_remaining_tests_end(tmp_path: Path) -> None:
+    done = run(tmp_path, "def test_one(): raise OSError('disk full')\ndef test_other(): pass")
+    progress, end, _ = done.stdout.partition("[100%]")
+    assert end, done.stdout
+    assert "\ntest_module.py::test_one failed:\n" in progress
+    assert "OSError: disk full" in progress
+
+
 def test_a_crashed_worker_fails_only_its_current_test(tmp_path: Path) -> None:
     done = run(
         tmp_path,
