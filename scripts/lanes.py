@@ -33,8 +33,8 @@ CHUNK = 2
 """Tests sent to a worker at a time: one in the system lane, so that no slow test queues behind another, and CHUNK in
 the cpu lane. Workers with fast tests are sent more than they finish, so they never wait; slow tests come first."""
 
-MAX_ERROR_LINES = 30
-"""The most lines that are printed when a test fails. The summary at the end has the whole traceback."""
+FIRST_ERROR_LINES, LAST_ERROR_LINES = 10, 30
+"""The lines of a long error that are printed when a test fails. The summary at the end has the whole traceback."""
 
 MAX_RERUN_HINTS = 20
 """The most failed tests for which a rerun command is printed."""
@@ -189,7 +189,9 @@ class Controller:
         terminal = self._session.config.pluginmanager.get_plugin("terminalreporter")
         if report.failed and terminal is not None:
             lines = [line for line in report.longreprtext.splitlines() if line.startswith(("> ", "E "))]
-            terminal.write_line("\n".join(["", f"{report.nodeid} failed:", *lines[:MAX_ERROR_LINES]]), red=True)
+            if len(lines) > FIRST_ERROR_LINES + LAST_ERROR_LINES:  # a transcript ends with the cause
+                lines[FIRST_ERROR_LINES:-LAST_ERROR_LINES] = ["..."]
+            terminal.write_line("\n".join(["", f"{report.nodeid} failed:", *lines]), red=True)
             terminal.flush()
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:

@@ -63,6 +63,13 @@ def test_a_failure_is_printed_before_the_remaining_tests_end(tmp_path: Path) -> 
     assert "OSError: disk full" in progress
 
 
+def test_a_long_error_is_printed_with_its_beginning_and_its_end(tmp_path: Path) -> None:
+    done = run(tmp_path, "def test_one(): raise OSError('\\n'.join(f'step {n}.' for n in range(100)))")
+    progress, _, summary = done.stdout.partition("= FAILURES =")
+    assert [n for n in (0, 50, 99) if f"step {n}." in progress] == [0, 99]
+    assert "step 50." in summary
+
+
 def test_a_crashed_worker_fails_only_its_current_test(tmp_path: Path) -> None:
     done = run(
         tmp_path,
