@@ -4,9 +4,11 @@ import asyncio
 
 import pytest
 
-from kairos_testing.lifecycle import Move, generate, play
+from kairos_testing.lifecycle import Move, generate, membership, play
+from kairos_testing.lifecycle.commands import perform
 from kairos_testing.lifecycle.fake_k3s import FakeK3s
 from kairos_testing.lifecycle.kubeadm import Kubeadm
+from kairos_testing.lifecycle.steps import STEPS
 
 pytestmark = pytest.mark.system
 
@@ -30,6 +32,27 @@ async def test_a_short_life_keeps_the_invariants(forks):
 @pytest.mark.parametrize("seed", [1, 2, 3, 4])
 async def test_a_long_life_keeps_the_invariants(forks, seed):
     result = await play(seed, generate(seed, 12), FakeK3s(), forks)
+    assert not result.failure, result.describe()
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(900)
+async def test_a_step_waits_for_a_master_if_the_power_fails_after_its_main_command(forks, monkeypatch):
+    async def late_power_cut(world, command, bystanders):
+        await command.wait()
+        [master] = world.live
+        await membership.switch_off(world, master)
+        await master.power_on()
+
+    async def remove_after_a_power_cut(world):
+        [worker] = await world.workers()
+        await membership.switch_off(world, worker, loses_disk=True)
+        world.fault = late_power_cut
+        await perform(world, "cluster", "list")
+        await membership.remove(world, worker)
+
+    monkeypatch.setitem(STEPS, "late", remove_after_a_power_cut)
+    result = await play(1, moves("late"), FakeK3s(), forks)
     assert not result.failure, result.describe()
 
 

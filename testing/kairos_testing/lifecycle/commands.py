@@ -39,6 +39,7 @@ async def perform(
     """Run a command that must succeed, and return its output. Raises Violation.
 
     It may fail only if a fault strikes, as in `attempt`. Then it is repeated, or `again` is called, until it succeeds.
+    The fault may also outlast the command, so this returns only when a master is ready for the next one.
     """
     may_fail = world.fault is not None
     outcome = await attempt(world, *words, seconds=seconds, needs=needs)
@@ -46,7 +47,10 @@ async def perform(
     while may_fail and outcome.code and time.monotonic() < deadline:
         await asyncio.sleep(RETRY)
         outcome = await (again() if again else world.terminal.attempt(*words))
-    return outcome.require_success()
+    output = outcome.require_success()
+    if may_fail:
+        await world.until("a master is ready after the fault", world.has_ready_master)
+    return output
 
 
 async def roll_out(world: World, kind: str, *words: str, seconds: float) -> None:

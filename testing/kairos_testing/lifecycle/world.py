@@ -97,6 +97,15 @@ class World:
         masters = await self.masters()
         return [host for host in self.live if host not in masters]
 
+    async def has_ready_master(self) -> bool:
+        """Return True if the API answers, and the status shows a ready master."""
+        try:  # first, because the status misses a short outage
+            await self.api.ask("GET", "/api/v1/namespaces/kube-system")
+        except ApiUnavailable:
+            return False
+        ready = {each["name"] for each in await self.members() if each["state"] == "ready"}
+        return any(host.is_on and host.name in ready for host in await self.masters())
+
     async def rollout(self, kind: str) -> Row | None:
         """Return the last rollout of a kind, as `kairos rollout status --json` does."""
         answer = await self.until("the bridge answers", lambda: self.laptop.get("rollouts"))
