@@ -152,7 +152,13 @@ class Rollouts:
         holders = [peer for peer, step in steps.items() if step not in (None, Step.PREPARING, Step.FAILED)]
         source = [PeerId.parse(order.source)] if order.source else []
         others = [peer for peer, step in steps.items() if step in (None, Step.PREPARING)]
-        return await self._blobs.fetch(blob, [*holders, *source], others=others)
+        try:
+            return await self._blobs.fetch(blob, [*holders, *source], others=others)
+        except FleetError:
+            # A restore or an undo names no source, and a member that has kept the file may still be preparing.
+            with suppress(FleetError):
+                return await self._blobs.fetch(blob, view.alive.difference(holders, source))
+            raise
 
     @asynccontextmanager
     async def local_turn(self) -> AsyncIterator[None]:

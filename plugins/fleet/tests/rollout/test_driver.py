@@ -15,6 +15,7 @@ from kairos_fleet.rollout.rules import Work
 from kairos_fleet.rollout.state import TOPIC
 
 from kairos_core import EngineState
+from kairos_sdk.blobs.store import Blob
 from kairos_sdk.datastore.operations import finish_in_thread
 from plugins.fleet.tests.rollout.fake_cluster import state_of
 
@@ -293,3 +294,23 @@ async def test_an_abort_ends_and_uncordons_the_turn_of_a_master_that_is_lost(clu
     await cluster.rollout("abort")
     assert cluster.status() == "aborted"
     await cluster.until(lambda: not cluster.cordoned)
+
+
+async def test_a_file_comes_from_a_member_that_is_still_preparing(cluster, monkeypatch):
+    monkeypatch.setattr("kairos_sdk.blobs.transfer.SITE_PATIENCE", 0)
+
+    async def prepare_slowly(order):
+        await asyncio.Event().wait()
+
+    for node in cluster.nodes:
+        node.action.prepare = prepare_slowly
+    assert await cluster.start(wait=False) == ""
+    master, rollouts = cluster.nodes[0], [node.fleet.rollouts for node in cluster.nodes[1:]]
+    order = master.fleet.rollouts.orders()["settings"]
+    assert not order.source
+
+    for number, each in enumerate(rollouts):  # the hash decides which member of a site fetches first
+        content = f"release {number}".encode()
+        assert (await each.fetch(order, master.put(content))).read_bytes() == content
+    with pytest.raises(FleetError, match="cannot fetch the file 00000000: no member has it"):
+        await rollouts[0].fetch(order, Blob("0" * 64, 1))
