@@ -112,7 +112,11 @@ async def forget(world: World, host: Host) -> None:
 async def remove(world: World, host: Host) -> None:
     is_undisturbed = world.fault is None
     await make_room(world, host)
-    await perform(world, "node", "remove", host.name, "--yes", needs=[host])
+    names, namesakes = [host.name], [each for each in await world.members() if each["name"] == host.name]
+    if len(namesakes) > 1 and not host.is_on:  # the command asks for a peer id then
+        names = [each["peer"] for each in namesakes if each["state"] != "removed"]
+    for name in names:
+        await perform(world, "node", "remove", name, "--yes", needs=[host])
     if is_undisturbed:
         await require_recovered(world)
     await forget(world, host)
