@@ -134,7 +134,7 @@ class DhtDriver:
         return await query_external_address(udp, nodes, agreeing=1 if is_sole else 2)
 
     def _now(self) -> float:
-        return time.monotonic() * self._haste
+        return asyncio.get_running_loop().time() * self._haste
 
     def _receive(self, data: bytes, source: Address) -> None:
         try:

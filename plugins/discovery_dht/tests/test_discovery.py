@@ -1,5 +1,6 @@
 import asyncio
 import json
+import selectors
 import socket
 
 import pytest
@@ -29,11 +30,41 @@ async def ended(*tasks) -> None:
     await asyncio.wait(tasks)
 
 
-async def test_dht_discovery_passes_the_discovery_contract_tests():
-    wire = Wire()
-    server = await running(make(SERVER), FakeDiscoveryHost("of somebody else", 6881, wire=wire))
-    await check_discovery(lambda: make(SERVER), wire=wire)
-    await ended(server)
+class SkippingSelector(selectors.DefaultSelector):
+    """Counts the seconds that it is asked to wait, and returns at once."""
+
+    skipped = 0.0
+
+    def select(self, timeout=None):
+        self.skipped += timeout or 0
+        return super().select(0)
+
+
+class VirtualTimeLoop(asyncio.SelectorEventLoop):
+    """An event loop whose clock advances only while all tasks wait, so that a busy CPU makes no reply late."""
+
+    def __init__(self):
+        self.clock = SkippingSelector()
+        super().__init__(self.clock)
+
+    def time(self):
+        return self.clock.skipped
+
+    async def getaddrinfo(self, host, port, *, type):
+        """Resolve without a thread, which the clock would not wait for."""
+        return socket.getaddrinfo(host, port, type=type, flags=socket.AI_NUMERICHOST)
+
+
+def test_dht_discovery_passes_the_discovery_contract_tests():
+    async def check():
+        wire = Wire()
+        server = await running(make(SERVER), FakeDiscoveryHost("of somebody else", 6881, wire=wire))
+        await check_discovery(lambda: make(SERVER), wire=wire)
+        await ended(server)
+
+    # A DHT node that replies late is not told of a departure, and keeps the old address until the next lookup.
+    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
+        runner.run(check())
 
 
 async def test_a_disabled_dht_is_reported_and_sends_nothing(caplog):
