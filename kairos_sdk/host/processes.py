@@ -38,10 +38,16 @@ async def child_process(
     options.setdefault("start_new_session", group)
     # If the start itself is cancelled, asyncio kills only the direct child, and does not tell us its pid.
     starting = asyncio.create_task(asyncio.create_subprocess_exec(*command, **options))
+    _repeat_cancellation(starting)
     try:
         yield await asyncio.shield(starting)
     finally:
-        await uninterrupted(_end(starting, group, grace, stop))
+        ending = asyncio.create_task(_end(starting, group, grace, stop))
+        try:
+            await uninterrupted(ending)
+        finally:
+            if ending.cancelled():  # the shutdown of the event loop cancels every task, but only once
+                await uninterrupted(_end(starting, group, grace, stop))
 
 
 async def uninterrupted(work: Awaitable[T]) -> T:
@@ -56,6 +62,18 @@ async def uninterrupted(work: Awaitable[T]) -> T:
     if cancellation is not None:
         raise cancellation
     return task.result()
+
+
+def _repeat_cancellation(starting: asyncio.Task[Process]) -> None:
+    """Watch the start of a process, and cancel it again if the shutdown of the event loop has cancelled it.
+
+    The shutdown also cancels asyncio's task that connects the pipes. The start then kills the process, but never learns
+    of its exit, so `asyncio.run` never returns: https://github.com/python/cpython/issues/125502
+    """
+    if starting.cancelling():
+        starting.cancel()
+    if not starting.done():
+        starting.get_loop().call_later(0.1, _repeat_cancellation, starting)
 
 
 async def _end(starting: Awaitable[Process], group: bool, grace: float, stop: int) -> None:

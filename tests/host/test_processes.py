@@ -4,6 +4,8 @@ import asyncio
 import os
 import select
 import signal
+import subprocess
+import sys
 from subprocess import PIPE
 
 import pytest
@@ -60,6 +62,34 @@ async def test_a_child_that_ignores_sigterm_is_killed_and_reaped_under_repeated_
         await asyncio.sleep(0)
     assert task.cancelled()
     assert process.returncode == -signal.SIGKILL
+
+
+EXITS_EARLY = """
+import asyncio, sys
+from kairos_sdk.host.processes import child_process
+
+async def run():
+    async with child_process("sleep", "100", stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE) as process:
+        await process.wait()
+
+async def main(iterations):
+    task = asyncio.create_task(run())
+    for _ in range(iterations):
+        await asyncio.sleep(0)
+        if sys.argv[1] == "cancel":
+            task.cancel()
+
+for iterations in range(12):
+    asyncio.run(main(iterations))
+"""
+
+
+@pytest.mark.parametrize("caller", ["leave", "cancel"])
+def test_a_program_that_exits_while_it_starts_a_child_neither_hangs_nor_leaves_the_child(caller):
+    # Each child inherits stderr, so this returns only when all of them have ended.
+    command = [sys.executable, "-W", "always::ResourceWarning", "-c", EXITS_EARLY, caller]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE, check=True)
+    assert "is still running" not in done.stderr
 
 
 async def test_a_child_may_write_more_than_a_pipe_holds_while_it_cleans_up():
