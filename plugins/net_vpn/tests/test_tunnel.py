@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+from kairos_net_vpn.peers.table import MAX_PREVIOUS
 from kairos_net_vpn.records.drops import VpnDrop
 from kairos_net_vpn.wireguard import spec
 from kairos_net_vpn.wireguard.spec import Timing
@@ -127,6 +129,34 @@ def test_renewing_an_active_session_loses_no_packets(wire: Any, pair: Any) -> No
     assert len(bob.arrived) == len(alice.arrived) == 600
     assert 5 <= wire.count(spec.INITIATION) <= 7  # 600 s: once in 120 s
     assert not alice.tunnel.drops + bob.tunnel.drops
+
+
+@pytest.mark.parametrize("delay", [0.01, 0.15, 0.7, 2.0])
+def test_renewals_lose_no_packets_after_both_nodes_have_initiated(wire, delay):
+    alice, bob = wire.add(), wire.add()
+    wire.delay = delay
+    for one, other in ((alice, bob), (bob, alice)):
+        one.meet(other, is_eager=False)
+        one.say(other)
+    wire.run(30.0)
+    before = len(alice.arrived), len(bob.arrived)
+    converse(wire, (alice, bob), 4000, 0.05)
+    wire.run(delay)
+    assert (len(alice.arrived) - before[0], len(bob.arrived) - before[1]) == (4000, 4000)
+
+
+def test_a_renewal_erases_the_keys_of_expired_sessions(wire, pair):
+    converse(wire, pair, 600, 0.5)
+    assert [len(node.tunnel.table.sessions) for node in pair] == [2, 2]
+
+
+def test_a_peer_that_keeps_restarting_has_a_bounded_number_of_sessions(wire, pair):
+    alice, bob = pair
+    for _ in range(10):
+        bob.restart()
+        bob.meet(alice)
+        wire.run(2.0)
+    assert len(alice.tunnel.table.sessions) == 1 + MAX_PREVIOUS
 
 
 def test_a_session_is_renewed_even_if_its_initiator_only_receives_data(wire: Any, pair: Any) -> None:

@@ -283,7 +283,7 @@ class Handshakes:
     def confirm(self, session: Session, now: float) -> None:
         """Make a session the peer's current session, once both nodes are known to have its keys."""
         peer = session.peer
-        self._table.confirm(session)
+        self._table.confirm(session, now - self._timing.reject_after)
         self._stop_trying(peer)
         self._schedule_forgetting(peer, now)
         peer.last_handshake = now

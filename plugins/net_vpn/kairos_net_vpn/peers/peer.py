@@ -1,7 +1,7 @@
 """The state of one peer: addresses, sessions and timers. The logic is in `Handshakes` and `PathSelection`.
 
-A peer has up to three sessions, as in the kernel's WireGuard. A session is `next` from our response on, `current` once
-the peer has used it, and `previous` as long as datagrams may arrive that were sealed before the change.
+A session is `next` from our response on, `current` once the peer has used it, and one of `previous` as long as the
+peer's datagrams may still arrive in it.
 """
 
 from __future__ import annotations
@@ -143,7 +143,7 @@ class Peer:
         self.buffers = BufferPool()  # shared with the tunnel
         # sessions
         self.current: Session | None = None
-        self.previous: Session | None = None
+        self.previous: tuple[Session, ...] = ()
         self.next: Session | None = None
         self.pending: PendingHandshake | None = None
         self.queued_packet: bytes | None = None  # the packet that waits for a session
@@ -188,7 +188,7 @@ class Peer:
         return self.awaits_answer_since is not None or self.trying_since != NEVER
 
     def sessions(self) -> tuple[Session, ...]:
-        return tuple(s for s in (self.current, self.previous, self.next) if s is not None)
+        return tuple(s for s in (self.current, *self.previous, self.next) if s is not None)
 
     def destinations(self) -> tuple[Endpoint, ...]:
         """Return where to send a handshake initiation: the best endpoint at first, and all endpoints on retries."""

@@ -18,6 +18,9 @@ MAX_PEERS = 4096
 can use."""
 MAX_HOST_FLOWS = 2 * MAX_PEERS
 """Maximum hosts with a cached flow, 0.3 KB each. Bounds the memory that a scan of all pod addresses can use."""
+MAX_PREVIOUS = 3
+"""Maximum previous sessions of a peer. If both nodes initiate, each renewal creates two sessions: so there are two old
+ones, and the new one that the peer has initiated."""
 
 
 class Table:
@@ -154,19 +157,18 @@ class Table:
         peer.next = session
         self.sessions[session.index] = session
 
-    def confirm(self, session: Session) -> None:
-        """Make a session the peer's `current` session. The old current session becomes `previous`.
+    def confirm(self, session: Session, expired_before: float = 0.0) -> None:
+        """Make a session the peer's `current` session. Its others become `previous`, or are erased if they expired.
 
-        If both nodes initiated together, our `next` session becomes the previous one instead, since the peer may use
-        it as its current one.
+        If both nodes initiate, the peer may be sending in any of them. The kernel's WireGuard keeps only one, and so
+        loses the data of a round trip.
         """
         self.flows.clear()
         peer = session.peer
-        standing_by = peer.next if peer.next is not session else None
-        previous = standing_by or peer.current
-        for old in (peer.previous, peer.current):
-            if old is not previous:
-                self._retire(old)
+        others = sorted((old for old in peer.sessions() if old is not session), key=lambda old: -old.born)
+        previous = tuple(old for old in others[:MAX_PREVIOUS] if old.born >= expired_before)
+        for old in others[len(previous) :]:
+            self._retire(old)
         peer.previous, peer.current, peer.next = previous, session, None
         self.sessions[session.index] = session
 
@@ -174,7 +176,7 @@ class Table:
         self.flows.clear()
         for session in peer.sessions():
             self._retire(session)
-        peer.current = peer.previous = peer.next = None
+        peer.previous, peer.current, peer.next = (), None, None
 
     def _retire(self, session: Session | None) -> None:
         if session is not None:
