@@ -12,6 +12,7 @@ import math
 import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from itertools import combinations, groupby, permutations
 from pathlib import Path
@@ -144,7 +145,9 @@ async def ping(sender: Node, receiver: Node, number: int, *, cables: int = 2) ->
 
     Return the round-trip times in milliseconds. Replies cross links too, so `cables` is even.
     """
-    words = ("ping", "-n", "-W10", "-i0.2", f"-c{number}", receiver.address)
+    # With a deadline, ping goes on until it has `number` replies. Without one, it waits for the last replies only
+    # twice the longest round trip so far, so a late one would count as lost.
+    words = ("ping", "-n", f"-w{number // 5 + 60}", "-i0.2", f"-c{number}", receiver.address)
     said = (await sender.machine.run(*words, check=False, timeout=number / 5 + 120)).stdout
     assert "DUP!" not in said
     answers = {int(seq): float(ms) for seq, ms in re.findall(r"icmp_seq=(\d+) ttl=\d+ time=([\d.]+)", said)}
@@ -188,8 +191,9 @@ async def has_path(one: Node, other: Node, path: str) -> None:
     await eventually(holds, f"{one.name} and {other.name} reach each other: {path}")
 
 
-async def build_wall(node: Node, other: Node) -> None:
-    """Block traffic between two machines in both directions."""
+@asynccontextmanager
+async def firewall(node: Node, other: Node) -> AsyncIterator[None]:
+    """Block a machine's traffic to and from another one."""
     heard, sent = [], []
     for family, addresses in (await other.underlay()).items():
         heard += [f"{family} saddr {address} drop;" for address in addresses]
@@ -200,10 +204,10 @@ async def build_wall(node: Node, other: Node) -> None:
         chain output {{ type filter hook output priority 0; {" ".join(sent)} }}
     }}"""
     await node.machine.run("nft", "-f", "-", stdin=rules)
-
-
-async def pull_down_wall(node: Node) -> None:
-    await node.machine.run("nft", "delete", "table", "inet", "wall")
+    try:
+        yield
+    finally:
+        await node.machine.run("nft", "delete", "table", "inet", "wall")
 
 
 async def test_the_links_have_the_configured_delay_and_loss(nodes: list[Node]) -> None:
@@ -266,16 +270,15 @@ async def test_transfers_continue_when_traffic_switches_to_a_relay_and_back(node
     for each in streams:
         await each.goes_on(MORE)
 
-    await asyncio.gather(build_wall(one, other), build_wall(other, one))
-    for each in streams:
-        await each.goes_on(MORE)
-    await has_path(one, other, f"relay {third.name}")
-    for each in streams:
-        await each.goes_on(MORE)
-    await asyncio.gather(ping(one, other, 50, cables=4), ping(other, one, 50, cables=4))
-    assert f"relay {third.name}" in (await one.machine.run("kairos", "vpn", "peers", timeout=120)).stdout
+    async with firewall(one, other), firewall(other, one):
+        for each in streams:
+            await each.goes_on(MORE)
+        await has_path(one, other, f"relay {third.name}")
+        for each in streams:
+            await each.goes_on(MORE)
+        await asyncio.gather(ping(one, other, 50, cables=4), ping(other, one, 50, cables=4))
+        assert f"relay {third.name}" in (await one.machine.run("kairos", "vpn", "peers", timeout=120)).stdout
 
-    await asyncio.gather(pull_down_wall(one), pull_down_wall(other))
     await has_path(one, other, "direct")
     for each in streams:
         await each.goes_on(MORE)
