@@ -89,7 +89,7 @@ def test_a_program_that_exits_while_it_starts_a_child_neither_hangs_nor_leaves_t
     # Each child inherits stderr, so this returns only when all of them have ended.
     command = [sys.executable, "-W", "always::ResourceWarning", "-c", EXITS_EARLY, caller]
     done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE, check=True)
-    assert "is still running" not in done.stderr
+    assert "unclosed transport <_UnixSubprocessTransport" not in done.stderr
 
 
 async def test_a_child_may_write_more_than_a_pipe_holds_while_it_cleans_up():
