@@ -8,7 +8,7 @@ import pytest
 from kairos_fleet.certificates.renewal_window import DAY, Expiry, examine, expiry_of, read_expiry
 from kairos_fleet.settings import BackupSettings, FleetSettings
 
-from kairos_core import Certificate, Certificates, EngineState, Role
+from kairos_core import Certificate, Certificates, EngineError, EngineState, EngineStatus, Role
 
 
 class FakeCertificates(Certificates):
@@ -31,6 +31,7 @@ def no_pauses(monkeypatch):
         "turns.local_turns.POLL",
         "rollout.health.STABLE",
         "rollout.health.POLL",
+        "certificates.renewal.POLL",
         "certificates.renewal.SHORTEST_PAUSE",
     ):
         monkeypatch.setattr(f"kairos_fleet.{name}", 0.01)
@@ -142,6 +143,34 @@ async def test_expired_certificates_are_renewed_although_no_master_is_ready(netw
     await second.stop()
     first.engine_state = EngineState.FAILED
     await restart_with(first, FakeCertificates(-1, log))
+    await network.until(lambda: log == ["begin", "end"])
+
+
+@pytest.mark.parametrize("state", [EngineState.STARTING, EngineState.FAILED])
+async def test_after_a_boot_expired_certificates_are_renewed_as_soon_as_the_service_runs(network, monkeypatch, state):
+    monkeypatch.setattr("kairos_fleet.certificates.renewal.SHORTEST_PAUSE", 1e9)
+    [node], log, answers = await masters(network, 1), [], [EngineState.STOPPED] * 3
+
+    async def status():
+        log.append(answers.pop() if answers else EngineState.STARTING)
+        return EngineStatus(log[-1])
+
+    node.engine_state, node.engine.status = state, status
+    await restart_with(node, FakeCertificates(-1, log))
+    await network.until(lambda: "begin" in log)
+    assert log[log.index("begin") - 1] is EngineState.STARTING
+
+
+async def test_a_refused_renewal_of_expired_certificates_is_repeated_after_a_short_pause(network):
+    [node], log = await masters(network, 1), []
+    certificates = FakeCertificates(-1, log)
+
+    async def refuse_once():
+        del certificates.renew
+        raise EngineError("the service is restarting")
+
+    node.engine_state, certificates.renew = EngineState.STARTING, refuse_once
+    await restart_with(node, certificates)
     await network.until(lambda: log == ["begin", "end"])
 
 

@@ -28,6 +28,9 @@ CHECK_INTERVAL = 3600.0
 SHORTEST_PAUSE = 60.0
 """Seconds between two readings, at least, while the engine's state stays the same."""
 
+POLL = 1.0
+"""Seconds between two checks for a service that the agent has not started yet."""
+
 WORKER_DELAY = 3600.0
 """Seconds over which workers spread their renewals if all of them are overdue, as after an upgrade of Kairos."""
 
@@ -120,16 +123,29 @@ class Renewal:
         """Return True if renewal is due, and Kubernetes is either ready or broken by expired certificates."""
         if not await self._is_due(certificates):
             return False
-        state, has_expired = self._host.engine_state, self._own.ends < time.time()
-        is_broken = state in (EngineState.STARTING, EngineState.FAILED) and (has_expired or self._unfinished.exists())
-        return state is EngineState.READY or is_broken
+        is_urgent = self._own.ends < time.time() or self._unfinished.exists()
+        return (is_urgent and await self._is_broken()) or self._host.engine_state is EngineState.READY
+
+    async def _is_broken(self) -> bool:
+        """Return True if the engine's service has been started, but Kubernetes is not ready.
+
+        After a boot, the agent can report `starting` or `failed` before it starts the service. Wait for that start,
+        because an engine refuses to renew the certificates of a stopped service.
+        """
+        assert self._host.engine is not None
+        while self._host.engine_state in (EngineState.STARTING, EngineState.FAILED):
+            if (await self._host.engine.status()).state is not EngineState.STOPPED:
+                return True
+            await asyncio.sleep(POLL)
+        return False
 
     async def _renew(self, certificates: Certificates) -> None:
         logger.info("renewing the certificates of Kubernetes")
-        self._retry_at = time.monotonic() + self._part_of_remaining(DAY, 2 * READY_TIMEOUT)
+        self._retry_at = time.monotonic() + self._part_of_remaining(DAY, SHORTEST_PAUSE)
         with disk_errors(f"write {self._unfinished}"):
             await asyncio.to_thread(write_file, self._unfinished, b"")
             await certificates.renew()
+            self._retry_at = max(self._retry_at, time.monotonic() + 2 * READY_TIMEOUT)  # Kubernetes was restarted
             self._unfinished.unlink()
         await wait_until_ready(self._host, READY_TIMEOUT)
         if await self._is_due(certificates):
