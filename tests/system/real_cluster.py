@@ -82,6 +82,18 @@ class Cluster:
 
 
 @asynccontextmanager
+async def logs_on_failure(lab: Lab) -> AsyncIterator[None]:
+    """Print the end of each agent's log for the report of a failed test, because the lab deletes its files."""
+    try:
+        yield
+    except BaseException:
+        for log in sorted(lab.directory.glob("*/log/kairos.log")):
+            lines = log.read_text(errors="replace").splitlines()[-100:]
+            print(f"--- {log.relative_to(lab.directory)}", *lines, sep="\n")
+        raise
+
+
+@asynccontextmanager
 async def cluster_of(
     forks: ForkServer, nodes: int, masters: int = 1, systemd: bool = False, distribution=None, **blocks
 ) -> AsyncIterator[Cluster]:
@@ -92,7 +104,7 @@ async def cluster_of(
     """
     elects, phrase = blocks.pop("elects", True), blocks.pop("phrase", None)
     distribution = distribution or await asyncio.to_thread(fetch_kubernetes)
-    async with Lab(nodes, forks=forks, containers=True, systemd=systemd) as lab:
+    async with Lab(nodes, forks=forks, containers=True, systemd=systemd) as lab, logs_on_failure(lab):
 
         async def add_computer(name):
             computer = await lab.add(name)
