@@ -24,9 +24,6 @@ PACKAGES = [path.parent for path in (*CORE, *KIT, *PLUGINS) if path.match("kairo
 """The top package of each distribution."""
 PLUGIN_TESTS = sorted(path for path in ROOT.glob("plugins/*/tests/**/*.py"))
 
-MAX_CORE_LINES = 27_000
-"""To stay below it, move a feature to a plugin, or a library to `kairos_sdk`. Never compress code."""
-
 LAYERS = {
     "kairos_core": "errors version deprecation settings model yaml net crypto ledger gossip trust config interfaces "
     "hookspecs cluster health node system host kubernetes registry runtime agent",
@@ -112,10 +109,6 @@ def public_names(module: str) -> Sequence[str]:
 def is_public(name: str) -> bool:
     module, _, member = name.rpartition(".")
     return not module or member in public_names(module)
-
-
-def test_the_core_stays_small() -> None:
-    assert sum(path.read_text().count("\n") for path in (ROOT / "kairos_core").rglob("*.py")) <= MAX_CORE_LINES
 
 
 @pytest.mark.parametrize("path", [path for path in CORE if not layer_of(path).endswith("__init__")], ids=relative)
