@@ -13,6 +13,7 @@ import json
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 from kairos_core import Drop, Identity, PeerId, ProtocolError, is_signed_by
 from kairos_sdk.blobs.store import Blob
@@ -26,6 +27,9 @@ MAX_TEXT = 2048
 MAX_LIST = 32_000_000
 """Bytes of a list: about 220,000 files, or 3.5 TB."""
 
+SMALL_LOSS = 64_000
+"""Bytes that a small volume may lose without a break in its data, unless it is then empty."""
+
 CLAIM = re.compile(r"[a-z0-9][-a-z0-9]{0,62}/[a-z0-9][-.a-z0-9]{0,252}")
 """A claim as NAMESPACE/NAME. It is safe as a relative path."""
 
@@ -35,6 +39,11 @@ PATH = re.compile(r"config|(data|index|keys|locks|snapshots)/[0-9a-f]{64}")
 _TOKEN = re.compile(r"[0-9a-z][-0-9a-z]{0,63}")
 _CONTEXT = b"kairos volume backup 1"
 _TEXTS = ("claim", "uid", "repository", "order")
+_OPTIONAL_TOKENS = ("group", "directory", "last_good", "before_break")
+_OPTIONAL_TEXTS = ("missing", "break_reason")
+
+MISSING_FILES = "some files are missing: "
+"""The start of `live` in an incomplete backup. Version 0.3.0 has no other mark for that."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,7 +52,7 @@ class Record:
 
     `uid` is that of the claim. `size` counts the bytes of the volume's files. `password` is sealed for `recipient`, the
     operator key. `live` says why the files may be from different moments, and is empty for a consistent backup.
-    `order` is the ID of the order that asked for the backup, if any.
+    `order` is the ID of the order that asked for the backup, if any. Version 0.3.0 ignores the fields after `order`.
     """
 
     claim: str
@@ -59,6 +68,19 @@ class Record:
     live: str = ""
     frozen_ms: int = 0
     order: str = ""
+    group: str = ""
+    """The ID that the backups of several claims share if they are from one moment."""
+    missing: str = ""
+    """What an incomplete backup lacks."""
+    has_dump: bool = False
+    """True if the pod's backup command has run in place of the freeze."""
+    directory: str = ""
+    """Changes when the volume's directory or its file system is created again."""
+    last_good: str = ""
+    """The ID of the last earlier backup that was good for all claims of the group."""
+    break_reason: str = ""
+    """Why the data does not continue that of the backup `before_break`. Both stay set until the operator decides."""
+    before_break: str = ""
     text: str = field(default="", repr=False)
     signature: str = field(default="", repr=False)
 
@@ -70,12 +92,19 @@ class Record:
     @property
     def id(self) -> str:
         """The name of the backup in commands."""
-        return self.digest[:8]
+        return self.group or self.digest[:8]
+
+    @property
+    def is_good(self) -> bool:
+        """True if the backup is complete, and is consistent or has a dump."""
+        return not self.missing and (self.has_dump or not self.live)
 
     def sign(self, identity: Identity) -> Record:
         """Return this record with its author's signature."""
         content = {name: getattr(self, name) for name in (*_TEXTS, "machine", "time", "size", "live", "frozen_ms")}
         content |= {"author": str(self.author), "recipient": str(self.recipient), "password": self.password.hex()}
+        optional = (*_OPTIONAL_TOKENS, *_OPTIONAL_TEXTS, "has_dump")
+        content |= {name: getattr(self, name) for name in optional if getattr(self, name)}
         text = json.dumps(content | {"files": [self.files.digest, self.files.size]}, separators=(",", ":"))
         return replace(self, text=text, signature=identity.sign(_CONTEXT + text.encode()).hex())
 
@@ -96,8 +125,16 @@ def _parse(value: object) -> Record:
     if not isinstance(value, Mapping) or len(text := value["text"]) > MAX_TEXT:
         raise ValueError
     content = json.loads(text)
+    optional: dict[str, Any] = {name: content.get(name, "") for name in _OPTIONAL_TOKENS}
+    if not all(token == "" or is_token(token) for token in optional.values()):
+        raise ValueError
+    optional |= {name: clean(content.get(name, ""), 200) for name in _OPTIONAL_TEXTS}
+    if content["live"].startswith(MISSING_FILES) and not optional["missing"]:
+        optional["missing"] = clean(content["live"].removeprefix(MISSING_FILES), 200) or "unreadable files"
     record = Record(
         **{name: content[name] for name in _TEXTS},
+        **optional,
+        has_dump=content.get("has_dump") is True,
         author=PeerId.parse(content["author"]),
         machine=clean(content["machine"]),
         files=read_blob(content["files"]),
@@ -117,6 +154,11 @@ def _parse(value: object) -> Record:
     if not (is_named and is_signed and record.files.size <= MAX_LIST):
         raise ValueError
     return record
+
+
+def has_shrunk(before: int, after: int) -> bool:
+    """Return True if most of a volume's bytes have vanished between two backups."""
+    return 2 * after < before and (before - after >= SMALL_LOSS or after == 0)
 
 
 def is_token(value: object) -> bool:

@@ -29,6 +29,7 @@ async def _volumes(call: Call) -> Response:
 
     parts = parts_of(call.control.job(NAME))
     query = {"claim": call.query.get("claim", ""), "is_fresh": "cached" not in call.query}
+    query["with_pods"] = "pods" in call.query
     try:
         async with asyncio.timeout(MASTER_TIME):
             listing = await ask_master(parts, **query)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import asdict, dataclass
 from typing import Any, NamedTuple
 
 from kairos_core import Drop, ProtocolError
@@ -31,6 +31,16 @@ class Volume:
     restore: str = ""
     is_stranded: bool = False
     is_switching: bool = False
+    is_lost: bool = False
+    """True if the claim's PersistentVolume is gone."""
+    group: str = ""
+    """The same for all claims that must be on one node, because pods use them together. Empty for a single claim."""
+    freeze_group: str = ""
+    """The same for all claims that are backed up at one moment, because pods write to them together."""
+    freeze_ms: int = 0
+    """The longest freeze that the liveness probes of its pods allow, or 0 if they have none."""
+    has_command: bool = False
+    """True if a running pod of the claim names a command to run before a backup."""
 
     @property
     def owner(self) -> str:
@@ -39,11 +49,13 @@ class Volume:
 
     @staticmethod
     def from_json(value: object) -> Volume:
-        """Parse a master's description. Unknown fields are ignored. Raises ProtocolError."""
-        known = {each.name: bool if each.name.startswith("is_") else str for each in fields(Volume)}
-        if not isinstance(value, Mapping) or any(type(value.get(name)) is not kind for name, kind in known.items()):
-            raise ProtocolError(Drop.MALFORMED, "the description of a volume")
-        return Volume(**{name: value[name] for name in known})
+        """Parse a master's description, which may have more fields or fewer. Raises ProtocolError."""
+        defaults = asdict(Volume(claim="", uid="", name=""))
+        if isinstance(value, Mapping) and {"claim", "uid", "name"} <= value.keys():
+            found = {name: value.get(name, default) for name, default in defaults.items()}
+            if all(type(found[name]) is type(default) for name, default in defaults.items()):
+                return Volume(**found)
+        raise ProtocolError(Drop.MALFORMED, "the description of a volume")
 
 
 class Report(NamedTuple):

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -22,10 +20,8 @@ from kairos_volumes.cluster.claims import (
     users_of,
 )
 from kairos_volumes.cluster.scheduling import may_run
+from kairos_volumes.restore.saved_volumes import NAMESPACE, SAVED, is_current, saved_volume
 from kairos_volumes.volume import Volume
-
-NAMESPACE, SAVED = "kube-system", "kairos.io/saved-volume"
-"""The namespace and the label of the ConfigMaps that keep a PersistentVolume while a restore replaces it."""
 
 
 async def find_volumes(api: KubernetesClient, members: Sequence[Member]) -> list[Volume]:
@@ -52,18 +48,6 @@ async def find_volumes(api: KubernetesClient, members: Sequence[Member]) -> list
             await api.amend(item, {"metadata": {"annotations": {MACHINES: volume.machines}}})
         volumes.append(volume)
     return volumes
-
-
-def saved_volume(config_map: Object | None) -> Object | None:
-    """Return the PersistentVolume in a restore's ConfigMap."""
-    with suppress(ValueError, LookupError, TypeError):
-        return dict(json.loads((config_map or {})["data"]["volume"]))
-    return None
-
-
-def is_current(saved: Object, present: Object | None) -> bool:
-    """Return True unless a saved PersistentVolume already has a successor."""
-    return present is None or bool(present["metadata"]["uid"] == saved["metadata"]["uid"])
 
 
 async def usable_nodes(api: KubernetesClient, members: Sequence[Member], claim: str) -> list[dict[str, Any]]:

@@ -6,7 +6,6 @@ import asyncio
 import hashlib
 import logging
 import time
-from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import asdict
 from datetime import datetime
@@ -17,11 +16,11 @@ from kairos_sdk.kubernetes.client import KubernetesClient, Watch
 from kairos_sdk.peers.messages import Message, number
 from kairos_volumes.cluster.listing import PAGE
 from kairos_volumes.parts import Parts
+from kairos_volumes.restore.restores import Restores
 from kairos_volumes.topics import HEALTH, REPORTS, VOLUMES, is_online, of_master, report_key
 
 if TYPE_CHECKING:
     from kairos_volumes.cluster.health import Facts
-    from kairos_volumes.restore.director import Director
     from kairos_volumes.volume import Volume
 
 logger = logging.getLogger(__name__)
@@ -46,7 +45,7 @@ class Master:
         self._is_on_by_default = False
         self._since: dict[tuple[str, str], float] = {}
         self._is_stale, self._reading = asyncio.Event(), asyncio.Lock()
-        self._directors: dict[str, tuple[Director, asyncio.Task[None]]] = {}
+        self._restores = Restores(parts, self.connect, self._volume_of)
 
     async def run(self) -> None:
         machines = None
@@ -61,7 +60,10 @@ class Master:
                             self._is_stale.set()
                         self._update()
         finally:
-            await asyncio.gather(*self._stop_directors({}), return_exceptions=True)
+            await self._restores.close()
+
+    def _volume_of(self, uid: str) -> Volume | None:
+        return next((each for each in self._volumes or () if each.uid == uid), None)
 
     def connect(self) -> KubernetesClient:
         """Return a client of this master's API server. Raises EngineError."""
@@ -139,7 +141,7 @@ class Master:
             if self._host.published(topic).get(self._parts.me) != (wanted := None if has_deputy else value):
                 with suppress(KairosError):  # the ledger is full, which the status shows
                     self._host.publish(topic, wanted)
-        self._direct(volumes if of_master(self._host, VOLUMES)[0] == self._parts.me else [])
+        self._restores.update(is_responsible=of_master(self._host, VOLUMES)[0] == self._parts.me)
 
     def _is_enabled(self) -> bool:
         from kairos_volumes import orders  # noqa: PLC0415
@@ -166,29 +168,6 @@ class Master:
             for each in volumes
         ]
 
-    def _direct(self, volumes: list[Volume]) -> None:
-        """Run a director for each restore that is not finished."""
-        from kairos_volumes import orders  # noqa: PLC0415
-
-        current, by_uid = orders.restores(self._host) if volumes else {}, {each.uid: each for each in volumes}
-        self._stop_directors(current)
-        for order in current.values():
-            volume = by_uid.get(order.uid)
-            is_open = volume is not None and (volume.is_switching or not volume.restore.startswith(order.id))
-            if is_open and order.id not in self._directors:
-                from kairos_volumes.restore.director import Director  # noqa: PLC0415
-
-                director = Director(self._parts, order, self.connect, self._read)
-                self._directors[order.id] = director, asyncio.create_task(director.run())
-
-    def _stop_directors(self, current: Mapping[str, object]) -> list[asyncio.Task[None]]:
-        """Cancel the directors of other orders, and forget those that have ended."""
-        ended = [name for name, (_, task) in self._directors.items() if name not in current or task.done()]
-        tasks = [self._directors.pop(name)[1] for name in ended]
-        for task in tasks:
-            task.cancel()
-        return tasks
-
     async def on_volumes(self, caller: PeerId, request: Message) -> Message:
         """List the volumes for a node or a command. Raises KairosError."""
         from kairos_volumes.cluster.discovery import usable_nodes  # noqa: PLC0415
@@ -213,11 +192,10 @@ class Master:
     def _document(self, it: Facts) -> dict[str, Any]:
         from kairos_volumes.cluster.health import problem_of  # noqa: PLC0415
 
-        directors = (each for each, _ in self._directors.values() if each.order.uid == it.volume.uid)
         return {
             **asdict(it.volume),
             "is_online": it.is_online,
             "report": it.report and it.report._asdict(),
             "problem": (problem := problem_of(it)) and problem._asdict(),
-            "progress": next((each.progress for each in directors), ""),
+            "progress": self._restores.progress(it.volume.uid),
         }

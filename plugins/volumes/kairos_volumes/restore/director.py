@@ -37,10 +37,10 @@ from kairos_volumes.cluster.claims import (
     users_of,
     with_owner,
 )
-from kairos_volumes.cluster.discovery import NAMESPACE, SAVED, is_current, saved_volume
 from kairos_volumes.orders import Restore
 from kairos_volumes.parts import Parts
 from kairos_volumes.record import Record
+from kairos_volumes.restore.saved_volumes import NAMESPACE, SAVED, is_current, saved_volume
 from kairos_volumes.topics import is_online
 
 logger = logging.getLogger(__name__)
