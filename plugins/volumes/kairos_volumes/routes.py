@@ -42,7 +42,12 @@ async def _volumes(call: Call) -> Response:
 
 
 async def _backups(call: Call) -> Response:
-    return json_response(await _transfers(call).backups(_body(call).get("claim", "")))
+    body = _body(call)
+    claim = body.get("claim", "")
+    if not isinstance(claim, str):
+        raise Refusal(400, "bad_body", "claim must be NAMESPACE/NAME, or empty")
+    found = await _transfers(call).search(claim)
+    return json_response(found if body.get("detailed") is True else found["backups"])
 
 
 async def _fetch(call: Call) -> Response:
@@ -102,10 +107,11 @@ def _blob(call: Call) -> Blob:
 
 
 _BYTES, _FILE = "application/octet-stream", "/api/v1/volume-files/{sha256}/{size}"
+_BACKUPS = list[Document] | Document
 
 ROUTES = (
     Route("GET", "/api/v1/volumes", _volumes, "The claims, and the state of their backups", Document),
-    Route("POST", "/api/v1/volume-backups", _backups, "Ask the machines for their backups", list[Document], Document),
+    Route("POST", "/api/v1/volume-backups", _backups, "Ask the machines for their backups", _BACKUPS, Document),
     Route("POST", _FILE, _fetch, "Fetch a file of a volume's backup to this node", Document, Document),
     Route("GET", _FILE, _download, "A fetched file of a volume's backup", is_secret=True, media=_BYTES),
     Route("PUT", _FILE, _upload, "Upload a piece of an exported file", Document, Document, max_body=1 << 20),

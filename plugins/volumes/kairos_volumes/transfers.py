@@ -1,22 +1,30 @@
-"""Serves the commands: finds volumes and backups on other machines, and passes files to and from an export."""
+"""Serves the commands: finds backups on other machines, and passes files to and from an export."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from kairos_core import KairosError, PeerId
+from kairos_core import KairosError, PeerId, ProtocolError, safe_name
 from kairos_volumes.parts import Parts
 from kairos_volumes.record import Record
 from kairos_volumes.topics import is_online
 
-MAX_PAGES = 100
-"""Answers that one machine may use for its list."""
-
 PATIENCE = 8.0
-"""Seconds that a machine may take for one answer. A command must not wait long for a machine that has just died."""
+"""Seconds for the whole list. A command must not wait long for a machine that is slow, or has just died."""
+
+AT_ONCE = 64
+"""Machines that are asked at the same time. Each open stream needs 0.6 MB of buffers."""
+
+PAGE = 80
+"""Records in one answer of a holder."""
+
+MAX_PAGES = 100
+"""Answers that one machine may use for the latest backups of all claims."""
+
+MAX_PAGES_OF_CLAIM = 20
+"""The same for one claim, which has about 60 backups from each machine that has had it."""
 
 
 class Transfers:
@@ -31,30 +39,59 @@ class Transfers:
 
     async def backups(self, claim: str) -> list[dict[str, Any]]:
         """Ask all machines for the backups of a claim. Without a claim, ask for the newest ones of each claim."""
-        host, found, slots = self._parts.host, dict[Record, dict[PeerId, None]](), asyncio.Semaphore(32)
+        backups: list[dict[str, Any]] = (await self.search(claim))["backups"]
+        return backups
 
-        async def collect(peer: PeerId) -> None:
-            with suppress(KairosError, TimeoutError):  # the machine is too old, or has just gone offline
-                async with slots:
-                    for record in await self._held_by(peer, claim):
-                        found.setdefault(record, {})[peer] = None
-
+    async def search(self, claim: str) -> dict[str, Any]:
+        """Return `backups`, and the names of the possible holders that are `silent` although online, or `offline`."""
+        host = self._parts.host
         members = {each.peer: each for each in host.members() if each.cluster == host.me.cluster}
-        await asyncio.gather(*(collect(peer) for peer in members if is_online(host, peer)))
-        return [
-            {"record": record.to_json(), "holders": {str(peer): members[peer].name for peer in holders}}
-            for record, holders in found.items()
-        ]
-
-    async def _held_by(self, peer: PeerId, claim: str) -> list[Record]:
-        records: list[Record] = []
-        for _ in range(MAX_PAGES):
+        online = {peer for peer in members if is_online(host, peer)}
+        search = _Search(self._parts, claim)
+        with suppress(TimeoutError):
             async with asyncio.timeout(PATIENCE):
-                reply: Mapping[str, Any] = await self._parts.ask(
-                    peer, {"request": "backups", "claim": claim, "skip": len(records)}
-                )
-            page = reply.get("records")
-            records += map(Record.from_json, page if isinstance(page, list) else ())
-            if not reply.get("more"):
-                break
-        return [record for record in records if claim in ("", record.claim)]
+                await asyncio.gather(*(search.ask(peer) for peer in members if peer in online))
+        names = {peer: safe_name(each.name, peer) for peer, each in members.items() if each.role}
+        return {
+            "backups": [
+                {"record": record.to_json(), "holders": {str(peer): members[peer].name for peer in holders}}
+                for record, holders in search.holders.items()
+            ],
+            "silent": sorted(name for peer, name in names.items() if peer in online and peer not in search.complete),
+            "offline": sorted(name for peer, name in names.items() if peer not in online),
+        }
+
+
+class _Search:
+    """The `holders` of each backup that was found so far, and the machines whose list is `complete`."""
+
+    def __init__(self, parts: Parts, claim: str) -> None:
+        self.holders: dict[Record, dict[PeerId, None]] = {}
+        self.complete: set[PeerId] = set()
+        self._parts = parts
+        self._claim = claim
+        self._slots = asyncio.Semaphore(AT_ONCE)
+
+    async def ask(self, peer: PeerId) -> None:
+        skip = 0
+        with suppress(KairosError):  # the machine is too old, or has just gone offline
+            for _ in range(MAX_PAGES_OF_CLAIM if self._claim else MAX_PAGES):
+                async with self._slots:
+                    reply = await self._parts.ask(peer, {"request": "backups", "claim": self._claim, "skip": skip})
+                page = reply.get("records")
+                if not isinstance(page, list):
+                    return
+                for value in page[:PAGE]:
+                    self._add(peer, value)
+                if not reply.get("more"):
+                    self.complete.add(peer)
+                    return
+                if not page:
+                    return
+                skip += len(page[:PAGE])
+
+    def _add(self, peer: PeerId, value: object) -> None:
+        with suppress(ProtocolError):  # one bad record must not hide the others
+            record = Record.from_json(value)
+            if self._claim in ("", record.claim):
+                self.holders.setdefault(record, {})[peer] = None

@@ -38,6 +38,9 @@ STALL = TIMEOUT + 10
 PACK = 20_000_000
 """Bytes of restic's larger files."""
 
+ABANDON_TIME = 2.0
+"""Seconds to wait for a holder after a backup has failed."""
+
 
 def rank_holders(me: Member, members: Iterable[Member], previous: Collection[PeerId]) -> list[PeerId]:
     """Rank the machines that could hold a backup: one of this site, one of another site, and then the rest.
@@ -57,13 +60,20 @@ def rank_holders(me: Member, members: Iterable[Member], previous: Collection[Pee
 
 
 class Copies:
-    """The copies of one backup. `holders` have taken every new file so far, and `problems` says why others have not."""
+    """The copies of one backup. `holders` have taken every new file so far, and `problems` says why others have not.
 
-    def __init__(self, parts: Parts, repository: Repository, tasks: asyncio.TaskGroup) -> None:
+    `uid` is that of the claim. With it, a holder tells apart the backups that one node sends at the same time.
+    """
+
+    def __init__(self, parts: Parts, repository: Repository, tasks: asyncio.TaskGroup, uid: str = "") -> None:
         self.holders: list[PeerId] = []
         self.problems: dict[PeerId, str] = {}
         self.sent = 0
-        self._parts, self._repository, self._tasks = parts, repository, tasks
+        self._parts = parts
+        self._repository = repository
+        self._tasks = tasks
+        self._uid = uid
+        self._asked: set[PeerId] = set()
         self._deferred: dict[str, Blob] = {}
         self._pending: set[asyncio.Task[None]] = set()
         self._slots: defaultdict[PeerId, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(IN_TRANSIT))
@@ -73,7 +83,8 @@ class Copies:
         for peer in candidates:
             if len(self.holders) < COPIES:
                 try:
-                    room = number(await self._parts.ask(peer, {"request": "room", "needed": needed}), "bytes")
+                    request = {"request": "room", "needed": needed, "uid": self._uid}
+                    room = number(await self._parts.ask(peer, request), "bytes")
                     if room <= needed:
                         raise OperationError(
                             f"the volume is too large for the {format_size(room)} that are left. Raise "
@@ -119,8 +130,9 @@ class Copies:
     async def _give(self, peer: PeerId, blob: Blob, *, is_pack: bool) -> None:
         earlier = self.holders[: self.holders.index(peer)]
         request = {"request": "take", "file": [blob.digest, blob.size], "sources": list(map(str, earlier))}
+        self._asked.add(peer)
         try:
-            await self._ask_busy(peer, request, blob.size)
+            await self._ask_busy(peer, {**request, "uid": self._uid}, blob.size)
             if is_pack and peer != self._parts.me:
                 await self._repository.spool.check_sample(blob, peer)
         except KairosError as error:
@@ -179,6 +191,18 @@ class Copies:
             except KairosError as error:
                 self.problems[peer] = f"a check of its files has failed: {error}"
         return [peer for peer in peers if peer not in self.problems]
+
+    async def abandon(self) -> None:
+        """Tell the holders to delete the files of this backup, which has failed. This is quick, and raises nothing."""
+
+        async def tell(peer: PeerId) -> None:
+            with suppress(KairosError, TimeoutError):  # the holder then deletes them when it needs the room
+                async with asyncio.timeout(ABANDON_TIME):
+                    await self._parts.ask(peer, {"request": "abandon", "uid": self._uid})
+
+        for task in self._pending:
+            task.cancel()
+        await asyncio.gather(*map(tell, self._asked))
 
     def explain(self) -> str:
         """Return the reasons of the first machines that hold no copy."""

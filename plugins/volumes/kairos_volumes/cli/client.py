@@ -77,6 +77,10 @@ class VolumeClient:
 
     def __init__(self, api: str | None) -> None:
         self.api = ApiClient(api)
+        self.silent: list[str] = []
+        """The online machines that have not listed all their backups, in any call of `backups`."""
+        self.offline: list[str] = []
+        """The machines that could hold backups, and were offline at the last call of `backups`."""
 
     @cached_property
     def status(self) -> Document:
@@ -102,9 +106,19 @@ class VolumeClient:
 
     def backups(self, claim: str = "") -> list[Backup]:
         """Return the backups of a claim, or the latest ones of all claims. The newest comes first."""
-        found = self.api.post({"claim": claim}, "volume-backups")
+        found = self.api.post({"claim": claim, "detailed": True}, "volume-backups")
+        if isinstance(found, dict):  # an agent of 0.3.0 returns only the list
+            self._warn_of(found["silent"])
+            self.offline = found["offline"]
+            found = found["backups"]
         backups = (Backup(Record.from_json(each["record"]), each["holders"]) for each in found)
         return sorted(backups, key=lambda each: -each.record.time)
+
+    def _warn_of(self, silent: Sequence[str]) -> None:
+        if new := [name for name in silent if name not in self.silent]:
+            self.silent += new
+            warning = f"Warning: some backups may not be listed, because {', '.join(new)} did not answer in full."
+            click.echo(printable(warning), err=True)
 
     def orders(self, purpose: str) -> Callable[[str, str, object], None]:
         """Return a function that signs and sends an order, given its kind, its claim and its value."""
