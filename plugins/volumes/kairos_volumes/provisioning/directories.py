@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-import shutil
 from pathlib import Path
 
 from kairos_core import PeerId, sync_to_disk
@@ -17,6 +16,7 @@ from kairos_sdk.peers.messages import Message
 from kairos_volumes.parts import Parts
 from kairos_volumes.pods import mounts_of
 from kairos_volumes.restore.steps import Steps
+from kairos_volumes.trees import delete_tree
 
 ROOT = Path("/opt/local-path")
 """The Kairos OS keeps /opt over a reboot. It keeps /var/lib/kairos too, but `uninstall --purge` deletes that."""
@@ -65,6 +65,6 @@ def _delete(path: Path) -> Message:
         if mounted := [each.point for each in mounts_of("self") if each.point.is_relative_to(real)]:
             raise OperationError(f"cannot delete {path}, because {mounted[0]} is a mount point. Unmount it")
         if path.exists():
-            shutil.rmtree(path)
+            delete_tree(path)
             sync_to_disk(ROOT)
     return {"state": "done"}
