@@ -31,6 +31,7 @@ _PARTS = {
     "storage_class": "provisioning.storage_class:StorageClass",
     "directories": "provisioning.directories:Directories",
     "supply": "restic.program:Supply",
+    "commands": "backup.commands:Commands",
 }
 """The class of each part. It is created with `Parts`, has a method `run`, and owns the directory of its name."""
 
@@ -41,6 +42,7 @@ _HANDLERS = {
     "last_backup": "owner",
     **dict.fromkeys(("create_directory", "delete_directory"), "directories"),
     "restic": "supply",
+    "run_commands": "commands",
 }
 """The part that answers each request, in its method `on_REQUEST(caller, request)`."""
 
