@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -11,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kairos_core import ControlError, Finding, Job, JobHost, Metric, PeerService, Severity, Stream
-from kairos_volumes.settings import NAME, VolumeSettings
+from kairos_volumes.settings import LOCAL_PATH, NAME, VolumeSettings
 from kairos_volumes.topics import HEALTH, has_volumes, of_master
 
 if TYPE_CHECKING:
@@ -36,11 +37,15 @@ class VolumesJob(Job):
                 self._running = host, tasks
                 if (host.state_directory / NAME).exists():
                     self.parts().resume()
+                has_local_path = os.path.isdir(LOCAL_PATH)  # noqa: ASYNC240 - once, at the start
                 async for _ in host.changes():
                     if host.kubeconfig is not None and host.cluster is not None:
                         self.parts().start("master")
                     if has_volumes(host, host.me.peer):
                         self.parts().start("owner")
+                    is_provisioned = host.engine is not None and host.engine.needs_storage_class
+                    if is_provisioned and (has_local_path or has_volumes(host, host.me.peer)):
+                        self.parts().start("directories")
         finally:
             self._running = self._parts = None
 
@@ -61,6 +66,8 @@ class VolumesJob(Job):
         ]
         if more := self._count("more"):
             findings.append(Finding("volumes", Severity.NOTE, f"{more} more volumes have a problem", _LIST))
+        if self._parts is not None:
+            findings += self._parts.findings.values()
         return findings or [Finding(check, Severity.OK, text) for check, text in self.facts().items()]
 
     def facts(self) -> Mapping[str, str]:

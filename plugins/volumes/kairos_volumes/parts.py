@@ -9,7 +9,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import JobHost, KairosError, PeerId, Stream
+from kairos_core import Finding, JobHost, KairosError, PeerId, Stream
 from kairos_sdk.errors import OperationError
 from kairos_sdk.peers.messages import Message, ServiceClient
 from kairos_volumes.settings import NAME, VolumeSettings
@@ -56,6 +56,7 @@ class Parts:
         self.directory = host.state_directory / NAME
         self.stores: list[Blobs] = []
         self._tasks, self.client = tasks, ServiceClient(host, NAME)
+        self.findings: dict[str, Finding] = {}  # the problems of this machine, by the part that has found them
         self._started: dict[str, Any] = {}
 
     def start(self, name: str) -> Any:

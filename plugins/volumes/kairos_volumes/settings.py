@@ -7,6 +7,9 @@ from kairos_core import Settings, setting
 NAME = "volumes"
 """The name of the job, of the peer service, and of the directory in the agent's state."""
 
+LOCAL_PATH = "/opt/local-path"
+"""The home of provisioned volumes. The Kairos OS keeps /opt over a reboot, and `uninstall --purge` leaves it."""
+
 
 class VolumeSettings(Settings):
     """The section `p2p.volumes`."""

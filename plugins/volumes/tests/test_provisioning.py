@@ -289,6 +289,29 @@ async def test_a_node_obeys_only_masters_and_only_for_names_of_volumes(cluster, 
     assert sorted(cluster.root.rglob("*")) == [directory, directory / "data"]
 
 
+async def test_a_disk_that_is_open_to_all_is_closed_before_it_gets_a_volume(cluster):
+    cluster.root.mkdir()
+    cluster.root.chmod(0o755)
+    await cluster.released()
+    assert cluster.root.stat().st_mode & 0o777 == 0o700
+
+
+async def test_a_disk_that_stays_open_is_a_finding_until_it_is_replaced(cluster, monkeypatch):
+    cluster.root.mkdir()
+    cluster.root.chmod(0o755)
+    monkeypatch.setattr(directories, "CHECK_INTERVAL", 0)
+    with monkeypatch.context() as fat:
+        fat.setattr(type(cluster.root), "chmod", lambda *_: None)
+        cluster.parts.start("directories")
+        while not cluster.parts.findings:  # noqa: ASYNC110 - a thread does the work
+            await asyncio.sleep(0)
+    [finding] = cluster.parts.findings.values()
+    assert f"can reach the volumes in {cluster.root}" in finding.message
+    while cluster.parts.findings:  # noqa: ASYNC110
+        await asyncio.sleep(0)
+    assert cluster.root.stat().st_mode & 0o777 == 0o700
+
+
 async def test_a_restore_to_a_new_node_keeps_the_root_private(cluster):
     Replacement(str(cluster.root / "pvc-1"), "1").prepare()
     assert cluster.root.stat().st_mode & 0o777 == 0o700

@@ -6,20 +6,26 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
 import re
+from contextlib import suppress
 from pathlib import Path
 
-from kairos_core import PeerId, sync_to_disk
+from kairos_core import Finding, PeerId, Severity, sync_to_disk
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.files import make_directory
 from kairos_sdk.peers.messages import Message
 from kairos_volumes.parts import Parts
 from kairos_volumes.pods import mounts_of
 from kairos_volumes.restore.steps import Steps
+from kairos_volumes.settings import LOCAL_PATH
 from kairos_volumes.trees import delete_tree
 
-ROOT = Path("/opt/local-path")
-"""The Kairos OS keeps /opt over a reboot. It keeps /var/lib/kairos too, but `uninstall --purge` deletes that."""
+ROOT = Path(LOCAL_PATH)
+
+CHECK_INTERVAL = 10.0
+"""Seconds between two checks of the mode of ROOT. A disk can be mounted there at any time."""
 
 _NAME = re.compile(r"pvc-[-0-9a-f]{36}")
 
@@ -28,14 +34,29 @@ class Directories:
     """Touches only ROOT/pvc-UID. The directories that a restore leaves beside it have other names."""
 
     def __init__(self, parts: Parts) -> None:
-        self._parts, self._steps = parts, Steps()
+        self._parts = parts
+        self._steps = Steps()
 
     async def run(self) -> None:
         async with self._steps:
-            await asyncio.Future()
+            while True:
+                await self._keep_private()
+                await asyncio.sleep(CHECK_INTERVAL)
+
+    async def _keep_private(self) -> None:
+        try:
+            await asyncio.to_thread(_make_private)
+        except OSError as error:
+            message = f"other users of this machine can reach the volumes in {ROOT}: {error.strerror}"
+            remedy = f"use a writable file system with Unix permissions, then run: chown 0 {ROOT} && chmod 700 {ROOT}"
+            self._parts.findings["directories"] = Finding("volumes", Severity.WRONG, message, remedy)
+        else:
+            self._parts.findings.pop("directories", None)
 
     async def on_create_directory(self, caller: PeerId, request: Message) -> Message:
-        return await asyncio.to_thread(_create, self._path(caller, request))
+        path = self._path(caller, request)
+        await self._keep_private()
+        return await asyncio.to_thread(_create, path)
 
     async def on_delete_directory(self, caller: PeerId, request: Message) -> Message:
         path = self._path(caller, request)
@@ -48,6 +69,18 @@ class Directories:
         if (path := ROOT / name).is_symlink():
             raise OperationError(f"{path} is a link, which Kairos does not follow. Remove the link")
         return path
+
+
+def _make_private() -> None:
+    """Close ROOT to other users, if it exists. The top of a new file system is open to all. Raises OSError."""
+    with suppress(FileNotFoundError):
+        if ROOT.stat().st_uid != os.geteuid():
+            os.chown(ROOT, os.geteuid(), -1)
+        if ROOT.stat().st_mode & 0o077:
+            ROOT.chmod(0o700)
+        found = ROOT.stat()
+        if found.st_uid != os.geteuid() or found.st_mode & 0o077:
+            raise OSError(errno.ENOTSUP, "its file system ignores changes of the owner or the mode")
 
 
 def _create(path: Path) -> Message:
