@@ -59,6 +59,7 @@ class Transfers:
             ],
             "silent": sorted(name for peer, name in names.items() if peer in online and peer not in search.complete),
             "offline": sorted(name for peer, name in names.items() if peer not in online),
+            "masters": sorted(map(str, host.cluster.masters)) if host.cluster else [],
         }
 
 

@@ -13,7 +13,7 @@ from kairos_sdk.blobs.store import Blob
 from plugins.volumes.tests.records import signed_record
 
 
-def export(repository, config, pack):
+def export(repository, config, pack, **fields):
     """Export a backup with these two files, and return its record."""
     contents = {}
 
@@ -22,7 +22,7 @@ def export(repository, config, pack):
         return Blob(digest, len(content))
 
     files = {"config": blob_of(config), f"data/{blob_of(pack).digest}": blob_of(pack)}
-    record = signed_record(files=blob_of(format_files(files)))
+    record = signed_record(files=blob_of(format_files(files)), **fields)
     api = SimpleNamespace(post=lambda *_: {"done": True}, download=lambda route, digest, size: [contents[digest]])
     _export(SimpleNamespace(api=api), Backup(record, {}), repository)
     return record
@@ -35,3 +35,8 @@ def test_a_backup_with_another_config_cannot_make_an_export_unreadable(tmp_path)
     assert (tmp_path / "config").read_bytes() == b"config"
     assert {file.read_bytes() for file in tmp_path.glob("data/*/*")} == {b"first", b"second"}
     assert set(exported_backups(tmp_path, "default/db")) == records
+
+
+def test_the_backup_of_a_group_has_the_file_names_that_version_0_3_0_reads(tmp_path):
+    name = export(tmp_path, b"config", b"pack", group="abcd1234").digest[:8]
+    assert sorted(file.name for file in tmp_path.glob("kairos/*")) == [f"{name}.json", f"{name}.list"]

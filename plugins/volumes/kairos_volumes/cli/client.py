@@ -81,6 +81,8 @@ class VolumeClient:
         """The online machines that have not listed all their backups, in any call of `backups`."""
         self.offline: list[str] = []
         """The machines that could hold backups, and were offline at the last call of `backups`."""
+        self.masters: list[str] = []
+        """The peer IDs of the masters, at the last call of `backups`."""
 
     @cached_property
     def status(self) -> Document:
@@ -110,6 +112,7 @@ class VolumeClient:
         if isinstance(found, dict):  # an agent of 0.3.0 returns only the list
             self._warn_of(found["silent"])
             self.offline = found["offline"]
+            self.masters = found.get("masters", [])
             found = found["backups"]
         backups = (Backup(Record.from_json(each["record"]), each["holders"]) for each in found)
         return sorted(backups, key=lambda each: -each.record.time)

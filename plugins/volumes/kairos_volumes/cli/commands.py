@@ -7,16 +7,16 @@ from typing import Any
 
 import click
 
-from kairos_app.api.client import NotFoundError
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json, printable
-from kairos_core import ControlError
 from kairos_sdk.text import format_size
 from kairos_volumes.cli.backing_up import backup, disable, enable, forget
 from kairos_volumes.cli.client import Backup, Document, VolumeClient, format_time, parse_claim, say
 from kairos_volumes.cli.export import export, password
 from kairos_volumes.cli.fetch_restic import fetch_restic
+from kairos_volumes.cli.origins import Origins, by_claim, survey
 from kairos_volumes.cli.restoring import move, restore
+from kairos_volumes.record import Record
 
 
 @click.group("volume", epilog="A CLAIM is NAMESPACE/NAME, as `kairos volume list` shows it.")
@@ -30,70 +30,118 @@ def group() -> None:
 @json_option
 def list_command(claim: str | None, api: str | None, as_json: bool) -> None:
     """List the volumes with their newest backups, or all backups of one CLAIM."""
-    client = VolumeClient(api)
-    backups = client.backups(claim or "")
-    rows = list(map(_backup_row, backups)) if claim else _volume_rows(client, backups)
+    origins, backups, unlisted = survey(VolumeClient(api), claim or "")
+    if unlisted:
+        click.echo(printable(f"Only the backups are listed: {unlisted}"), err=True)
+    if claim:
+        rows = [_backup_row(origins, each) for each in backups]
+    else:
+        rows = _volume_rows(origins, backups, "unknown" if unlisted else "claim deleted")
     if as_json:
         print_json(rows)
     elif not rows:
         say(f"No online machine has a backup of {claim}." if claim else "The cluster has no bound claims.")
     elif claim:
-        cells = [(row["id"], row["node"], *_cells(row), "live" if row["live"] else "consistent") for row in rows]
-        click.echo(format_columns(("BACKUP", "NODE", "SIZE", "TIME", "HOLDERS", "KIND"), cells))
+        _print_backups(rows)
     else:
-        cells = [(row["claim"], row["node"], *_cells(row["backup"]), row["state"]) for row in rows]
-        click.echo(format_columns(("CLAIM", "NODE", "SIZE", "NEWEST BACKUP", "HOLDERS", "STATE"), cells))
-        for row in (row for row in rows if row["problem"]):
-            click.echo()
-            say(f"{row['claim']} {row['problem']['reason']}")
-            say(f"  {row['problem']['remedy']}")
+        _print_volumes(rows)
 
 
-def _volume_rows(client: VolumeClient, backups: Sequence[Backup]) -> list[dict[str, Any]]:
-    """Describe each volume, and each claim of which only backups are left."""
-    try:
-        volumes, absent = client.listing()["volumes"], "claim deleted"
-    except ControlError as error:
-        if isinstance(error, NotFoundError) or not backups:
-            raise
-        click.echo(printable(f"Only the backups are listed: {error}"), err=True)
-        volumes, absent = [], "unknown"
-    by_claim: dict[str, list[Backup]] = {}
-    for each in backups:
-        by_claim.setdefault(each.record.claim, []).append(each)
+def _print_backups(rows: Sequence[Document]) -> None:
+    cells = [(row["id"], row["node"], *_cells(row), _kind_cell(row)) for row in rows]
+    click.echo(format_columns(("BACKUP", "NODE", "SIZE", "TIME", "HOLDERS", "KIND"), cells))
+    notes = []
+    if newest := next((row for row in rows if row["missing"] and row["is_credible"]), None):
+        notes.append(f"The backup {newest['id']} is incomplete: {newest['missing']}")
+    breaks = {row["before_break"]: row["break_reason"] for row in rows if row["break_reason"] and row["is_credible"]}
+    notes += [f"The data has a break after the backup {name}: {reason}" for name, reason in breaks.items()]
+    if not all(row["is_by_owner"] for row in rows):
+        notes.append("A peer ID stands for a machine that Kubernetes does not name as an owner of this volume.")
+    if notes:
+        click.echo()
+    for note in notes:
+        say(note)
+
+
+def _kind_cell(row: Document) -> str:
+    if not row["is_credible"]:
+        return "unverified"
+    return f"{row['kind']}, after a break" if row["break_reason"] else str(row["kind"])
+
+
+def _print_volumes(rows: Sequence[Document]) -> None:
+    cells = [(row["claim"], row["node"], *_cells(row["backup"]), row["state"]) for row in rows]
+    click.echo(format_columns(("CLAIM", "NODE", "SIZE", "NEWEST BACKUP", "HOLDERS", "STATE"), cells))
+    if groups := sorted({tuple(row["group"]) for row in rows if row["group"]}):
+        click.echo()
+    for claims in groups:
+        say(f"Backed up together: {', '.join(claims)}")
+    for row in (row for row in rows if row["problem"]):
+        click.echo()
+        say(f"{row['claim']} {row['problem']['reason']}")
+        say(f"  {row['problem']['remedy']}")
+
+
+def _volume_rows(origins: Origins, backups: Sequence[Backup], absent: str) -> list[dict[str, Any]]:
+    """Describe each volume, and each claim of which only backups are left. `absent` is the state of the latter."""
+    found = by_claim(backups)
+    groups: dict[str, list[str]] = {}
+    for claim, volume in sorted(origins.volumes.items()):
+        if volume.get("freeze_group"):
+            groups.setdefault(volume["freeze_group"], []).append(claim)
     rows = []
-    for volume in volumes:
-        owners, ours = volume["machines"].split(","), by_claim.pop(volume["claim"], [])
-        newest = next((each for owner in owners for each in ours if str(each.record.author) == owner), None)
+    for claim, volume in origins.volumes.items():
+        newest = origins.newest(found.pop(claim, []))
         row = {name: volume[name] for name in ("claim", "node", "path", "problem")}
-        rows.append({**row, "state": _state(volume, newest), "backup": newest and _backup_row(newest)})
-    for claim, (newest, *_) in sorted(by_claim.items()):
-        rows.append(
-            {"claim": claim, "node": "", "path": "", "problem": None, "state": absent, "backup": _backup_row(newest)}
-        )
+        row["state"] = _state(volume, newest)
+        row["backup"] = newest and _backup_row(origins, newest)
+        row["group"] = groups.get(volume.get("freeze_group", ""), [])
+        rows.append(row)
+    for claim, left in sorted(found.items()):
+        newest = origins.newest(left)
+        row = {"claim": claim, "node": "", "path": "", "problem": None}
+        row["state"] = absent if newest else "unverified"
+        row["backup"] = _backup_row(origins, newest or left[0])
+        row["group"] = []
+        rows.append(row)
     return rows
 
 
 def _state(volume: Document, newest: Backup | None) -> str:
     if volume["progress"]:
         return str(volume["progress"])
+    if volume.get("is_lost"):
+        return "lost"
     if volume["is_stranded"]:
         return "stranded"
     if volume["mode"] == "no":
         return "excluded"
     if volume["problem"]:
         return "see below"
-    return "ok" if newest else "waiting for the first backup"
+    return "ok" if newest and newest.record.uid == volume["uid"] else "waiting for the first backup"
 
 
-def _backup_row(backup: Backup) -> dict[str, Any]:
+def _backup_row(origins: Origins, backup: Backup) -> dict[str, Any]:
     record = backup.record
     return {
         "id": record.id,
-        "node": record.machine,
+        "node": origins.author_of(backup),
         **{name: getattr(record, name) for name in ("time", "size", "live", "frozen_ms")},
         "holders": sorted(backup.holders.values()),
+        "kind": _kind(record),
+        **{name: getattr(record, name) for name in ("digest", "group", "missing", "break_reason", "before_break")},
+        "author": str(record.author),
+        "is_by_owner": origins.is_by_owner(backup),
+        "is_credible": origins.is_credible(backup),
     }
+
+
+def _kind(record: Record) -> str:
+    if record.missing:
+        return "incomplete"
+    if record.has_dump:
+        return "dump"
+    return "live" if record.live else "consistent"
 
 
 def _cells(row: Document | None) -> tuple[str, str, str]:

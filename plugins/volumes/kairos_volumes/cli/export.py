@@ -1,18 +1,19 @@
 """Writes backups to a directory as plain restic repositories, and reads them from there.
 
 DIRECTORY/NAMESPACE/CLAIM/REPOSITORY/       a restic repository
-    kairos/ID.json, kairos/ID.list          the record of each exported backup, and its list of files
+    kairos/DIGEST.json, kairos/DIGEST.list  the record of each exported backup, and its list of files
 
 An export only adds files, so each run adds a snapshot, and an interrupted run damages nothing.
 """
 
 from __future__ import annotations
 
-import hashlib
 import json
+import time
 from base64 import b64encode
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from itertools import groupby
 from pathlib import Path
 
 import click
@@ -23,7 +24,10 @@ from kairos_core import ControlError, KairosError, ProtocolError
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import disk_errors
 from kairos_sdk.host.files import commit, file_digest, make_directory, private, write_file
-from kairos_volumes.cli.client import Backup, VolumeClient, parse_claim, password_of, say
+from kairos_volumes.cli.client import Backup, Document, VolumeClient, parse_claim, password_of, say
+from kairos_volumes.cli.downloads import download, route_of
+from kairos_volumes.cli.export_plan import gap_of, reason_for_no_backup, wanted_ids, warnings_of
+from kairos_volumes.cli.origins import Origins, by_claim, has_name, survey
 from kairos_volumes.record import Record, parse_files
 
 PIECE = 750_000
@@ -36,26 +40,123 @@ _ORDER = ("config", "keys", "data", "index", "snapshots")
 @click.command()
 @click.argument("directory", type=click.Path(file_okay=False, path_type=Path))
 @click.option("--claim", callback=parse_claim, metavar="CLAIM", help="Export only this claim.")
+@click.option("--backup", "name", metavar="ID", help="Export this backup, of all claims that share its ID.")
 @api_option
-def export(directory: Path, claim: str | None, api: str | None) -> None:
+def export(directory: Path, claim: str | None, name: str | None, api: str | None) -> None:
     """Copy the newest backup of each volume to a directory, as encrypted restic repositories.
 
+    The last good backup is copied too, if that is another one. The command fails if a volume is missing in the export.
     Run it again to add newer backups: only new files are copied.
     """
-    client, failed = VolumeClient(api), []
-    if not (backups := [each for each in client.backups() if claim in (None, each.record.claim)]):
-        raise ControlError("no online machine has such a backup. See: kairos volume list")
-    for backup in reversed(backups):
-        repository = directory / backup.record.claim / f"{backup.record.author.short}-{backup.record.repository}"
+    client = VolumeClient(api)
+    origins, backups, unlisted = survey(client, claim or "")
+    latest = by_claim(backups)
+    run = _Export(client, origins, directory)
+    if name is not None:
+        run.copy_named(latest, name, has_all=claim is not None)
+    else:
+        run.copy_newest(latest)
+    if run.failed:
+        raise ControlError(
+            f"the export of {', '.join(sorted(run.failed))} is incomplete. To continue, fix the cause and run it "
+            "again. See: kairos volume list"
+        )
+    if unlisted and name is None:
+        raise ControlError(f"the export may lack volumes, because they could not be listed: {unlisted}")
+    if not run.has_copied:
+        raise ControlError("no backup was exported. See: kairos volume list")
+
+
+class _Export:
+    """One run of the command. `failed` are the claims whose export is incomplete."""
+
+    def __init__(self, client: VolumeClient, origins: Origins, directory: Path) -> None:
+        self.failed: set[str] = set()
+        self.has_copied = False
+        self._client = client
+        self._origins = origins
+        self._directory = directory
+
+    def copy_newest(self, latest: Mapping[str, Sequence[Backup]]) -> None:
+        wanted = wanted_ids(self._origins, latest)
+        for claim in sorted({*self._origins.volumes, *latest}):
+            exported = self._copy_claim(claim, latest.get(claim, ()), wanted.get(claim, set()))
+            if volume := self._origins.volumes.get(claim):
+                self._check(volume, exported)
+
+    def copy_named(self, latest: Mapping[str, Sequence[Backup]], name: str, *, has_all: bool) -> None:
+        backups = [each for claim in latest for each in latest[claim]] if has_all else self._search(latest, name)
+        if not (found := self._origins.named(backups, name)):
+            raise ControlError(f"no online machine has the backup {name!a}. See: kairos volume list CLAIM")
+        for backup in found:
+            if not self._origins.is_credible(backup):
+                say(f"{backup.record.claim}: warning: {_not_by_owner(backup)}")
+            if not self._copy(backup):
+                self.failed.add(backup.record.claim)
+        claims = {each.record.claim for each in found}
+        groups = {self._origins.volumes.get(each.record.claim, {}).get("freeze_group") for each in found}
+        for claim, volume in self._origins.volumes.items():
+            if claim not in claims and volume.get("freeze_group") and volume["freeze_group"] in groups:
+                say(f"{claim}: warning: it belongs to the same pods, but no online machine has its backup {name}")
+
+    def _search(self, claims: Iterable[str], name: str) -> list[Backup]:
+        """Return the backups with a name. Each claim costs a request to all machines, and a group has one namespace."""
+        found: list[Backup] = []
+        for _, neighbors in groupby(sorted(claims), key=lambda claim: claim.partition("/")[0]):
+            for claim in neighbors:
+                found += [each for each in self._client.backups(claim) if has_name(each, name)]
+                if any(self._origins.is_credible(each) and not each.record.group for each in found):
+                    return found
+            if any(map(self._origins.is_credible, found)):
+                break
+        return found
+
+    def _copy_claim(self, claim: str, latest: Sequence[Backup], ids: set[str]) -> list[Backup]:
+        """Export the credible backups of a claim that have these IDs. Return those that are now in the directory."""
+        if doubtful := next((each for each in latest if not self._origins.is_credible(each)), None):
+            options = f"--claim {claim} --backup {doubtful.record.digest[:24]}"
+            say(f"{claim}: skipped: {_not_by_owner(doubtful)}. To export it, use: {options}")
+        backups = [each for each in latest if self._origins.is_credible(each)]
+        if not ids <= {each.record.id for each in backups}:
+            backups = [each for each in self._client.backups(claim) if self._origins.is_credible(each)]
+        for name in sorted(ids - {each.record.id for each in backups}):
+            say(f"{claim}: warning: a restore may need its backup {name}, which no online machine has")
+        exported = []
+        for backup in reversed([each for each in backups if each.record.id in ids]):
+            if self._copy(backup):
+                exported.append(backup)
+            elif self._origins.is_by_owner(backup):  # or any member could make every export fail
+                self.failed.add(claim)
+        return exported
+
+    def _check(self, volume: Document, exported: Sequence[Backup]) -> None:
+        claim = volume["claim"]
+        if reason := reason_for_no_backup(volume):
+            say(f"{claim}: {'gets no new backups' if exported else 'not exported'}, because {reason}")
+        elif gap := gap_of(volume, exported):
+            say(f"{claim}: missing in the export: {gap}")
+            self.failed.add(claim)
+        else:
+            for warning in warnings_of(volume, exported, time.time()):
+                say(f"{claim}: warning: {warning}")
+
+    def _copy(self, backup: Backup) -> bool:
+        """Export a backup, and print the result. Return True on success."""
+        record = backup.record
+        repository = self._directory / record.claim / f"{record.author.short}-{record.repository}"
         try:
             with disk_errors(f"write to {repository}"):
-                _export(client, backup, repository)
-            say(f"{backup.record.claim}: the backup {backup} is in {repository}")
+                _export(self._client, backup, repository)
         except KairosError as error:
-            say(f"{backup.record.claim}: cannot export the backup {backup.record.id}: {error}")
-            failed.append(backup.record.claim)
-    if failed:
-        raise ControlError(f"the export of {', '.join(dict.fromkeys(failed))} is incomplete. To continue, run it again")
+            say(f"{record.claim}: cannot export the backup {record.id}: {error}")
+            return False
+        say(f"{record.claim}: the backup {self._origins.describe(backup)} is in {repository}")
+        self.has_copied = True
+        return True
+
+
+def _not_by_owner(backup: Backup) -> str:
+    return f"the backup {backup.record.id} is from {backup.record.author}, which is not known to have had this volume"
 
 
 @click.command()
@@ -68,8 +169,9 @@ def password(repository: Path) -> None:
 
 
 def _export(client: VolumeClient, backup: Backup, repository: Path) -> None:
-    record, progress = backup.record, Progress()
-    listed = repository / f"kairos/{record.id}.list"
+    record = backup.record
+    progress = Progress()
+    listed = _list_of(repository, record)
     _download(client, backup, record.files, listed)
     files = sorted(parse_files(listed.read_bytes()).items(), key=lambda each: _rank(each[0]))
     config = repository / "config"  # the only file whose name is not its hash
@@ -85,17 +187,11 @@ def _download(client: VolumeClient, backup: Backup, blob: Blob, file: Path) -> N
     """Download a file, unless it is there and intact."""
     if file.is_file() and file_digest(file) == blob.digest:
         return
-    while not client.api.post({"sources": list(backup.holders)}, *_route(blob))["done"]:
-        pass  # each request waits, and continues the transfer
     make_directory(file.parent)
-    draft, digest = file.with_name(".kairos-download"), hashlib.sha256()
+    draft = file.with_name(".kairos-download")
     try:
         with open(draft, "wb", opener=private) as output:
-            for piece in client.api.download(*_route(blob)):
-                digest.update(piece)
-                output.write(piece)
-        if digest.hexdigest() != blob.digest:
-            raise ControlError(f"the download of {file.name} does not match its hash")
+            output.writelines(download(client, backup, blob))
         commit(draft, file)
     finally:
         draft.unlink(missing_ok=True)
@@ -115,7 +211,8 @@ def exported_backups(directory: Path, claim: str) -> dict[Record, Path]:
 @contextmanager
 def uploaded(client: VolumeClient, record: Record, repository: Path) -> Iterator[None]:
     """Let the agent or bridge serve the files of an exported backup. They stay for a day if the block fails."""
-    listed, progress = repository / f"kairos/{record.id}.list", Progress()
+    listed = _list_of(repository, record)
+    progress = Progress()
     with disk_errors(f"read the export {repository}"):
         _upload(client, record.files, listed)
         files = parse_files(listed.read_bytes())
@@ -125,7 +222,7 @@ def uploaded(client: VolumeClient, record: Record, repository: Path) -> Iterator
     yield
     with suppress(ControlError):
         for blob in (record.files, *files.values()):
-            client.api.delete(*_route(blob))
+            client.api.delete(*route_of(blob))
 
 
 def _upload(client: VolumeClient, blob: Blob, path: Path) -> None:
@@ -134,7 +231,7 @@ def _upload(client: VolumeClient, blob: Blob, path: Path) -> None:
     offset, data = 0, b""
     with path.open("rb") as file:
         while (
-            offset := client.api.put({"offset": offset, "data": b64encode(data).decode()}, *_route(blob))["offset"]
+            offset := client.api.put({"offset": offset, "data": b64encode(data).decode()}, *route_of(blob))["offset"]
         ) < blob.size:
             file.seek(offset)
             if not (data := file.read(PIECE)):
@@ -157,5 +254,5 @@ def _place(repository: Path, path: str) -> Path:
     return repository / (f"data/{name[:2]}/{name}" if kind == "data" else path)
 
 
-def _route(blob: Blob) -> tuple[str, ...]:
-    return "volume-files", blob.digest, str(blob.size)
+def _list_of(repository: Path, record: Record) -> Path:
+    return repository / f"kairos/{record.digest[:8]}.list"  # where 0.3.0 looks for it, which knows no groups

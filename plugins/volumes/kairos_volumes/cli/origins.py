@@ -1,0 +1,105 @@
+"""Tells a volume's own backups from those that any member could have invented."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+
+from kairos_app.api.client import NotFoundError
+from kairos_core import ControlError
+from kairos_volumes.cli.client import Backup, Document, VolumeClient
+
+
+class Origins:
+    """Judges backups by the master's list of volumes. A signature proves only who wrote a record, and not its content.
+
+    `masters` are peer IDs.
+    """
+
+    def __init__(self, volumes: Sequence[Document], masters: Collection[str]) -> None:
+        self.volumes = {each["claim"]: each for each in volumes}
+        self._masters = masters
+
+    def owners(self, claim: str) -> list[str]:
+        """Return the machines that have had a claim's data, the current one first. A deleted claim has none."""
+        machines = self.volumes[claim]["machines"] if claim in self.volumes else ""
+        return machines.split(",") if machines else []
+
+    def is_by_owner(self, backup: Backup) -> bool:
+        return str(backup.record.author) in self.owners(backup.record.claim)
+
+    def is_credible(self, backup: Backup) -> bool:
+        """Return True if a backup is by an owner or, if none is known, if more than its author's word speaks for it.
+
+        A holder has asked a master before it took its copy. The only machine of a cluster holds its own backups.
+        """
+        if self.owners(backup.record.claim):
+            return self.is_by_owner(backup)
+        author = str(backup.record.author)
+        return author in self._masters or any(holder != author for holder in backup.holders)
+
+    def author_of(self, backup: Backup) -> str:
+        """Return the name of an owner, and the peer ID of any other author, which may have chosen any name."""
+        return backup.record.machine if self.is_by_owner(backup) else str(backup.record.author)
+
+    def describe(self, backup: Backup) -> str:
+        """Return a backup's ID, time, size and author."""
+        return str(Backup(replace(backup.record, machine=self.author_of(backup)), backup.holders))
+
+    def newest(self, backups: Sequence[Backup]) -> Backup | None:
+        """Return the backup that stands for a claim: the newest one of its latest owner, or else a credible one.
+
+        `backups` are those of one claim, the newest first.
+        """
+        credible = [each for each in backups if self.is_credible(each)]
+        if not credible:
+            return None
+        claim = credible[0].record.claim
+        uid = self.volumes[claim]["uid"] if claim in self.volumes else ""
+        current = [each for each in credible if each.record.uid == uid] or credible
+        by_owner = (each for owner in self.owners(claim) for each in current if str(each.record.author) == owner)
+        return next(by_owner, current[0])
+
+    def named(self, backups: Sequence[Backup], name: str) -> list[Backup]:
+        """Return the backups with an ID, or with a digest that starts so: at most one of each claim.
+
+        Any member can copy the ID of a group, so credible backups hide all others. Raises ControlError.
+        """
+        found = [each for each in backups if has_name(each, name)]
+        found = [each for each in found if self.is_credible(each)] or found
+        if len({each.record.claim for each in found}) < len(found) or len({each.record.id for each in found}) > 1:
+            choices = ", ".join(f"{each.record.digest[:24]} for {self.describe(each)}" for each in found[:3])
+            raise ControlError(f"several backups are named {name!a}. Use a longer name: {choices}")
+        return found
+
+
+def survey(client: VolumeClient, claim: str) -> tuple[Origins, list[Backup], str]:
+    """Return the volumes, the result of `client.backups`, and why no master has listed the volumes, or "".
+
+    Raises ControlError if there is neither a list nor a backup.
+    """
+    failure = None
+    try:
+        volumes = client.listing(claim)["volumes"]  # first, so that it names no backup that is too new to be found
+    except NotFoundError:  # the agent lacks the plugin
+        raise
+    except ControlError as error:
+        volumes = []
+        failure = error
+    backups = client.backups(claim)
+    if failure and not backups:
+        raise failure
+    return Origins(volumes, client.masters), backups, str(failure or "")
+
+
+def has_name(backup: Backup, name: str) -> bool:
+    """Return True if `name` is a backup's ID, or the start of its digest."""
+    return bool(name) and (backup.record.id == name.lower() or backup.record.digest.startswith(name.lower()))
+
+
+def by_claim(backups: Sequence[Backup]) -> dict[str, list[Backup]]:
+    """Return the backups of each claim, in their given order."""
+    found: dict[str, list[Backup]] = {}
+    for each in backups:
+        found.setdefault(each.record.claim, []).append(each)
+    return found
