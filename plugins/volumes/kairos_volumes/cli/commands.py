@@ -14,6 +14,7 @@ from kairos_volumes.cli.backing_up import backup, disable, enable, forget
 from kairos_volumes.cli.client import Backup, Document, VolumeClient, format_time, parse_claim, say
 from kairos_volumes.cli.export import export, password
 from kairos_volumes.cli.fetch_restic import fetch_restic
+from kairos_volumes.cli.fetching import fetch, files
 from kairos_volumes.cli.origins import Origins, by_claim, survey
 from kairos_volumes.cli.restoring import move, restore
 from kairos_volumes.record import Record
@@ -148,5 +149,5 @@ def _cells(row: Document | None) -> tuple[str, str, str]:
     return (format_size(row["size"]), format_time(row["time"]), ", ".join(row["holders"])) if row else ("", "", "")
 
 
-for _command in (backup, restore, move, export, password, enable, disable, forget, fetch_restic):
+for _command in (backup, restore, move, files, fetch, export, password, enable, disable, forget, fetch_restic):
     group.add_command(_command)
