@@ -176,5 +176,10 @@ def _node(name: str, node: Mapping[str, Any], ready: bool) -> dict[str, Any]:
     return {
         "metadata": {"name": name, "labels": labels, "creationTimestamp": node["created"], **identity},
         "spec": {key: node[key] for key in ("unschedulable", "taints") if node[key]},
-        "status": {"addresses": addresses, "conditions": [condition], "nodeInfo": information},
+        "status": {
+            "addresses": addresses,
+            "allocatable": {"cpu": "4", "memory": "8Gi", "ephemeral-storage": "50Gi", "pods": "110"},
+            "conditions": [condition],
+            "nodeInfo": information,
+        },
     }

@@ -15,6 +15,7 @@ from typing import Any, ClassVar
 from kairos_testing.k3s import VERSION, objects
 from kairos_testing.k3s.api import Api, ErrorAnswer
 from kairos_testing.k3s.guest import keep_to_loopback
+from kairos_testing.k3s.lists import Collection
 from kairos_testing.k3s.log import Fatal, log
 
 MAX_REQUEST = 1 << 20
@@ -57,12 +58,16 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
 
     def _watch(self) -> None:
         """Send the events of a collection that the client may list. The end of the connection ends the response."""
-        objects.answer(self.api.store, "GET", self.path, {})  # raises ErrorAnswer for other paths, such as the nodes
+        path, _, query = self.path.partition("?")
+        collection = self._nodes() if path == "/api/v1/nodes" else objects.collection_of(self.api.store, path)
         self.send_response(HTTPStatus.OK)
         self.send_header("Connection", "close")
         self.end_headers()
-        for event in objects.watch(self.api.store, self.path):
-            self.wfile.write(f"{json.dumps(event)}\n".encode())
+        for event in collection.watch(query):
+            self.wfile.write(f"{_encode(event)}\n".encode())
+
+    def _nodes(self) -> Collection:
+        return Collection(self.api.store, "nodes", lambda: self.api.nodes()["items"])
 
     def _route(self, path: str) -> str:
         body = self._body()
@@ -88,7 +93,7 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
         if path == "/version":
             return json.dumps({"major": "1", "minor": "0", "gitVersion": VERSION})
         if path == "/api/v1/nodes":
-            return json.dumps(self.api.nodes())
+            return _encode({"kind": "NodeList", "apiVersion": "v1", **self._nodes().page(self.path.partition("?")[2])})
         if path.startswith("/api/v1/nodes/"):
             return self._one_node(path.removeprefix("/api/v1/nodes/"), body)
         if path == "/api/v1/namespaces/default/endpoints/kubernetes":
@@ -97,7 +102,10 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
             return self._members(body)
         if path == "/stand-in/objects":
             return json.dumps(self.api.store.objects())
-        return json.dumps(objects.answer(self.api.store, self.command, self.path, body))
+        answer = objects.answer(self.api.store, self.command, self.path, body)
+        if "items" in answer and "as=PartialObjectMetadataList" in self.headers.get("Accept", ""):
+            answer = {**answer, "items": [{"metadata": each["metadata"]} for each in answer["items"]]}
+        return _encode(answer)
 
     def _one_node(self, name: str, body: Mapping[str, Any]) -> str:
         found = [item for item in self.api.nodes()["items"] if item["metadata"]["name"] == name]
@@ -160,6 +168,11 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
 
     def log_message(self, format: str, *args: object) -> None:
         """Log nothing, since k3s logs no requests."""
+
+
+def _encode(document: object) -> str:
+    """Return JSON as Go writes it, in which three characters take six bytes each."""
+    return json.dumps(document).replace("<", "\\u003c").replace(">", "\\u003e").replace("&", "\\u0026")
 
 
 def _status(status: HTTPStatus) -> str:

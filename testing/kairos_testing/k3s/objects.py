@@ -1,39 +1,40 @@
-"""Serves the Kubernetes objects that plugins use: create, read, list by label, watch, merge patch, delete.
+"""Serves the Kubernetes objects that plugins use: create, read, list, watch, merge patch, delete.
 
 As in Kubernetes, names are validated, namespaces must exist, a write that names an old version conflicts, and a Service
-gets its cluster IP and node ports. No controller acts on the objects. ServiceAccounts get tokens, which grant nothing.
-Finalizers delay the deletion of everything but pods.
+gets its cluster IP and node ports. No controller acts on the objects, so a client may write their status directly.
+ServiceAccounts get tokens, which grant nothing. Finalizers delay the deletion of everything but pods.
 
 Source: kubernetes.io, reference/using-api/api-concepts; RFC 7386 (JSON merge patch).
 """
 
 from __future__ import annotations
 
-import hashlib
 import json
 import re
-import time
 import uuid
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from http import HTTPStatus
 from ipaddress import IPv4Address
 from itertools import count
 from typing import Any
-from urllib.parse import parse_qs
 
 from kairos_testing.k3s.api import ErrorAnswer
+from kairos_testing.k3s.lists import Collection
 from kairos_testing.k3s.store import Store
 
 _PATH = re.compile(
-    r"/(?:api|apis/(?:discovery|networking|rbac\.authorization)\.k8s\.io)/v1(?:/namespaces/([^/]+))?"
-    r"/(clusterrolebindings|configmaps|endpointslices|ingresses|namespaces|persistentvolumeclaims|persistentvolumes"
-    r"|pods|rolebindings|secrets|serviceaccounts|services)"
-    r"(?:/([^/]+)(/token)?)?"
+    r"/(?:api|apis/(?:apps|batch|(?:discovery|networking|rbac\.authorization|storage)\.k8s\.io))/v1"
+    r"(?:/namespaces/([^/]+))?"
+    r"/(clusterrolebindings|configmaps|cronjobs|daemonsets|deployments|endpointslices|events|ingresses|jobs|namespaces"
+    r"|persistentvolumeclaims|persistentvolumes|pods|replicasets|rolebindings|secrets|serviceaccounts|services"
+    r"|statefulsets|storageclasses)"
+    r"(?:/([^/]+)(/token|/status)?)?"
 )
 _NAMES = {"services": r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?", "namespaces": r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"}
 _SUBDOMAIN = r"[a-z0-9]([-.a-z0-9]{0,251}[a-z0-9])?"
-_CLUSTER_WIDE = ("namespaces", "clusterrolebindings", "persistentvolumes")
+_CLUSTER_WIDE = ("namespaces", "clusterrolebindings", "persistentvolumes", "storageclasses")
 _BUILT_IN = ("default", "kube-system")
 _CORE = ("configmaps", "namespaces", "nodes", "persistentvolumes", "pods", "secrets", "serviceaccounts", "services")
 _DELETED = "deletionTimestamp"
@@ -57,40 +58,36 @@ def answer(store: Store, method: str, target: str, body: Mapping[str, Any]) -> A
     match = _PATH.fullmatch(path)
     if match is None:
         raise ErrorAnswer(HTTPStatus.NOT_FOUND)
-    namespace, resource, name, is_token_request = match.groups("")
-    with store.records() as records:
+    namespace, resource, name, subresource = match.groups("")
+    if not name and method != "POST":
+        return collection_of(store, path).page(query)
+    with store.records(read_only=method == "GET" and _has_namespaces(store)) as records:
         objects = _Objects(records)
-        if is_token_request:
+        if subresource == "/token":
             objects.act("GET", f"serviceaccounts/{namespace}/{name}", {})
             return _token(body["spec"]["expirationSeconds"])
         if name:
             return objects.act(method, f"{resource}/{namespace}/{name}", body)
-        if method == "POST":
-            return objects.create(resource, namespace, body)
-        selector = parse_qs(query).get("labelSelector", [""])[0]
-        node = parse_qs(query).get("fieldSelector", [""])[0].removeprefix("spec.nodeName=")
-        found = (each for each in objects.all(resource, namespace) if _matches(each, selector))
-        items = [each for each in found if not node or each.get("spec", {}).get("nodeName") == node]
-    version = hashlib.sha256(json.dumps(items).encode()).hexdigest()[:16]
-    return {"metadata": {"resourceVersion": version}, "items": items}
+        return objects.create(resource, namespace, body)
 
 
-def watch(store: Store, target: str) -> Iterator[Any]:
-    """Yield the events of a collection. There is no history, so a watch must start at the current version."""
-    query, seen = parse_qs(target.partition("?")[2]), store.writes
-    listed, end = answer(store, "GET", target, {}), time.monotonic() + int(query.get("timeoutSeconds", ["300"])[0])
-    if query.get("resourceVersion") != [listed["metadata"]["resourceVersion"]]:
-        yield {"type": "ERROR", "object": {"kind": "Status", "code": int(HTTPStatus.GONE)}}
-        return
-    while time.monotonic() < end:
-        before, seen = {each["metadata"]["uid"]: each for each in listed["items"]}, store.wait_for_write(seen, 5.0)
-        listed = answer(store, "GET", target, {})
-        now = {each["metadata"]["uid"]: each for each in listed["items"]}
-        yield from ({"type": "DELETED", "object": each} for uid, each in before.items() if uid not in now)
-        for uid, each in now.items():
-            if each != before.get(uid):
-                yield {"type": "MODIFIED" if uid in before else "ADDED", "object": each}
-    yield {"type": "BOOKMARK", "object": {"metadata": listed["metadata"]}}
+def collection_of(store: Store, path: str) -> Collection:
+    """Return the collection at a path. Raises ErrorAnswer."""
+    match = _PATH.fullmatch(path)
+    if match is None or match[3]:
+        raise ErrorAnswer(HTTPStatus.NOT_FOUND)
+    return Collection(store, match[2], partial(_snapshot, store, match[2]), namespace=match[1] or "")
+
+
+def _snapshot(store: Store, resource: str) -> list[Any]:
+    with store.records(read_only=_has_namespaces(store)) as records:
+        return _Objects(records).all(resource)
+
+
+def _has_namespaces(store: Store) -> bool:
+    """Return False until the first request, which creates the built-in namespaces."""
+    with store.records(read_only=True) as records:
+        return all(f"namespaces//{name}" in records for name in _BUILT_IN)
 
 
 class _Objects:
@@ -105,9 +102,8 @@ class _Objects:
             if f"namespaces//{name}" not in records:
                 self.create("namespaces", "", {"kind": "Namespace", "metadata": {"name": name}})
 
-    def all(self, resource: str, namespace: str = "") -> list[Any]:
-        prefix = f"{resource}/{namespace}/" if namespace else f"{resource}/"
-        return [found for key in sorted(self._records) if key.startswith(prefix) and (found := self._get(key))]
+    def all(self, resource: str) -> list[Any]:
+        return [found for key in self._records if key.startswith(f"{resource}/") and (found := self._get(key))]
 
     def create(self, resource: str, namespace: str, body: Mapping[str, Any]) -> Any:
         name = str(body.get("metadata", {}).get("name"))
@@ -184,13 +180,6 @@ def _patched(target: Any, patch: Any) -> Any:
     old = target if isinstance(target, dict) else {}
     merged = old | {key: _patched(old.get(key), value) for key, value in patch.items()}
     return {key: value for key, value in merged.items() if value is not None}
-
-
-def _matches(candidate: Mapping[str, Any], selector: str) -> bool:
-    """Return True if an object matches a selector of `KEY` and `KEY=VALUE` terms."""
-    labels = candidate["metadata"].get("labels", {})
-    terms = (term.partition("=") for term in selector.split(",") if term)
-    return all(labels.get(key) == value if equals else key in labels for key, equals, value in terms)
 
 
 def _failure(status: HTTPStatus, message: str) -> ErrorAnswer:

@@ -48,6 +48,7 @@ class Store:
         self._lock = threading.RLock()
         self.writes, self._written = 0, threading.Condition(self._lock)
         self._advanced: dict[str, float] = {}
+        self.histories: dict[str, Any] = {}  # of each resource, for watches; a restart loses them
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._state = self._read()
         self._leases = read_leases(path) if self._has_real_format and path.exists() else {}
@@ -226,9 +227,9 @@ class Store:
             return sorted({name for addon in self._state["addons"].values() for name in addon["objects"]})
 
     @contextmanager
-    def records(self) -> Iterator[dict[str, Any]]:
+    def records(self, *, read_only: bool = False) -> Iterator[dict[str, Any]]:
         """Yield the stored objects that were created through the API, so that the caller can read or change them."""
-        with self._transaction() as state:
+        with self._transaction(read_only=read_only) as state:
             yield state["records"]
 
     def wait_for_write(self, seen: int, seconds: float) -> int:
