@@ -20,10 +20,24 @@ etcd has no quorum reports that after 4 s (two checks of 2 s); with a lower time
 MAX_ANSWER = 8 << 20
 """Maximum bytes in a response. A list of the names of 5,000 nodes has about 6 MiB."""
 
+MAX_OBJECT = 20 << 20
+"""Maximum bytes of one object, in a watch or alone on a page. The API server accepts 3 MiB, and sends `<` as six."""
+
+OBJECT_TIMEOUT = 30.0
+"""Seconds for a page of one object, which cannot be made smaller."""
+
 # Request only metadata if the server supports that (Kubernetes >= 1.15), otherwise whole objects.
 NAMES = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json"
 
 Response: TypeAlias = tuple[int, asyncio.StreamReader]
+
+
+class AnswerTooLargeError(OSError):
+    """A response has more bytes than the limit."""
+
+
+class SlowAnswerError(TimeoutError):
+    """A response has begun, but has not ended in time."""
 
 
 def silence(error: Exception) -> str:
@@ -32,10 +46,10 @@ def silence(error: Exception) -> str:
 
 
 async def request_server(
-    credentials: Credentials, request: str, headers: Mapping[str, str], body: str = ""
+    credentials: Credentials, request: str, headers: Mapping[str, str], body: str = "", is_one_object: bool = False
 ) -> tuple[int, str]:
     """Send a request (`METHOD PATH`) to the API server; return status code and text. Raises OSError or TimeoutError."""
-    return await read_response(request_stream(credentials, request, headers, body))
+    return await read_response(request_stream(credentials, request, headers, body), is_one_object=is_one_object)
 
 
 def request_stream(
@@ -52,7 +66,7 @@ async def open_request(
     """Send `METHOD PATH`, and provide the status code and the body. Raises OSError. The caller sets a timeout."""
     fields = {"Host": address, "Content-Length": len(body.encode()), **headers}
     head = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
-    reader, writer = await asyncio.open_connection(address.host, address.port, ssl=context, limit=MAX_ANSWER)
+    reader, writer = await asyncio.open_connection(address.host, address.port, ssl=context, limit=MAX_OBJECT)
     try:
         writer.write(f"{request} HTTP/1.0\r\n{head}\r\n{body}".encode())  # so the response is not chunked
         try:
@@ -64,12 +78,23 @@ async def open_request(
         writer.transport.abort()  # no need for a TLS shutdown
 
 
-async def read_response(request: AbstractAsyncContextManager[Response]) -> tuple[int, str]:
-    """Return the status code and text of a response. Raises OSError or TimeoutError."""
+async def read_response(
+    request: AbstractAsyncContextManager[Response], *, is_one_object: bool = False
+) -> tuple[int, str]:
+    """Return the status code and text of a response. Raises OSError, such as TimeoutError and AnswerTooLargeError."""
+    limit = MAX_OBJECT if is_one_object else MAX_ANSWER
+    seconds = OBJECT_TIMEOUT if is_one_object else HEALTH_TIMEOUT
     answer = bytearray()
-    async with asyncio.timeout(HEALTH_TIMEOUT), request as (status, reader):
-        while len(answer) < MAX_ANSWER and (part := await reader.read(1 << 16)):
-            answer += part
+    try:
+        async with asyncio.timeout(seconds), request as (status, reader):
+            while part := await reader.read(1 << 16):
+                answer += part
+                if len(answer) > limit:
+                    raise AnswerTooLargeError(f"the answer is larger than {limit >> 20} MiB")
+    except TimeoutError:
+        if answer:
+            raise SlowAnswerError(f"the answer has not ended within {seconds:.0f} s") from None
+        raise
     return status, answer.decode(errors="replace")
 
 

@@ -54,12 +54,8 @@ class NodeRecords:
 
     async def load(self) -> tuple[dict[str, Record], str]:
         """Return the records by node name, and the ID of the last restore that was checked."""
-        data = (await self._objects.get("ConfigMap", NAMESPACE, NAME) or {}).get("data") or {}
-        records = {}
-        for name, text in data.items():
-            with suppress(ValueError, TypeError, KeyError):
-                records[name] = _record(json.loads(text))
-        return records, data.get(_ORIGIN, "")
+        config_map = await self._objects.get("ConfigMap", NAMESPACE, NAME) or {}
+        return parse_records(config_map), (config_map.get("data") or {}).get(_ORIGIN, "")
 
     async def store(self, records: Mapping[str, Record | None], origin: str = "") -> None:
         """Change some records; None deletes one."""
@@ -70,11 +66,25 @@ class NodeRecords:
             raise EngineError(f"the ConfigMap {NAME} is not from Kairos. Run: kubectl -n {NAMESPACE} delete cm {NAME}")
 
 
+def parse_records(config_map: Object) -> dict[str, Record]:
+    """Return the valid records in the ConfigMap, by node name."""
+    records = {}
+    for name, text in (config_map.get("data") or {}).items():
+        with suppress(ValueError, TypeError, KeyError):
+            records[name] = _record(json.loads(text))
+    return records
+
+
+def uid_of(node: Object) -> str:
+    """Return what distinguishes a Node from earlier ones of its name."""
+    return str(node["metadata"].get("uid") or node["metadata"]["creationTimestamp"])
+
+
 def _node(item: Object) -> Node:
     metadata, spec, status = item["metadata"], item.get("spec", {}), item.get("status", {})
     return Node(
         name=metadata["name"],
-        uid=metadata.get("uid") or metadata["creationTimestamp"],
+        uid=uid_of(item),
         created=datetime.fromisoformat(metadata["creationTimestamp"]).timestamp(),
         labels=metadata.get("labels", {}),
         taints=tuple(spec.get("taints") or ()),

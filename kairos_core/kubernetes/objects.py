@@ -17,7 +17,7 @@ from typing import Any, TypeAlias
 from urllib.parse import quote, urlencode
 
 from kairos_core.errors import ApiServerUnavailableError, EngineError
-from kairos_core.kubernetes.api_requests import NAMES, request_server, silence
+from kairos_core.kubernetes.api_requests import NAMES, AnswerTooLargeError, request_server, silence
 from kairos_core.kubernetes.credentials import Credentials, parse_kubeconfig
 
 Object: TypeAlias = Mapping[str, Any]
@@ -127,15 +127,23 @@ class ClusterObjects:
 
     async def _request(self, method: str, path: str, body: Object | None = None, accept: str = JSON) -> Object | None:
         """Return the API server's response, or None if the object to read or delete does not exist."""
+        return await self._exchange(method, path, body, accept, is_one_object=False)
+
+    async def _exchange(
+        self, method: str, path: str, body: Object | None, accept: str, *, is_one_object: bool
+    ) -> Object | None:
+        """Like `_request`. If the answer did not arrive whole, the error's `__cause__` says why."""
         media = "application/merge-patch+json" if method == "PATCH" else JSON
         headers = {"Accept": accept, "Content-Type": media}
         content = "" if body is None else json.dumps(body)
         try:
-            status, text = await request_server(self._credentials, f"{method} {path}", headers, content)
+            status, text = await request_server(self._credentials, f"{method} {path}", headers, content, is_one_object)
         except ssl.SSLCertVerificationError as error:
             raise EngineError(silence(error)) from None
+        except AnswerTooLargeError as error:
+            raise EngineError(f"cannot {method} {path.partition('?')[0]}: {error}") from error
         except OSError as error:
-            raise ApiServerUnavailableError(silence(error)) from None
+            raise ApiServerUnavailableError(silence(error)) from error
         if status == HTTPStatus.NOT_FOUND and method in ("GET", "DELETE"):
             return None
         answer = _parse(text)
@@ -178,6 +186,6 @@ def has_fields(present: Any, wanted: Any) -> bool:
 def _parse(text: str) -> Object | None:
     try:
         document = json.loads(text)
-    except ValueError:
+    except (ValueError, RecursionError):
         return None
     return document if isinstance(document, dict) else None

@@ -5,20 +5,31 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+import time
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from http import HTTPStatus
-from typing import Generic, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 from urllib.parse import urlencode
 
 from kairos_core.errors import EngineError
-from kairos_core.kubernetes.api_requests import NAMES, open_request, request_stream
+from kairos_core.kubernetes.api_requests import (
+    NAMES,
+    AnswerTooLargeError,
+    SlowAnswerError,
+    open_request,
+    request_stream,
+)
 from kairos_core.kubernetes.credentials import Credentials
 from kairos_core.kubernetes.objects import JSON, ClusterObjects, Object, kind_of, path_of, resource_of
+from kairos_sdk.kubernetes.tables import Listing, Table, key_of
 
 __all__ = ["Credentials", "KubernetesClient", "Object", "Watch", "open_request"]
 
 PAGE = 100
 """Objects per request. A higher value needs fewer requests and more memory; an answer may have 8 MiB."""
+
+GROW_AFTER = 4
+"""Good pages after which a halved page doubles again. With fewer, a run of large objects is read in vain more often."""
 
 WATCH_SECONDS = 300
 """Seconds after which the API server ends a watch. A connection that died silently is noticed 30 s after that."""
@@ -29,6 +40,28 @@ RETRY_DELAYS = (0.5, 5.0)
 T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
+
+
+class Scope(NamedTuple):
+    """The objects of a kind that match a label selector and a field selector, by default in all namespaces."""
+
+    kind: str
+    namespace: str = ""
+    selector: str = ""
+    fields: str = ""
+
+    def target(self, **query: object) -> str:
+        """Return the path and the query of a request for these objects."""
+        selectors = {"labelSelector": self.selector, "fieldSelector": self.fields}
+        return f"{path_of(self.kind, self.namespace)}?{urlencode(selectors | query)}"
+
+
+class Page(NamedTuple):
+    """A part of a list. With an `error`, its only item is too large to read, and has nothing but metadata."""
+
+    items: Sequence[Object]
+    version: str
+    error: str = ""
 
 
 class KubernetesClient(ClusterObjects):
@@ -42,8 +75,20 @@ class KubernetesClient(ClusterObjects):
         self, kind: str, selector: str = "", *, only_metadata: bool = False, namespace: str = "", fields: str = ""
     ) -> Sequence[Object]:
         """Return the objects that match a label selector and a field selector, by default in all namespaces."""
-        query, accept = {"labelSelector": selector, "fieldSelector": fields}, NAMES if only_metadata else JSON
-        return [item async for items, _ in self._pages(kind, namespace, query, accept) for item in items]
+        found: list[Object] = []
+        async for page in self._pages(Scope(kind, namespace, selector, fields), NAMES if only_metadata else JSON):
+            if page.error:
+                raise EngineError(f"cannot read the {kind} {key_of(page.items[0])}: {page.error}")
+            found += page.items
+        return found
+
+    async def scan(
+        self, kind: str, selector: str = "", *, namespace: str = "", fields: str = ""
+    ) -> AsyncIterator[Object]:
+        """Like `list`, but hold only one page in memory, and leave out an object that is too large to read."""
+        async for page in self._pages(Scope(kind, namespace, selector, fields)):
+            for item in () if page.error else page.items:
+                yield item
 
     async def create(self, wanted: Object) -> Object:
         """Create an object without the owner's label, and return it. It is an error if the object exists."""
@@ -68,20 +113,109 @@ class KubernetesClient(ClusterObjects):
         options = {"preconditions": {"uid": metadata["uid"]}, "gracePeriodSeconds": 0 if at_once else None}
         await self._request("DELETE", path, options)
 
-    async def _pages(
-        self, kind: str, namespace: str, query: Mapping[str, str], accept: str = JSON
-    ) -> AsyncIterator[tuple[Sequence[Object], str]]:
-        """Yield the objects of each page, and the resource version of the list."""
-        path, position = path_of(kind, namespace), ""
-        identity = {"kind": kind.rpartition("/")[2], "apiVersion": resource_of(kind)[0]}  # items have neither
+    async def _pages(self, scope: Scope, accept: str = JSON, size: int = PAGE) -> AsyncIterator[Page]:
+        """Yield the pages of a list. A page that is too large or too slow is requested again with half the `size`."""
+        identity = {"kind": scope.kind.rpartition("/")[2], "apiVersion": resource_of(scope.kind)[0]}  # items lack both
+        position = ""
+        good = 0
         while True:
-            target = f"{path}?{urlencode({**query, 'limit': PAGE, 'continue': position})}"
-            if (page := await self._request("GET", target, accept=accept)) is None:
-                raise EngineError(f"the cluster has no {kind} at {path}. See: kubectl api-resources")
-            metadata = page.get("metadata", {})
-            yield [{**item, **identity} for item in page.get("items") or ()], metadata.get("resourceVersion", "")
+            target = scope.target(**{"limit": size, "continue": position})
+            try:
+                answer, error = await self._page(target, accept, size)
+            except EngineError as failure:
+                if size == 1 or not isinstance(failure.__cause__, AnswerTooLargeError | SlowAnswerError):
+                    raise
+                size //= 2
+                good = 0
+                continue
+            if answer is None:
+                raise EngineError(
+                    f"the cluster has no {scope.kind} at {path_of(scope.kind)}. See: kubectl api-resources"
+                )
+            metadata = answer.get("metadata", {})
+            items = [{**item, **identity} for item in answer.get("items") or ()]
+            yield Page(items, metadata.get("resourceVersion", ""), error if items else "")
             if not (position := metadata.get("continue")):
                 return
+            good += 1
+            if good % GROW_AFTER == 0:
+                size = min(2 * size, PAGE)
+
+    async def _page(self, target: str, accept: str, size: int) -> tuple[Object | None, str]:
+        """Return a page. Of a single object that is too large, return the metadata and the error."""
+        if size > 1:
+            return await self._request("GET", target, accept=accept), ""
+        try:
+            return await self._exchange("GET", target, None, accept, is_one_object=True), ""
+        except EngineError as error:
+            if not isinstance(error.__cause__, AnswerTooLargeError):
+                raise
+            return await self._exchange("GET", target, None, NAMES, is_one_object=True), str(error.__cause__)
+
+
+class Follower:
+    """Fills `tables` from one list, and keeps them current with one watch. After any failure it lists again."""
+
+    def __init__(self, scope: Scope, tables: Collection[Table[Any]]) -> None:
+        self._scope = scope
+        self._tables = tables
+        self._page_size = PAGE
+
+    async def run(self, connect: Callable[[], KubernetesClient]) -> None:
+        """Run until cancelled. `connect` may raise EngineError or OSError."""
+        delay = RETRY_DELAYS[0]
+        while True:
+            client = None
+            try:
+                client = connect()
+                version = await self._list(client)
+                while version := await self._follow(client, version):
+                    delay = RETRY_DELAYS[0]
+                reason = "the API server has ended the watch"
+            except (EngineError, OSError, ValueError, KeyError, RecursionError) as error:
+                reason = str(error) or "the API server does not answer"
+                logger.debug("cannot watch the kind %s: %r", self._scope.kind, error)
+            for table in self._tables:
+                table.fail(reason, time.monotonic() if client else None)
+            await asyncio.sleep(delay)
+            delay = min(1.5 * delay, RETRY_DELAYS[1])
+
+    async def _list(self, client: KubernetesClient) -> str:
+        listings = [Listing(table) for table in self._tables]
+        version = ""
+        try:
+            async for page in client._pages(self._scope, size=self._page_size):
+                version = page.version
+                for listing in listings:
+                    listing.add(page.items, page.error)
+        except EngineError as error:
+            if isinstance(error.__cause__, TimeoutError):  # the server may encode a whole page before it sends a byte
+                self._page_size = max(1, self._page_size // 2)
+            raise
+        self._page_size = PAGE
+        for listing in listings:
+            listing.finish()
+        return version
+
+    async def _follow(self, client: KubernetesClient, version: str) -> str:
+        """Apply changes until the server ends the watch. Return the version to resume from, or "" to list again."""
+        query = {"watch": 1, "allowWatchBookmarks": "true", "resourceVersion": version, "timeoutSeconds": WATCH_SECONDS}
+        request = request_stream(client._credentials, f"GET {self._scope.target(**query)}", {"Accept": JSON})
+        began = time.monotonic()
+        async with asyncio.timeout(WATCH_SECONDS + 30), request as (status, reader):
+            if status != HTTPStatus.OK:
+                raise EngineError(f"the API server refuses to watch the kind {self._scope.kind}, with status {status}")
+            async for text in reader:
+                event = json.loads(text)
+                if event["type"] == "ERROR":  # such as 410 Gone: the server has forgotten the version
+                    return ""
+                version = event["object"]["metadata"]["resourceVersion"]
+                if event["type"] != "BOOKMARK":
+                    for table in self._tables:
+                        table.update(event["object"], is_deleted=event["type"] == "DELETED")
+                await asyncio.sleep(0)  # a full buffer never makes the reader wait
+        await asyncio.sleep(began + RETRY_DELAYS[0] - time.monotonic())  # a proxy may end each watch at once
+        return version
 
 
 class Watch(Generic[T]):
@@ -92,61 +226,21 @@ class Watch(Generic[T]):
     """
 
     def __init__(self, kind: str, keep: Callable[[Object], T | None], *, selector: str = "", fields: str = "") -> None:
-        self.objects: dict[str, T] = {}
-        self.error = "the objects are not listed yet"
-        self._kind, self._keep = kind, keep
-        self._query = {"labelSelector": selector, "fieldSelector": fields}
+        self._scope = Scope(kind, "", selector, fields)
+        self._table = Table(kind, keep)
+        self.objects: dict[str, T] = self._table.objects
+        self.error = self._table.error
 
     async def run(self, connect: Callable[[], KubernetesClient], changed: Callable[[], None]) -> None:
         """Call `changed` after each list and each change of `objects`, until cancelled.
 
         `connect` is called before each list, so it can use new credentials. It may raise EngineError or OSError.
         """
-        delay = RETRY_DELAYS[0]
-        while True:
-            try:
-                client = connect()
-                version = await self._list(client)
+
+        def notify(_: Mapping[str, T | None]) -> None:
+            self.error = self._table.error
+            if not self.error:
                 changed()
-                while version := await self._follow(client, version, changed):
-                    delay = RETRY_DELAYS[0]
-            except (EngineError, OSError, ValueError, KeyError) as error:
-                self.error = str(error) or "the API server does not answer"
-                logger.debug("cannot watch the kind %s: %r", self._kind, error)
-            await asyncio.sleep(delay)
-            delay = min(1.5 * delay, RETRY_DELAYS[1])
 
-    async def _list(self, client: KubernetesClient) -> str:
-        found, version = dict[str, T](), ""
-        async for page in client._pages(self._kind, "", self._query):
-            items, version = page
-            found |= {_key(item): kept for item in items if (kept := self._keep(item)) is not None}
-        self.objects, self.error = found, ""
-        return version
-
-    async def _follow(self, client: KubernetesClient, version: str, changed: Callable[[], None]) -> str:
-        """Apply changes until the server ends the watch. Return the version to resume from, or "" to list again."""
-        query = {"watch": 1, "allowWatchBookmarks": "true", "resourceVersion": version, "timeoutSeconds": WATCH_SECONDS}
-        line, last = f"GET {path_of(self._kind)}?{urlencode({**self._query, **query})}", ""
-        request = request_stream(client._credentials, line, {"Accept": JSON})
-        async with asyncio.timeout(WATCH_SECONDS + 30), request as (status, reader):
-            if status != HTTPStatus.OK:
-                raise EngineError(f"the API server refuses to watch the kind {self._kind}, with status {status}")
-            async for text in reader:
-                event = json.loads(text)
-                if event["type"] == "ERROR":  # such as 410 Gone: the server has forgotten the version
-                    return ""
-                last = event["object"]["metadata"]["resourceVersion"]
-                if event["type"] != "BOOKMARK" and self._update(event["object"], event["type"] == "DELETED"):
-                    changed()
-        return last
-
-    def _update(self, item: Object, is_deleted: bool) -> bool:
-        kept, before = None if is_deleted else self._keep(item), self.objects.pop(_key(item), None)
-        if kept is not None:
-            self.objects[_key(item)] = kept
-        return kept != before
-
-
-def _key(item: Object) -> str:
-    return f"{item['metadata'].get('namespace', '')}/{item['metadata']['name']}".removeprefix("/")
+        self._table.readers[:] = [notify]
+        await Follower(self._scope, [self._table]).run(connect)

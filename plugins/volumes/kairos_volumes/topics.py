@@ -1,6 +1,8 @@
 """The plugin's entries in the ledger. Its orders are in `orders.py`.
 
-volumes         a master: {"version": changes with the list of volumes, "owners": the short IDs of their machines}
+volumes         a master: {"version": changes with the list of volumes, "owners": the short IDs of their machines,
+                "versions": for each owner, changes with its own volumes}. It has no "versions" if they do not fit, and
+                no "version" while the master cannot list the volumes
 volume-health   a master: {"count", "recent", "problems": [[claim, is_wrong, message, remedy], …], "more"}
 volume-backups  a node: for each of its claims, by `report_key`, the fields of a `Report`
 

@@ -10,11 +10,14 @@ from kairos_volumes.topics import MAX_ENTRY
 from kairos_volumes.volume import Report, Volume
 
 from kairos_core import Member
+from kairos_sdk.kubernetes.machines import NodeMachines
 from kairos_testing.volumes import volume_object
+from plugins.volumes.tests.listed import recorded
 from plugins.volumes.tests.records import identity
 
 ONE, TWO = (Member(identity(number).peer_id, f"node-{number}", node=f"node-{number}") for number in (1, 2))
 VOLUME = Volume(claim="default/db", uid="uid", name="db", path="/data", node="node-1", machines=str(ONE.peer))
+PRETENDER = replace(TWO, node="node-1")
 GOOD = Report(time=900, deadline=2000, holders=TWO.peer.short)
 
 
@@ -24,8 +27,8 @@ def volume(owner="", **spec):
     return item | {"spec": {key: value for key, value in (item["spec"] | spec).items() if value is not None}}
 
 
-def described(item, members=(ONE, TWO), used_on=(), **metadata):
-    return describe(item, {"metadata": {"uid": "uid", **metadata}}, used_on, members)
+def described(item, members=(ONE, TWO), used_on=(), known=None, **metadata):
+    return describe(item, {"metadata": {"uid": "uid", **metadata}}, used_on, known or recorded(members))
 
 
 def facts(report=GOOD, **fields):
@@ -36,7 +39,25 @@ def facts(report=GOOD, **fields):
 
 def test_the_machine_of_the_node_owns_a_new_volume():
     assert described(volume()) == VOLUME
-    assert described(volume(), [ONE, replace(TWO, node="node-1")]).owner == ""
+
+
+@pytest.mark.parametrize("members", [[ONE, PRETENDER], [PRETENDER]])
+def test_a_member_that_only_reports_the_name_of_the_node_owns_nothing(members):
+    known = NodeMachines({"node-1": "uid"}, {"node-1": ("uid", ONE.peer)}, members)
+    assert described(volume(), known=known).owner == (str(ONE.peer) if ONE in members else "")
+    assert described(volume(ONE.peer), known=known).is_stranded is (ONE not in members)
+
+
+@pytest.mark.parametrize(
+    "records",
+    [{}, {"node-1": ("an earlier Node", TWO.peer)}, {"node-1": ("uid", None)}],
+    ids=["none", "stale", "by hand"],
+)
+def test_a_missing_record_strands_no_volume(records):
+    known = NodeMachines({"node-1": "uid"}, records, [ONE, TWO])
+    assert described(volume(ONE.peer), known=known) == VOLUME
+    assert described(volume(), known=known) == replace(VOLUME, machines="")
+    assert described(volume(ONE.peer), known=NodeMachines({}, records, [ONE, TWO])) == VOLUME
 
 
 def test_a_host_path_without_affinity_belongs_to_the_node_of_its_pods():

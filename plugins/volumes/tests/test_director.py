@@ -9,7 +9,6 @@ from types import SimpleNamespace
 import pytest
 from kairos_volumes import orders
 from kairos_volumes.cluster.claims import MACHINES
-from kairos_volumes.cluster.discovery import find_volumes
 from kairos_volumes.restore import director, steps
 from kairos_volumes.restore.director import Director
 from kairos_volumes.restore.directories import Replacement
@@ -22,6 +21,7 @@ from kairos_testing.k3s import objects
 from kairos_testing.k3s.api import ErrorAnswer
 from kairos_testing.k3s.store import Store
 from kairos_testing.volumes import claim_object, volume_object
+from plugins.volumes.tests.listed import find_volumes
 from plugins.volumes.tests.records import identity, signed_record
 
 OLD, NEW = (Member(identity(number).peer_id, f"node-{number}", node=f"node-{number}") for number in (1, 2))

@@ -1,6 +1,7 @@
 """The StorageClass `local-path`, on one machine that is master and node, with an API server in memory."""
 
 import asyncio
+import json
 import uuid
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -11,6 +12,7 @@ import pytest
 from kairos_engine_k0s.engine import K0sEngine
 from kairos_engine_k3s.engine import K3sEngine
 from kairos_engine_kubeadm.engine import KubeadmEngine
+from kairos_volumes.cluster import master
 from kairos_volumes.cluster.claims import MACHINES, successor_of
 from kairos_volumes.cluster.master import Master
 from kairos_volumes.parts import Parts
@@ -25,7 +27,9 @@ from kairos_volumes.settings import VolumeSettings
 from kairos_core import ClusterInfo, EngineError, Member, PeerId
 from kairos_core.kubernetes.objects import kind_of, path_of
 from kairos_sdk.errors import OperationError
-from kairos_sdk.kubernetes.client import KubernetesClient, Watch
+from kairos_sdk.kubernetes.cache import cache_of
+from kairos_sdk.kubernetes.client import Follower, KubernetesClient
+from kairos_sdk.kubernetes.tables import key_of
 from kairos_testing.jobs import FakeJobHost
 from kairos_testing.k3s.objects import _patched
 from kairos_testing.volumes import claim_object, volume_object
@@ -63,7 +67,8 @@ class Cluster:
         self.api, self.parts, self.host, self.root = Api(), parts, parts.host, root
 
     async def reconcile(self):
-        return await Provisioner(self.parts, self.api).reconcile()
+        keys = [key_of(each) for kind in (CLAIM, VOLUME) for each in await self.api.list(kind)]
+        return not await Provisioner(self.parts, self.api).reconcile(keys)
 
     async def claim(self, node="node-1", **spec):
         """Create a claim, as it is after the scheduler and the volume controller have seen it."""
@@ -109,10 +114,16 @@ async def cluster(tmp_path, monkeypatch):
     for module in (directories, provisioner):
         monkeypatch.setattr(module, "ROOT", root)
     monkeypatch.setattr(Master, "connect", lambda _: cluster.api)
-    monkeypatch.setattr(Watch, "_follow", lambda *_: asyncio.Future())
-    for name in ("node-1", "node-2"):
-        labels = {"kubernetes.io/hostname": f"host-of-{name}"}
-        await cluster.api.create({"kind": "Node", "metadata": {"name": name, "labels": labels}})
+    monkeypatch.setattr(cache_of(host), "connect", lambda: cluster.api)
+    monkeypatch.setattr(Follower, "_follow", lambda *_: asyncio.Future())
+    monkeypatch.setattr(master, "REST", 0)
+    records = {}
+    for member in (host.me, OTHER):
+        labels = {"kubernetes.io/hostname": f"host-of-{member.node}"}
+        node = await cluster.api.create({"kind": "Node", "metadata": {"name": member.node, "labels": labels}})
+        records[member.node] = json.dumps({"uid": node["metadata"]["uid"], "machine": str(member.peer)})
+    metadata = {"namespace": "kube-system", "name": "kairos-nodes"}
+    await cluster.api.create({"kind": "ConfigMap", "metadata": metadata, "data": records})
     yield cluster
     for task in tasks:
         task.cancel()
@@ -212,6 +223,13 @@ async def test_the_scheduler_selects_again_if_a_node_fails(cluster, node, why):
     assert not await cluster.reconcile()
     assert SELECTED_NODE not in (await cluster.api.current(claim))["metadata"]["annotations"]
     assert why in await cluster.event()
+
+
+async def test_a_member_that_only_reports_the_name_of_the_node_gets_no_volume(cluster):
+    cluster.host.me = replace(cluster.host.me, node=OTHER.node)
+    await cluster.claim(OTHER.node)
+    assert not await cluster.reconcile()
+    assert not cluster.root.exists()
 
 
 async def test_only_the_directory_of_a_released_volume_is_deleted(cluster):

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
-from kairos_core import Member
 from kairos_sdk.kubernetes.local_volumes import nodes_of
 from kairos_volumes.volume import Volume
+
+if TYPE_CHECKING:
+    from kairos_core import Member
+    from kairos_sdk.kubernetes.machines import NodeMachines
 
 Object: TypeAlias = Mapping[str, Any]
 
@@ -61,21 +64,23 @@ def pods_of(claim: str, pods: Sequence[Object]) -> list[Object]:
     ]
 
 
-def describe(volume: Object, claim: Object, used_on: Collection[str], members: Sequence[Member]) -> Volume:
+def describe(volume: Object, claim: Object, used_on: Collection[str], known: NodeMachines) -> Volume:
     """Describe a bound volume. `used_on` are the nodes of its pods, which matter only if it has no node affinity.
 
-    The first machine that is seen as the volume's node owns the data. A later machine with that name has an empty
+    The first machine that is recorded as the volume's node owns the data. A later machine with that name has an empty
     directory, so it must not take over before a restore.
     """
-    nodes, machines = nodes_of(volume) or set(used_on), annotations_of(volume).get(MACHINES, "")
-    owner = next((each for each in members if str(each.peer) == machines.partition(",")[0]), None)
-    node = next(iter(nodes)) if len(nodes) == 1 else owner.node if owner and not nodes else ""
+    nodes = nodes_of(volume) or set(used_on)
     unsupported = _unsupported(volume, nodes)
-    namesakes = [each for each in members if node and each.node == node]
-    if not machines and not unsupported and len(namesakes) == 1:
-        owner, machines = namesakes[0], str(namesakes[0].peer)
-    is_ephemeral = any(each.get("kind") == "Pod" for each in claim["metadata"].get("ownerReferences") or ())
-    is_displaced = owner is not None and owner.node not in ("", node)
+    machines = annotations_of(volume).get(MACHINES, "")
+    node = next(iter(nodes)) if len(nodes) == 1 else ""
+    if not machines and not unsupported and (first := known.machine_of(node)):
+        machines = str(first.peer)
+    owner = known.member(machines.partition(",")[0])
+    if owner and not nodes:
+        node = next(iter(known.nodes_of(owner.peer)), "")
+    is_gone = bool(machines) or (bool(node) and known.is_gone(node))
+    is_stranded = _is_displaced(owner, node, known) if owner else is_gone
     return Volume(
         claim=claim_of(volume),
         uid=claim["metadata"]["uid"],
@@ -83,12 +88,28 @@ def describe(volume: Object, claim: Object, used_on: Collection[str], members: S
         path=path_of(volume),
         node=node,
         machines=machines,
-        mode="no" if is_ephemeral else _MODES.get(annotations_of(claim).get(BACKUP, "").strip().lower(), ""),
+        mode=mode_of(claim),
         unsupported=unsupported,
         restore=annotations_of(volume).get(RESTORE, ""),
-        is_stranded=not unsupported
-        and (is_displaced or (owner is None and bool(machines or (node and not namesakes)))),
+        is_stranded=is_stranded and not unsupported,
     )
+
+
+def is_ephemeral(claim: Object) -> bool:
+    """Return True if a claim is deleted with its pod."""
+    return any(each.get("kind") == "Pod" for each in claim["metadata"].get("ownerReferences") or ())
+
+
+def mode_of(claim: Object) -> str:
+    """Return a claim's `Volume.mode`."""
+    return "no" if is_ephemeral(claim) else _MODES.get(annotations_of(claim).get(BACKUP, "").strip().lower(), "")
+
+
+def _is_displaced(owner: Member, node: str, known: NodeMachines) -> bool:
+    """Return True if the records show that a machine is not a Node. A missing record shows nothing."""
+    if (machine := known.machine_of(node)) is not None:
+        return machine.peer != owner.peer
+    return bool(known.nodes_of(owner.peer))
 
 
 def _unsupported(volume: Object, nodes: Collection[str]) -> str:

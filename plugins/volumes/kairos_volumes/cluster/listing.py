@@ -1,6 +1,10 @@
 """Gets the list of volumes from a master.
 
-{"request": "volumes", "skip", "only_mine", "claim", "is_fresh"}  {"volumes", "more", "is_enabled", "nodes"}
+{"request": "volumes", "skip", "after", "only_mine", "claim"}  {"volumes", "more", "is_enabled"}
+with "claim" and "is_fresh"                                    also {"group", "workloads", "nodes"}
+with "claim" and "with_pods"                                   also {"pods"}
+
+A page starts `after` a claim, so that the deletion of an earlier one hides no volume. Version 0.3.0 knows only `skip`.
 """
 
 from __future__ import annotations
@@ -27,10 +31,11 @@ async def ask_master(parts: Parts, **query: object) -> dict[str, Any]:
         try:
             volumes: list[Any] = []
             for _ in range(MAX_PAGES):
-                reply = await parts.ask(master, {"request": "volumes", "skip": len(volumes), **query})
-                if not isinstance(reply.get("volumes"), list):
+                position = {"skip": len(volumes), "after": volumes[-1].get("claim") if volumes else ""}
+                reply = await parts.ask(master, {"request": "volumes", **position, **query})
+                if not isinstance(page := reply.get("volumes"), list) or not all(isinstance(it, dict) for it in page):
                     raise ProtocolError(Drop.MALFORMED, "the list of volumes")
-                volumes += reply["volumes"]
+                volumes += page
                 if not reply.get("more"):
                     break
             return {**reply, "volumes": volumes}

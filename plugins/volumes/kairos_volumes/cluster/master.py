@@ -3,67 +3,73 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
-import logging
 import time
+from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import asdict
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import EngineError, KairosError, PeerId
-from kairos_sdk.kubernetes.client import KubernetesClient, Watch
-from kairos_sdk.peers.messages import Message, number
-from kairos_volumes.cluster.listing import PAGE
+from kairos_core import EngineError, PeerId, Severity
+from kairos_sdk.kubernetes.cache import cache_of, findings_of
+from kairos_sdk.kubernetes.client import KubernetesClient, Object
+from kairos_sdk.kubernetes.tables import Table
+from kairos_sdk.peers.messages import Message
+from kairos_volumes.cluster import outlines
+from kairos_volumes.cluster.enabling import NAMESPACE, ON_BY_DEFAULT, is_enabled
 from kairos_volumes.parts import Parts
 from kairos_volumes.restore.restores import Restores
-from kairos_volumes.topics import HEALTH, REPORTS, VOLUMES, is_online, of_master, report_key
+from kairos_volumes.topics import VOLUMES, of_master
 
 if TYPE_CHECKING:
-    from kairos_volumes.cluster.health import Facts
+    from kairos_volumes.cluster.tracker import Tracker
     from kairos_volumes.volume import Volume
 
-logger = logging.getLogger(__name__)
+REFRESH = 60.0
+"""Seconds between two checks whether a backup has become late. A check reads nothing from Kubernetes."""
 
-REFRESH, RETRY = 60.0, 3.0
-"""Seconds between two reads of the claims and their annotations while there are volumes, and after a failed read."""
+RETRY = 3.0
+"""Seconds until a failed attempt to turn backups on is repeated."""
+
+REST = 0.1
+"""Seconds between two updates, so that a burst of changes needs only a few."""
 
 PATIENCE = 7.0
 """Seconds that a request waits for the API server. The caller's own limit is a little higher."""
 
-NAMESPACE, ON_BY_DEFAULT = "kube-system", "kairos-volumes-on-by-default"
-"""The empty ConfigMap of a cluster that has had this plugin from its start."""
-
 
 class Master:
-    """Without volumes, this only watches for the first PersistentVolume, and loads nothing else."""
+    """Without volumes, this only watches for the first PersistentVolume, and loads little else."""
 
     def __init__(self, parts: Parts) -> None:
-        self._parts, self._host = parts, parts.host
-        self._watch = Watch("PersistentVolume", lambda item: item["metadata"].get("resourceVersion", ""))
-        self._volumes: list[Volume] | None = None
-        self._is_on_by_default = False
-        self._since: dict[tuple[str, str], float] = {}
-        self._is_stale, self._reading = asyncio.Event(), asyncio.Lock()
+        self._parts = parts
+        self._host = parts.host
+        self._tables: tuple[Table[Any], ...] = ()
+        self._tracker: Tracker | None = None
+        self._is_empty = False  # it is known that there are no volumes
+        self._requests = 0
+        self._next_check = 0.0
+        self._is_stale = asyncio.Event()
         self._restores = Restores(parts, self.connect, self._volume_of)
 
     async def run(self) -> None:
-        machines = None
         try:
-            async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._watch.run(self.connect, self._on_change))
-                tasks.create_task(self._keep_reading())
-                async for _ in self._host.changes():
-                    if self._volumes:
-                        if (seen := {(each.peer, each.node) for each in self._host.members()}) != machines:
-                            machines = seen
-                            self._is_stale.set()
-                        self._update()
+            async with (
+                cache_of(self._host).follow(outlines.VOLUMES, self._wake) as volumes,
+                asyncio.TaskGroup() as tasks,
+            ):
+                tasks.create_task(self._follow_ledger())
+                self._tables = (volumes,)
+                await self._until(lambda: volumes.is_synced)
+                tasks.create_task(self._mark_if_new())
+                if self._parts.settings.storage_class and self._host.engine and self._host.engine.needs_storage_class:
+                    self._parts.start("storage_class")
+                while True:
+                    await self._until(lambda: self._must_look(volumes))
+                    await self._look(volumes)
         finally:
+            self._tables = ()
+            self._is_empty = False
             await self._restores.close()
-
-    def _volume_of(self, uid: str) -> Volume | None:
-        return next((each for each in self._volumes or () if each.uid == uid), None)
 
     def connect(self) -> KubernetesClient:
         """Return a client of this master's API server. Raises EngineError."""
@@ -77,27 +83,28 @@ class Master:
         created = namespace.get("metadata", {}).get("creationTimestamp")
         return bool(created) and datetime.fromisoformat(created).timestamp() >= int(self._parts.unix_started)
 
-    def _on_change(self) -> None:
-        self._is_stale.set()
-        if self._parts.settings.storage_class and self._host.engine and self._host.engine.needs_storage_class:
-            self._parts.start("storage_class").wake(has_volumes=bool(self._watch.objects))
+    async def on_volumes(self, caller: PeerId, request: Message) -> Message:
+        """List the volumes for a node or a command. Raises KairosError."""
+        await self._wait_for_volumes(is_fresh=bool(request.get("is_fresh")) and not request.get("skip"))
+        if self._tracker is not None:
+            from kairos_volumes.cluster.answers import Answers  # noqa: PLC0415 - only a master with volumes needs it
 
-    async def _keep_reading(self) -> None:
-        await self._is_stale.wait()
-        await self._mark_if_new()
-        pause: float | None = None
-        while True:
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._is_stale.wait(), pause)
-            self._is_stale.clear()
-            if self._watch.objects or self._volumes or self._parts.me in self._host.published(VOLUMES):
-                try:
-                    await self._read()
-                    pause = REFRESH if self._volumes else None
-                except EngineError as error:
-                    logger.debug("cannot list the volumes: %s", error)
-                    pause = RETRY
-                await asyncio.sleep(0.5)  # a burst of changes needs only one more read
+            return await Answers(self._host, self._tracker, self._restores.progress).answer(caller, request)
+        is_on_by_default = await self.connect().get("ConfigMap", NAMESPACE, ON_BY_DEFAULT) is not None
+        return {"volumes": [], "more": False, "is_enabled": is_enabled(self._parts, is_on_by_default=is_on_by_default)}
+
+    def _volume_of(self, uid: str) -> Volume | None:
+        return self._tracker.inventory.by_uid.get(uid) if self._tracker else None
+
+    def _wake(self, _: object = None) -> None:
+        if self._tables and (self._tables[0].error or self._tables[0].has(outlines.BOUND)):
+            self._is_empty = False  # after an error, the cluster may come back from a backup
+        self._is_stale.set()
+
+    async def _follow_ledger(self) -> None:
+        async for _ in self._host.changes():
+            if self._tracker or self._host.published(VOLUMES):
+                self._wake()
 
     async def _mark_if_new(self) -> None:
         """Turn backups on if this agent has created the cluster. An older cluster waits for the operator's consent."""
@@ -109,93 +116,108 @@ class Master:
                 return
             await asyncio.sleep(RETRY)
 
-    async def _read(self) -> list[Volume]:
-        from kairos_volumes.cluster.discovery import find_volumes  # noqa: PLC0415
+    def _must_look(self, volumes: Table[Object]) -> bool:
+        """A claim that is lost, or in a restore, has no PersistentVolume. Look for those if there has been a volume."""
+        is_asked = bool(self._requests or self._host.published(VOLUMES) or volumes.problems)
+        return not volumes.error and (volumes.has(outlines.BOUND) or (is_asked and not self._is_empty))
 
-        async with self._reading:
-            members = [each for each in self._host.members() if each.cluster == self._host.me.cluster]
-            self._is_on_by_default = await self.connect().get("ConfigMap", NAMESPACE, ON_BY_DEFAULT) is not None
-            self._volumes = volumes = await find_volumes(self.connect(), members)
-        self._since = {(each.uid, each.owner): self._since.get((each.uid, each.owner), time.time()) for each in volumes}
-        if volumes or self._parts.me in self._host.published(VOLUMES):
+    async def _look(self, volumes: Table[Object]) -> None:
+        """Follow the volumes until there are none."""
+        cache = cache_of(self._host)
+        async with (
+            cache.follow(outlines.CLAIMS, self._wake) as claims,
+            cache.follow(outlines.SAVED, self._wake) as saved,
+        ):
+            self._tables = volumes, claims, saved
+
+            def has_volumes() -> bool:
+                return volumes.has(outlines.BOUND) or bool(saved.objects) or claims.has(outlines.LOST)
+
+            await self._until(lambda: has_volumes() or not any(table.error for table in self._tables))
+            if has_volumes():
+                await self._track(has_volumes)
+            self._tables = (volumes,)
+            self._is_empty = not volumes.error and not has_volumes()
+
+    async def _track(self, has_volumes: Callable[[], bool]) -> None:
+        from kairos_volumes.cluster.tracker import track  # noqa: PLC0415 - only a master with volumes needs it
+
+        async with track(self._parts, self._wake) as tracker, asyncio.TaskGroup() as tasks:
+            recording = tasks.create_task(tracker.keep_recording())
+            self._tracker = tracker
+            self._tables = tracker.tables
+            try:
+                await self._until(lambda: tracker.is_current and not has_volumes() and not tracker.inventory.volumes)
+            finally:
+                self._tracker = None
+                recording.cancel()
+
+    async def _until(self, condition: Callable[[], bool]) -> None:
+        """Keep the ledger entries and the restores current, until a condition holds."""
+        while True:
+            self._is_stale.clear()
             self._update()
-        return volumes
+            if condition():
+                return
+            await asyncio.sleep(REST)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._pause()):
+                    await self._is_stale.wait()
 
-    async def _read_patiently(self) -> list[Volume]:
-        """Read the volumes for a command. The API server of a busy master is often unready for a few seconds."""
-        deadline = time.monotonic() + PATIENCE
-        while time.monotonic() < deadline:
-            with suppress(EngineError):
-                return await self._read()
-            await asyncio.sleep(0.5)
-        return await self._read()
+    def _pause(self) -> float | None:
+        """Return the seconds after which an update is needed, even without a change."""
+        if self._tracker is None:
+            return None
+        return 1.0 if self._tracker.is_waiting else self._next_check - time.monotonic()
 
     def _update(self) -> None:
-        from kairos_volumes.cluster.health import summarize  # noqa: PLC0415
+        tracker = self._tracker
+        if tracker is not None:
+            has_time_passed = time.monotonic() >= self._next_check
+            if has_time_passed:
+                self._next_check = time.monotonic() + REFRESH
+            tracker.update(has_time_passed=has_time_passed)
+        is_known = tracker.is_complete if tracker else self._is_empty
+        findings = list(dict.fromkeys(each for table in self._tables for each in findings_of(table, time.monotonic())))
+        failure = next((each for each in findings if each.verdict is Severity.WRONG), None)
+        notes = [each for each in findings if each.verdict is not Severity.WRONG]
+        has_entry = self._parts.me in self._host.published(VOLUMES)
+        if has_entry or tracker or findings:
+            from kairos_volumes.cluster import entries  # noqa: PLC0415 - only a master with volumes needs it
 
-        volumes, cluster = self._volumes or [], self._host.cluster
-        version = hashlib.sha256(repr((volumes, self._is_enabled())).encode()).hexdigest()[:16]
-        entry = {"version": version, "owners": sorted({each.owner[-8:] for each in volumes if each.owner})}
-        has_deputy = self._host.kubeconfig is None and cluster is not None and len(cluster.masters) > 1
-        for topic, value in ((VOLUMES, entry), (HEALTH, summarize(self._facts(volumes)))):
-            if self._host.published(topic).get(self._parts.me) != (wanted := None if has_deputy else value):
-                with suppress(KairosError):  # the ledger is full, which the status shows
-                    self._host.publish(topic, wanted)
-        self._restores.update(is_responsible=of_master(self._host, VOLUMES)[0] == self._parts.me)
+            if entries.has_deputy(self._host, is_failing=failure is not None):
+                entries.withdraw(self._host)
+            elif is_known or failure:
+                notes += tracker.findings() if tracker else ()
+                entries.publish(self._host, tracker.summary if tracker else None, notes, failure)
+        if has_entry or tracker:
+            self._restores.update(is_responsible=of_master(self._host, VOLUMES)[0] == self._parts.me)
 
-    def _is_enabled(self) -> bool:
-        from kairos_volumes import orders  # noqa: PLC0415
+    async def _wait_for_volumes(self, *, is_fresh: bool) -> None:
+        """Wait until the volumes are known. A busy API server is often unready for seconds. Raises EngineError."""
+        deadline = time.monotonic() + PATIENCE
+        self._requests += 1
+        try:
+            while why := await self._why_unknown(is_fresh=is_fresh):
+                if time.monotonic() >= deadline:
+                    raise EngineError(why)
+                self._wake()
+                await asyncio.sleep(REST)
+        finally:
+            self._requests -= 1
 
-        setting, ordered = self._parts.settings.enable, orders.read(self._host, "enable")
-        return setting is not False and ((setting or self._is_on_by_default) if ordered is None else ordered is True)
-
-    def _facts(self, volumes: list[Volume]) -> list[Facts]:
-        from kairos_volumes.cluster.health import facts_of  # noqa: PLC0415
-
-        members = {str(each.peer): each for each in self._host.members()}
-        reports = {str(peer): entry for peer, entry in self._host.published(REPORTS).items()}
-        shared = {"is_enabled": self._is_enabled(), "has_key": self._host.operator is not None, "unix_now": time.time()}
-        short = {peer[-8:] for peer in members}
-        return [
-            facts_of(
-                each,
-                members.get(each.owner),
-                reports.get(each.owner, {}).get(report_key(each.uid)),
-                members=short,
-                known_for=time.time() - self._since.get((each.uid, each.owner), time.time()),
-                **shared,
-            )
-            for each in volumes
+    async def _why_unknown(self, *, is_fresh: bool) -> str:
+        if is_fresh and not any(table.error for table in self._tables):
+            try:  # a server that has lost its quorum may keep its watches open
+                await self.connect().get("Namespace", "", NAMESPACE)
+            except EngineError as error:
+                return str(error)
+        if self._tracker is not None:
+            self._tracker.update()
+        is_known = self._tracker.is_complete if self._tracker else self._is_empty
+        errors = [
+            f"cannot list the objects of the kind {each.kind}: {each.error}" for each in self._tables if each.error
         ]
-
-    async def on_volumes(self, caller: PeerId, request: Message) -> Message:
-        """List the volumes for a node or a command. Raises KairosError."""
-        from kairos_volumes.cluster.discovery import usable_nodes  # noqa: PLC0415
-
-        start, claim = number(request, "skip"), request.get("claim")
-        is_fresh = bool(request.get("is_fresh")) and start == 0
-        volumes = await self._read_patiently() if is_fresh or self._volumes is None else self._volumes
-        volumes = [each for each in volumes if claim in (None, "", each.claim)]
-        volumes = [each for each in volumes if each.owner == str(caller) or not request.get("only_mine")]
-        reply = {
-            "volumes": [self._document(it) for it in self._facts(volumes[start:][:PAGE])],
-            "more": len(volumes) > start + PAGE,
-            "is_enabled": self._is_enabled(),
-        }
-        if claim and volumes and is_fresh:
-            online = [each for each in self._host.members() if is_online(self._host, each.peer)]
-            reply["nodes"] = await usable_nodes(
-                self.connect(), [m for m in online if m.cluster == self._host.me.cluster], str(claim)
-            )
-        return reply
-
-    def _document(self, it: Facts) -> dict[str, Any]:
-        from kairos_volumes.cluster.health import problem_of  # noqa: PLC0415
-
-        return {
-            **asdict(it.volume),
-            "is_online": it.is_online,
-            "report": it.report and it.report._asdict(),
-            "problem": (problem := problem_of(it)) and problem._asdict(),
-            "progress": self._restores.progress(it.volume.uid),
-        }
+        if is_known and not (is_fresh and errors):
+            return ""
+        return errors[0] if errors else "this master is still reading the volumes. Try again"

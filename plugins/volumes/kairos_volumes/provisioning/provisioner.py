@@ -8,16 +8,24 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 
 from kairos_core import EngineError, KairosError, Member
 from kairos_sdk.errors import OperationError
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
+from kairos_sdk.kubernetes.machines import read_machine
 from kairos_volumes.cluster.claims import MACHINES, annotations_of, path_of
 from kairos_volumes.parts import Parts
-from kairos_volumes.provisioning.claims import KIND, PROVISIONER, SELECTED_NODE, selected_node
+from kairos_volumes.provisioning.claims import (
+    KIND,
+    PROVISIONED_BY,
+    PROVISIONER,
+    SELECTED_NODE,
+    is_released,
+    selected_node,
+)
 from kairos_volumes.provisioning.directories import ROOT
 from kairos_volumes.topics import is_online
 
@@ -26,63 +34,73 @@ logger = logging.getLogger(__name__)
 AT_ONCE = 4
 """Claims and volumes that are handled at the same time, so that one slow node does not hold up all others."""
 
-_PROVISIONED_BY, _HOST_NAME = "pv.kubernetes.io/provisioned-by", "kubernetes.io/hostname"
+_HOST_NAME = "kubernetes.io/hostname"
 
 
 class Provisioner:
-    """One pass over the claims and the volumes. A failure becomes an Event, which `kubectl describe` shows."""
+    """One pass over some claims and volumes. A failure becomes an Event, which `kubectl describe` shows."""
 
     def __init__(self, parts: Parts, api: KubernetesClient) -> None:
-        self._parts, self._api, self._slots = parts, api, asyncio.Semaphore(AT_ONCE)
+        self._parts = parts
+        self._api = api
+        self._slots = asyncio.Semaphore(AT_ONCE)
         self._members = [each for each in parts.host.members() if each.cluster == parts.host.me.cluster]
 
-    async def reconcile(self) -> bool:
-        """Return True if no work is left. Raises EngineError."""
-        volumes, claims = await self._api.list("PersistentVolume"), await self._api.list("PersistentVolumeClaim")
-        names, uids = {each["metadata"]["name"] for each in volumes}, {each["metadata"]["uid"] for each in claims}
-        waiting = [each for each in claims if selected_node(each) and _volume_name(each) not in names]
-        released = [each for each in volumes if _is_released(each) and each["spec"]["claimRef"].get("uid") not in uids]
-        results = await asyncio.gather(
-            *(self._attempt(self._provision, each, "ProvisioningFailed") for each in waiting),
-            *(self._attempt(self._reclaim, each, "VolumeFailedDelete") for each in released),
-        )
-        return all(results)
+    async def reconcile(self, keys: Sequence[str]) -> set[str]:
+        """Handle claims (NAMESPACE/NAME) and volumes (NAME). Return those on which work is left."""
+        results = await asyncio.gather(*map(self._attempt, keys))
+        return {key for key, is_done in zip(keys, results, strict=True) if not is_done}
 
-    async def _attempt(self, step: Callable[[Object], Awaitable[bool]], item: Object, reason: str) -> bool:
+    async def _attempt(self, key: str) -> bool:
+        namespace, _, name = key.rpartition("/")
+        kind = "PersistentVolumeClaim" if namespace else "PersistentVolume"
+        item = None
         async with self._slots:
             try:
-                return await step(item)
-            except KairosError as error:
-                with suppress(EngineError):
-                    await self._api.apply(_event(item, reason, str(error)))
+                # The watch may lag, and a volume's policy may be Retain by now.
+                if (item := await self._api.get(kind, namespace, name)) is None:
+                    return True
+                return await (self._provision(item) if namespace else self._reclaim(item))
+            except Exception as error:  # one object must not hold up the others
+                logger.debug("cannot handle the %s %s: %r", kind, key, error)
+                reason = "ProvisioningFailed" if namespace else "VolumeFailedDelete"
+                message = str(error) if isinstance(error, KairosError) else f"Kairos has failed with {error!r}"
+                if item is not None:
+                    with suppress(EngineError):
+                        await self._api.apply(_event(item, reason, message))
                 return False
 
     async def _provision(self, claim: Object) -> bool:
+        if not selected_node(claim) or await self._api.get("PersistentVolume", "", _volume_name(claim)):
+            return True
         _require_supported(claim["spec"])
         node_name, class_name = annotations_of(claim)[SELECTED_NODE], claim["spec"].get("storageClassName")
         if not class_name or (storage_class := await self._api.get(KIND, "", class_name)) is None:
             raise OperationError(f"the StorageClass {class_name} does not exist")
         node = await self._api.get("Node", "", node_name)
-        machines = [each for each in self._members if each.node == node_name and is_online(self._parts.host, each.peer)]
+        machine = await read_machine(self._api, node, self._members) if node else None
         try:
-            if node is None or len(machines) != 1:
+            if node is None or machine is None or not is_online(self._parts.host, machine.peer):
                 raise OperationError(f"the node {node_name} is not an online machine of Kairos. See: kairos status")
-            await self._ask(machines[0], "create_directory", _volume_name(claim))
+            await self._ask(machine, "create_directory", _volume_name(claim))
         except OperationError:  # without the annotation, the scheduler selects a node again
             await self._api.amend(claim, {"metadata": {"annotations": {SELECTED_NODE: None}}})
             raise
         try:
-            await self._api.create(_volume(claim, storage_class, node, machines[0]))
+            await self._api.create(_volume(claim, storage_class, node, machine))
         except EngineError:
             if await self._api.get("PersistentVolume", "", _volume_name(claim)) is None:  # or another master was faster
                 raise
         return True
 
-    async def _reclaim(self, listed: Object) -> bool:
-        name = listed["metadata"]["name"]
-        volume = await self._api.get("PersistentVolume", "", name)
-        if volume is None or volume["metadata"]["resourceVersion"] != listed["metadata"]["resourceVersion"]:
-            return volume is None  # its policy may be Retain by now
+    async def _reclaim(self, volume: Object) -> bool:
+        if not is_released(volume):
+            return True
+        name = volume["metadata"]["name"]
+        reference = volume["spec"]["claimRef"]
+        claim = await self._api.get("PersistentVolumeClaim", reference["namespace"], reference["name"])
+        if claim is not None and claim["metadata"]["uid"] == reference.get("uid"):
+            return True
         if path_of(volume) != str(ROOT / name):
             raise OperationError(f"Kairos deletes only {ROOT / name}. Delete the data and this volume yourself")
         owner = annotations_of(volume).get(MACHINES, "").partition(",")[0]
@@ -109,17 +127,6 @@ def _volume_name(claim: Object) -> str:
     return f"pvc-{claim['metadata']['uid']}"
 
 
-def _is_released(volume: Object) -> bool:
-    """Return True if Kubernetes wants a volume's data deleted. Deleting the object, as a restore does, keeps it."""
-    return (
-        annotations_of(volume).get(_PROVISIONED_BY) == PROVISIONER
-        and volume.get("status", {}).get("phase") == "Released"
-        and volume["spec"].get("persistentVolumeReclaimPolicy") == "Delete"
-        and "claimRef" in volume["spec"]
-        and "deletionTimestamp" not in volume["metadata"]
-    )
-
-
 def _require_supported(spec: Object) -> None:
     found = [mode for mode in spec["accessModes"] if mode not in ("ReadWriteOnce", "ReadWriteOncePod")]
     found += [field for field in ("selector", "dataSource", "dataSourceRef") if spec.get(field)]
@@ -133,7 +140,8 @@ def _require_supported(spec: Object) -> None:
 
 
 def _volume(claim: Object, storage_class: Object, node: Object, machine: Member) -> Object:
-    name, host_name = _volume_name(claim), node["metadata"].get("labels", {}).get(_HOST_NAME, machine.node)
+    name = _volume_name(claim)
+    host_name = node["metadata"].get("labels", {}).get(_HOST_NAME, node["metadata"]["name"])
     rule = {"key": _HOST_NAME, "operator": "In", "values": [host_name]}
     spec = {
         "accessModes": claim["spec"]["accessModes"],
@@ -145,7 +153,7 @@ def _volume(claim: Object, storage_class: Object, node: Object, machine: Member)
         "persistentVolumeReclaimPolicy": storage_class["reclaimPolicy"],
         "storageClassName": storage_class["metadata"]["name"],
     }
-    metadata = {"name": name, "annotations": {_PROVISIONED_BY: PROVISIONER, MACHINES: str(machine.peer)}}
+    metadata = {"name": name, "annotations": {PROVISIONED_BY: PROVISIONER, MACHINES: str(machine.peer)}}
     return {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": spec}
 
 

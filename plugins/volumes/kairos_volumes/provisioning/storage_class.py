@@ -1,4 +1,4 @@
-"""Adds the StorageClass to a cluster once, and loads the provisioner when there is a claim or a volume.
+"""Adds the StorageClass to a cluster once, and loads the provisioner when a claim or a volume needs it.
 
 Source: kubernetes.io, concepts/storage/storage-classes, and "Retroactive default StorageClass assignment".
 """
@@ -7,13 +7,20 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
+from collections.abc import Mapping
 from contextlib import suppress
+from typing import NamedTuple
 
 from kairos_core import EngineError
-from kairos_sdk.kubernetes.client import KubernetesClient, Watch
-from kairos_volumes.cluster.master import NAMESPACE, Master
+from kairos_sdk.kubernetes.cache import cache_of
+from kairos_sdk.kubernetes.client import KubernetesClient, Object
+from kairos_sdk.kubernetes.tables import Table
+from kairos_volumes.cluster.enabling import NAMESPACE
+from kairos_volumes.cluster.master import Master
+from kairos_volumes.cluster.outlines import CLAIMS, RELEASED, VOLUMES, WAITING
 from kairos_volumes.parts import Parts
-from kairos_volumes.provisioning.claims import CLASS, KIND, PROVISIONER, selected_node
+from kairos_volumes.provisioning.claims import CLASS, KIND, PROVISIONER, is_released, selected_node
 
 logger = logging.getLogger(__name__)
 
@@ -22,50 +29,91 @@ ADDED = "kairos-storage-class-added"
 
 IS_DEFAULT = "storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"
 
-RETRY_DELAYS = (2.0, 60.0)
-"""The first and the longest pause while work is left, in seconds."""
+FIRST_RETRY = 2.0
+"""Seconds until unfinished work on an object is repeated. The pause then doubles."""
+
+LAST_RETRY = 60.0
+"""The longest pause, in seconds."""
+
+
+class _Turn(NamedTuple):
+    """When an object is handled next, and the pause after that."""
+
+    due: float = 0.0
+    pause: float = FIRST_RETRY
+
+    def postponed(self) -> _Turn:
+        return _Turn(time.monotonic() + self.pause, min(2 * self.pause, LAST_RETRY))
 
 
 class StorageClass:
-    """Without claims and volumes, this only watches for the first claim."""
+    """Hands each claim and each volume to the provisioner when it has changed, and again while work on it is left."""
 
     def __init__(self, parts: Parts) -> None:
-        self._parts, self._claims = parts, Watch("PersistentVolumeClaim", selected_node)
+        self._parts = parts
         self._master: Master = parts.start("master")
-        self._is_stale, self._has_volumes = asyncio.Event(), False
-
-    def wake(self, *, has_volumes: bool) -> None:
-        """Report a change of the PersistentVolumes."""
-        self._has_volumes = has_volumes
-        self._is_stale.set()
+        self._changed: set[str] = set()
+        self._turns: dict[str, _Turn] = {}  # by key, which has a namespace for a claim and none for a volume
+        self._class_turn: _Turn | None = _Turn()
+        self._is_stale = asyncio.Event()
 
     async def run(self) -> None:
-        pause: float | None = None
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._claims.run(self._master.connect, self._is_stale.set))
+        cache = cache_of(self._parts.host)
+        async with cache.follow(CLAIMS, self._on_change) as claims, cache.follow(VOLUMES, self._on_change) as volumes:
+            self._changed |= claims.find(WAITING).keys() | volumes.find(RELEASED).keys()
             while True:
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(self._is_stale.wait(), pause)
                 self._is_stale.clear()
-                if await self._reconcile():
-                    pause = None
-                else:
-                    pause = min(2 * pause, RETRY_DELAYS[1]) if pause else RETRY_DELAYS[0]
+                if volumes.error:  # the cluster may come back from a backup that lacks the class
+                    self._class_turn = _Turn()
+                    await self._is_stale.wait()
+                    continue
+                await self._provide_class()
+                await self._provision(self._due(claims, volumes))
+                times = [each.due for each in (*self._turns.values(), self._class_turn) if each]
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(min(times) - time.monotonic() if times else None):
+                        await self._is_stale.wait()
 
-    async def _reconcile(self) -> bool:
-        """Return True if no work is left."""
+    def _on_change(self, changes: Mapping[str, Object | None]) -> None:
+        self._changed |= changes.keys()
+        self._is_stale.set()
+
+    def _due(self, claims: Table[Object], volumes: Table[Object]) -> list[str]:
+        changed = self._changed | {name for key in self._changed for name in volumes.find(("claim", key))}
+        self._changed = set()
+        for key in changed:
+            is_waiting = key in claims.objects and selected_node(claims.objects[key])
+            if is_waiting or (key in volumes.objects and is_released(volumes.objects[key])):
+                self._turns[key] = _Turn()
+            else:
+                self._turns.pop(key, None)
+        now = time.monotonic()
+        return [key for key, turn in self._turns.items() if turn.due <= now]
+
+    async def _provision(self, keys: list[str]) -> None:
+        if not keys:
+            return
+        from kairos_volumes.provisioning.provisioner import Provisioner  # noqa: PLC0415 - most masters never need it
+
+        unfinished = set(keys)
+        with suppress(EngineError):
+            unfinished = await Provisioner(self._parts, self._master.connect()).reconcile(keys)
+        for key in keys:
+            turn = self._turns.pop(key)
+            if key in unfinished:
+                self._turns[key] = turn.postponed()
+
+    async def _provide_class(self) -> None:
+        if (turn := self._class_turn) is None or turn.due > time.monotonic():
+            return
         try:
-            api, is_done = self._master.connect(), True
-            if self._claims.objects or self._has_volumes:
-                from kairos_volumes.provisioning.provisioner import Provisioner  # noqa: PLC0415
-
-                is_done = await Provisioner(self._parts, api).reconcile()
+            api = self._master.connect()
             if await api.get("ConfigMap", NAMESPACE, ADDED) is None:
                 await add_class(api, is_new=await self._master.is_cluster_new())
+            self._class_turn = None
         except EngineError as error:
             logger.debug("cannot provide the StorageClass %s: %s", CLASS, error)
-            return False
-        return is_done
+            self._class_turn = turn.postponed()
 
 
 async def add_class(api: KubernetesClient, *, is_new: bool) -> None:
@@ -90,5 +138,7 @@ async def add_class(api: KubernetesClient, *, is_new: bool) -> None:
 
 async def _binds_without_class(api: KubernetesClient) -> bool:
     """Return True if a claim or a volume has no class. A default class would keep such claims from such volumes."""
-    items = (*await api.list("PersistentVolumeClaim"), *await api.list("PersistentVolume"))
-    return any(each["spec"].get("storageClassName") is None for each in items)
+    for kind in ("PersistentVolumeClaim", "PersistentVolume"):
+        if any([each["spec"].get("storageClassName") is None async for each in api.scan(kind)]):
+            return True
+    return False

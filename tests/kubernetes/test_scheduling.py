@@ -1,7 +1,8 @@
 """A restore prefers a node on which the claim's pods may run."""
 
 import pytest
-from kairos_volumes.cluster.scheduling import may_run
+
+from kairos_sdk.kubernetes.scheduling import may_run
 
 NODE = {"metadata": {"name": "pi-1", "labels": {"disk": "ssd", "cores": "4"}}}
 GPU = {"key": "gpu", "value": "yes", "effect": "NoSchedule"}

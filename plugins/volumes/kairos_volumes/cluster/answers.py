@@ -1,0 +1,140 @@
+"""Builds a master's answer to the request `volumes`, which `listing.py` describes."""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+from collections.abc import Callable, Sequence
+from dataclasses import asdict
+from typing import Any
+
+from kairos_core import JobHost, PeerId
+from kairos_sdk.errors import OperationError
+from kairos_sdk.kubernetes.cache import cache_of
+from kairos_sdk.kubernetes.workloads import Use
+from kairos_sdk.peers.messages import Message, number
+from kairos_volumes.cluster.health import problem_of
+from kairos_volumes.cluster.listing import PAGE
+from kairos_volumes.cluster.tracker import Tracker
+from kairos_volumes.topics import is_online
+
+MAX_GROUP = 100
+"""Claims of a group, and workloads, that fit into one answer."""
+
+RECORD_TIME = 2.0
+"""Seconds that a request waits for the record of a new Node, which a master writes about a second after it appears."""
+
+PLACEMENT_TIME = 4.0
+"""Seconds for reading all pods. With more, the caller would give up."""
+
+
+class Answers:
+    """`progress` describes the current step of a claim's restore, given the claim's UID."""
+
+    def __init__(self, host: JobHost, tracker: Tracker, progress: Callable[[str], str]) -> None:
+        self._host = host
+        self._tracker = tracker
+        self._inventory = tracker.inventory
+        self._progress = progress
+
+    async def answer(self, caller: PeerId, request: Message) -> Message:
+        """Raises KairosError."""
+        claim = str(request.get("claim") or "")
+        is_detailed = bool(claim and request.get("is_fresh"))
+        if is_detailed:
+            await self._wait_for_records()
+        claims = self._page(caller, request)
+        reply: dict[str, Any] = {
+            "volumes": [self._document(each) for each in claims[:PAGE]],
+            "more": len(claims) > PAGE,
+            "is_enabled": self._tracker.is_enabled,
+        }
+        if not claim or not claims:
+            return reply
+        group = sorted(self._inventory.group_of(self._inventory.volumes[claim]))
+        uses = self._uses(group) if is_detailed or request.get("with_pods") else []
+        if is_detailed:
+            if len(group) > MAX_GROUP:
+                raise OperationError(
+                    f"pods link {claim} with {len(group) - 1} other claims, and Kairos handles {MAX_GROUP} together. "
+                    "Give the pods separate claims"
+                )
+            reply["group"] = [self._document(each) for each in group if each != claim]
+            reply["workloads"] = _workloads(uses)[:MAX_GROUP]
+            reply["nodes"] = await self._nodes(uses)
+        if request.get("with_pods"):
+            from kairos_sdk.kubernetes.readiness import readiness_of  # noqa: PLC0415 - only commands need it
+
+            reply["pods"] = asdict(await readiness_of(cache_of(self._host).connect(), uses))
+        return reply
+
+    def _page(self, caller: PeerId, request: Message) -> list[str]:
+        """Return the claims of the page, and one more if there is one."""
+        claims = self._inventory.owned_by(str(caller)) if request.get("only_mine") else self._inventory.volumes.keys()
+        if claim := request.get("claim"):
+            claims = {str(claim)} & claims
+        if after := str(request.get("after") or ""):
+            return heapq.nsmallest(PAGE + 1, (each for each in claims if each > after))
+        return sorted(claims)[number(request, "skip") :][: PAGE + 1]
+
+    def _document(self, claim: str) -> dict[str, Any]:
+        it = self._tracker.summary.facts(claim)
+        problem = problem_of(it)
+        return {
+            **asdict(it.volume),
+            "is_online": it.is_online,
+            "report": it.report and it.report._asdict(),
+            "problem": problem and problem._asdict(),
+            "progress": self._progress(it.volume.uid),
+        }
+
+    def _uses(self, group: Sequence[str]) -> list[Use]:
+        """Return each workload of the claims once, with its pods that have any of them."""
+        found: dict[tuple[str, int | None], Use] = {}
+        for use in (use for claim in group for use in self._inventory.sources.applications.uses_of(claim)):
+            key = str(use.workload), use.ordinal
+            other = found.get(key, use)
+            pods = tuple({pod.name: pod for pod in (*other.pods, *use.pods)}.values())
+            found[key] = Use(
+                workload=use.workload, ordinal=use.ordinal, template=use.template or other.template, pods=pods
+            )
+        return list(found.values())
+
+    async def _wait_for_records(self) -> None:
+        """Give a new machine the time to get its record. What it says of itself causes only the wait."""
+        for _ in range(10):
+            machines = self._tracker.machines
+            named = {each.node.lower() for each in machines.members.values() if is_online(self._host, each.peer)}
+            if all(map(machines.machine_of, named & machines.nodes)):
+                return
+            await asyncio.sleep(RECORD_TIME / 10)
+            self._tracker.update()
+
+    async def _nodes(self, uses: Sequence[Use]) -> list[dict[str, Any]]:
+        from kairos_sdk.kubernetes.placement import placement_of  # noqa: PLC0415 - only commands need it
+
+        placements = await placement_of(cache_of(self._host).connect(), uses, PLACEMENT_TIME)
+        return [
+            {
+                "peer": str(machine.peer),
+                "name": machine.name,
+                "node": node,
+                "takes_pods": placement.takes_pods,
+                "suits_pods": not placement.why,
+                "why": placement.why,
+            }
+            for node, placement in placements.items()
+            if (machine := self._tracker.machines.machine_of(node)) and is_online(self._host, machine.peer)
+            # A renamed machine's old Node remains for a while.
+            if len(self._tracker.machines.nodes_of(machine.peer)) == 1 or node == machine.node.lower()
+        ]
+
+
+def _workloads(uses: Sequence[Use]) -> list[dict[str, Any]]:
+    """Describe each workload once, also a StatefulSet with several replicas in the group."""
+    workloads = {str(use.workload): use.workload for use in uses}
+    expecting = {str(use.workload) for use in uses if use.expects_pod}
+    return [
+        {"name": name, "returns": workloads[name].returns, "expects_pod": name in expecting}
+        for name in sorted(workloads)
+    ]

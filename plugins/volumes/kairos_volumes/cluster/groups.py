@@ -1,0 +1,59 @@
+"""Finds the claims that pods use together, and what those pods mean for a backup. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from kairos_sdk.kubernetes.workloads import Use
+from kairos_volumes.backup.pod_commands import COMMAND
+from kairos_volumes.volume import Volume
+
+PROBE_SHARE = 0.8
+"""The part of a liveness probe's limit that a freeze may take. The application needs the rest to answer again."""
+
+
+def closure(claim: str, linked: Callable[[str], Iterable[str]]) -> set[str]:
+    """Return a claim, and all that can be reached from it."""
+    found = {claim}
+    waiting = [claim]
+    while waiting:
+        new = set(linked(waiting.pop())) - found
+        found |= new
+        waiting += new
+    return found
+
+
+def describe_group(volumes: Mapping[str, Volume], uses: Mapping[str, Sequence[Use]]) -> Iterator[Volume]:
+    """Add the fields that depend on pods to the volumes of one whole group. Both mappings are by claim."""
+
+    def written_with(claim: str) -> Iterator[str]:
+        for template in (template for use in uses[claim] for template in use.templates):
+            written = [each for each, is_read_only in template.claims.items() if not is_read_only]
+            frozen = [each for each in written if each in volumes and not volumes[each].mode]
+            if claim in frozen:
+                yield from frozen
+
+    group = _name_of(volumes)
+    freeze_groups: dict[str, str] = {}
+    for claim, volume in volumes.items():
+        if claim not in freeze_groups:
+            together = closure(claim, written_with)
+            freeze_groups |= dict.fromkeys(together, _name_of(together))
+        pods = [pod for use in uses[claim] for pod in use.pods]
+        yield replace(
+            volume,
+            group=group,
+            freeze_group=freeze_groups[claim],
+            freeze_ms=_freeze_ms(uses[claim]),
+            has_command=any(pod.phase == "Running" and COMMAND in pod.annotations for pod in pods),
+        )
+
+
+def _name_of(claims: Collection[str]) -> str:
+    return min(claims) if len(claims) > 1 else ""
+
+
+def _freeze_ms(uses: Sequence[Use]) -> int:
+    limits = [each.pause_limit for use in uses for each in use.templates if each.pause_limit is not None]
+    return max(1, round(1000 * PROBE_SHARE * min(limits))) if limits else 0

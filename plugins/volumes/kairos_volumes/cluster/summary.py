@@ -1,0 +1,145 @@
+"""Sums up the volumes for a master's ledger entries, and looks again only at those that a change concerns."""
+
+from __future__ import annotations
+
+import hashlib
+import heapq
+import time
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+from kairos_core import JobHost, Member
+from kairos_volumes.cluster.discovery import Inventory
+from kairos_volumes.cluster.health import Facts, facts_of, summarize
+from kairos_volumes.topics import REPORTS, report_key
+from kairos_volumes.volume import Volume
+
+MAX_ROWS = 200
+"""Problems that are kept ready for the ledger entry, which has room for fewer."""
+
+
+class _Known(NamedTuple):
+    """A volume as it was last counted. `since` is when it came to its owner."""
+
+    volume: Volume
+    digest: int
+    since: float
+
+
+class _Machine(NamedTuple):
+    member: Member | None
+    reports: Mapping[str, Any]
+
+
+_NO_MACHINE = _Machine(None, {})
+
+
+class Summary:
+    """`version` changes with any volume, and each of `versions` with the volumes of one owner, by short peer ID.
+
+    `totals` has the "count" of the volumes that need backups, of those with a "recent" one, and of their "problems".
+    """
+
+    def __init__(self, host: JobHost, inventory: Inventory) -> None:
+        self.totals: Counter[str] = Counter()
+        self._host = host
+        self._inventory = inventory
+        self._known: dict[str, _Known] = {}
+        self._digests: Counter[str] = Counter()  # the sum for each owner, from which one volume can be subtracted
+        self._claims_by_key: dict[tuple[str, str], str] = {}
+        self._machines: Mapping[str, _Machine] = {}
+        self._shared: dict[str, Any] = {}
+        self._counts: dict[str, Counter[str]] = {}
+        self._rows: dict[str, list[Any]] = {}
+        self._worst: list[Any] | None = None
+
+    def update(self, *, is_enabled: bool, has_time_passed: bool = False) -> None:
+        """Take in the changes of the inventory and the ledger. If time has passed, any backup may have become late."""
+        stale = self._inventory.changed
+        self._inventory.changed = set()
+        for claim in stale:
+            self._count(claim)
+        members = {str(each.peer): each for each in self._host.members()}
+        reports = {str(peer): entry for peer, entry in self._host.published(REPORTS).items()}
+        machines = {
+            peer: _Machine(members.get(peer), reports.get(peer, {})) for peer in members.keys() | reports.keys()
+        }
+        short = {peer[-8:] for peer in members}
+        shared = {"is_enabled": is_enabled, "has_key": self._host.operator is not None, "members": short}
+        if has_time_passed or shared != self._shared:
+            stale.update(self._known)
+        else:
+            stale.update(self._concerned(machines))
+        self._machines = machines
+        self._shared = shared
+        for claim in stale:
+            self._judge(claim)
+
+    def facts(self, claim: str) -> Facts:
+        """Return the facts about a volume, as of the last `update`."""
+        volume, _, since = self._known[claim]
+        machine = self._machines.get(volume.owner, _NO_MACHINE)
+        report = machine.reports.get(report_key(volume.uid))
+        known_for = time.monotonic() - since
+        return facts_of(volume, machine.member, report, known_for=known_for, unix_now=time.time(), **self._shared)
+
+    @property
+    def version(self) -> str:
+        return self._version(self._digests.total())
+
+    @property
+    def versions(self) -> dict[str, str]:
+        return {owner[-8:]: self._version(digest) for owner, digest in sorted(self._digests.items()) if owner}
+
+    def worst_problems(self) -> list[Any]:
+        """Return the first rows of the entry `volume-health`."""
+        if self._worst is None:
+            rows = (row for rows in self._rows.values() for row in rows)
+            self._worst = heapq.nsmallest(MAX_ROWS, rows, key=lambda row: (not row[1], row[0]))
+        return self._worst
+
+    def _version(self, digest: int) -> str:
+        return hashlib.sha256(f"{digest} {self._shared['is_enabled']}".encode()).hexdigest()[:12]
+
+    def _count(self, claim: str) -> None:
+        before = self._known.pop(claim, None)
+        if before is not None:
+            owner = before.volume.owner
+            self._claims_by_key.pop((owner, report_key(before.volume.uid)), None)
+            self._digests[owner] -= before.digest
+            if not self._digests[owner]:
+                del self._digests[owner]
+        if (volume := self._inventory.volumes.get(claim)) is not None:
+            since = time.monotonic()
+            if before is not None and (before.volume.uid, before.volume.owner) == (volume.uid, volume.owner):
+                since = before.since
+            digest = int.from_bytes(hashlib.sha256(repr(volume).encode()).digest()[:16])
+            self._known[claim] = _Known(volume, digest, since)
+            self._claims_by_key[volume.owner, report_key(volume.uid)] = claim
+            self._digests[volume.owner] += digest
+
+    def _concerned(self, machines: Mapping[str, _Machine]) -> Iterator[str]:
+        """Return the claims whose machine or report has changed."""
+        for owner in self._digests:
+            old = self._machines.get(owner, _NO_MACHINE)
+            new = machines.get(owner, _NO_MACHINE)
+            if old.member != new.member:
+                yield from self._inventory.owned_by(owner)
+            elif old.reports is not new.reports:
+                keys = (key for key in {*old.reports, *new.reports} if old.reports.get(key) != new.reports.get(key))
+                yield from filter(None, (self._claims_by_key.get((owner, key)) for key in keys))
+
+    def _judge(self, claim: str) -> None:
+        entry = (summarize([self.facts(claim)]) if claim in self._known else None) or {}
+        rows = entry.get("problems", [])
+        self.totals.subtract(self._counts.pop(claim, {}))
+        if entry:
+            self._counts[claim] = Counter(
+                count=entry["count"], recent=entry["recent"], problems=len(rows) + entry["more"]
+            )
+            self.totals.update(self._counts[claim])
+        if rows != self._rows.pop(claim, []):
+            self._worst = None
+        if rows:
+            self._rows[claim] = rows

@@ -1,0 +1,146 @@
+"""Watches all that a master must know while there are volumes, and records the machine of each new one."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from typing import Any
+
+from kairos_core import EngineError, Finding, Severity
+from kairos_sdk.kubernetes.applications import follow_applications
+from kairos_sdk.kubernetes.cache import FAILING_AFTER, Query, cache_of
+from kairos_sdk.kubernetes.machines import NodeMachines, NodeTables, follow_nodes
+from kairos_sdk.kubernetes.tables import Table
+from kairos_sdk.text import clean
+from kairos_volumes.cluster.claims import MACHINES, Object, annotations_of
+from kairos_volumes.cluster.discovery import LOST_AFTER, Inventory, Sources
+from kairos_volumes.cluster.enabling import NAMESPACE, ON_BY_DEFAULT, is_enabled
+from kairos_volumes.cluster.outlines import CLAIMS, SAVED, VOLUMES
+from kairos_volumes.cluster.summary import Summary
+from kairos_volumes.parts import Parts
+
+RETRY = 3.0
+"""Seconds until a refused annotation is written again."""
+
+_ON_BY_DEFAULT = Query("ConfigMap", bool, namespace=NAMESPACE, fields=f"metadata.name={ON_BY_DEFAULT}")
+
+
+class Tracker:
+    """Its `inventory` and `summary` may be incomplete until it `is_complete`. After that, they may only be outdated."""
+
+    def __init__(self, parts: Parts, sources: Sources, nodes: NodeTables, on_by_default: Table[bool]) -> None:
+        self.inventory = Inventory(sources)
+        self.summary = Summary(parts.host, self.inventory)
+        self.tables: tuple[Table[Any], ...] = (*sources.tables, *nodes.tables, on_by_default)
+        self.machines = NodeMachines({}, {}, ())
+        self.is_complete = False
+        self._parts = parts
+        self._nodes = nodes
+        self._on_by_default = on_by_default
+        self._first_refresh: float | None = None
+        self._has_unrecorded = asyncio.Event()
+        self._refused: dict[str, tuple[float, str]] = {}  # since when and why, by claim
+
+    @property
+    def is_current(self) -> bool:
+        """True if no watch is interrupted."""
+        return not any(table.error for table in self.tables)
+
+    @property
+    def is_enabled(self) -> bool:
+        """True if the cluster's scheduled backups are on."""
+        return is_enabled(self._parts, is_on_by_default=bool(self._on_by_default.objects))
+
+    @property
+    def is_waiting(self) -> bool:
+        """True if an `update` is needed soon, even without a change."""
+        return bool(self.inventory.missing_since or self.inventory.unrecorded)
+
+    def update(self, *, has_time_passed: bool = False) -> None:
+        """Take in the changes of Kubernetes and of the ledger. If time has passed, any backup may have become late."""
+        host = self._parts.host
+        now = time.monotonic()
+        if self.is_current:
+            cluster = host.me.cluster
+            self.machines = self._nodes.machines(each for each in host.members() if each.cluster == cluster)
+            self.inventory.refresh(self.machines, now)
+            self._first_refresh = self._first_refresh or now
+            # A claim without its volume may be in a restore that is not seen yet. Its owner must not miss it.
+            self.is_complete |= not self.inventory.missing_since or now - self._first_refresh >= LOST_AFTER
+        else:  # the wait for a missing volume counts only while the watches run
+            self.inventory.missing_since = dict.fromkeys(self.inventory.missing_since, now)
+        if self.inventory.unrecorded:
+            self._has_unrecorded.set()
+        self.summary.update(is_enabled=self.is_enabled, has_time_passed=has_time_passed)
+
+    def findings(self) -> list[Finding]:
+        """Report the volumes that cannot be described or recorded."""
+        now = time.monotonic()
+        refused = {claim: why for claim, (since, why) in self._refused.items() if now - since >= FAILING_AFTER}
+        findings = []
+        for doing, problems in (("describe", self.inventory.problems), ("record the machine of", refused)):
+            for claim, why in sorted(problems.items()):
+                namespace, _, name = claim.partition("/")
+                message = f"cannot {doing} the volume {claim}: {why}"
+                findings.append(
+                    Finding("volumes", Severity.WRONG, message, f"kubectl -n {namespace} describe pvc {name}")
+                )
+        return findings
+
+    async def keep_recording(self) -> None:
+        """Write the annotation `MACHINES` on each new PersistentVolume, until cancelled."""
+        while await self._has_unrecorded.wait():
+            self._has_unrecorded.clear()
+            refused = {}
+            for claim in sorted(self.inventory.unrecorded):
+                try:
+                    await self._record(claim)
+                except EngineError as error:
+                    since, _ = self._refused.get(claim, (time.monotonic(), ""))
+                    refused[claim] = since, clean(str(error), 400)
+            self._refused = refused if self.is_current else {}
+            if refused:
+                await asyncio.sleep(RETRY)
+                self._has_unrecorded.set()
+
+    async def _record(self, claim: str) -> None:
+        if claim not in self.inventory.unrecorded:
+            return
+        volume = self.inventory.volumes[claim]
+        seen = self.inventory.sources.volumes.objects.get(volume.name)
+        api = cache_of(self._parts.host).connect()
+        item = await api.get("PersistentVolume", "", volume.name)
+        is_same = item and seen and item["metadata"]["uid"] == seen["metadata"]["uid"]
+        is_unchanged = self.inventory.volumes.get(claim) == volume and claim in self.inventory.unrecorded
+        if item and is_same and is_unchanged and not annotations_of(item).get(MACHINES):
+            await api.amend(item, {"metadata": {"annotations": {MACHINES: volume.machines}}})
+
+
+@asynccontextmanager
+async def track(parts: Parts, changed: Callable[[], None]) -> AsyncIterator[Tracker]:
+    """Provide a tracker, and call `changed` whenever it needs an `update`."""
+    cache = cache_of(parts.host)
+    tables: dict[Query[Object], Table[Object]] = {}
+
+    def on_claims(claims: set[str]) -> None:
+        tracker.inventory.mark_stale(claims)
+        changed()
+
+    def on_objects(query: Query[Object], changes: Mapping[str, Object | None]) -> None:
+        on_claims(set(sources.claims_of(tables[query], changes)))
+
+    # Nothing suspends this task before the `yield`, so no reader is called before the tracker exists.
+    async with AsyncExitStack() as stack:
+        for query in (VOLUMES, SAVED, CLAIMS):
+            tables[query] = await stack.enter_async_context(cache.follow(query, partial(on_objects, query)))
+        applications = await stack.enter_async_context(follow_applications(cache, on_claims))
+        nodes = await stack.enter_async_context(follow_nodes(cache, changed))
+        on_by_default = await stack.enter_async_context(cache.follow(_ON_BY_DEFAULT, lambda _: changed()))
+        sources = Sources(
+            volumes=tables[VOLUMES], saved=tables[SAVED], claims=tables[CLAIMS], applications=applications
+        )
+        tracker = Tracker(parts, sources, nodes, on_by_default)
+        yield tracker
