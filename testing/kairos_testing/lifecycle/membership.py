@@ -117,9 +117,9 @@ async def remove(world: World, host: Host) -> None:
         names = [each["peer"] for each in namesakes if each["state"] != "removed"]
     for name in names:
         await perform(world, "node", "remove", name, "--yes", needs=[host])
+    await forget(world, host)  # first, because a removed machine serves no backups, even if it is still on
     if is_undisturbed:
         await require_recovered(world)
-    await forget(world, host)
 
 
 async def take_over(world: World, host: Host) -> None:

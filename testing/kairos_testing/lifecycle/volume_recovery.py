@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 
 from kairos_testing.lifecycle.hosts import Host
@@ -29,7 +30,7 @@ async def make_room(world: World, leaving: Host) -> None:
 async def require_recovered(world: World) -> None:
     """Check that the command that gave up a machine has restored each volume whose last backup is online."""
     for row in await listed_volumes(world):
-        if row["is_stranded"] and _has_holder(world, row["claim"]):
+        if row["is_stranded"] and await _has_holder(world, row["claim"]):
             raise Violation(f"the command has left the volume {row['claim']} stranded")
 
 
@@ -41,7 +42,9 @@ async def repair_volumes(world: World) -> bool:
             continue
         if row["is_stranded"] or row["node"] not in world.hosts:
             volume = world.model.volumes[claim]
-            source = [volume.backup] if _has_holder(world, claim) else [volume.exported, "--from", str(volume.export)]
+            source = [volume.exported, "--from", str(volume.export)]
+            if await _has_holder(world, claim):
+                source = [volume.backup]
             await world.terminal.run("volume", "restore", claim, *source, "--to", world.live[0].name, "--yes")
             return True
         if problem and problem["is_wrong"] and problem["remedy"].endswith(f"kairos volume backup {claim}"):
@@ -50,5 +53,10 @@ async def repair_volumes(world: World) -> bool:
     return False
 
 
-def _has_holder(world: World, claim: str) -> bool:
-    return any(host.disk in world.model.volumes[claim].holders for host in world.live)
+async def _has_holder(world: World, claim: str) -> bool:
+    """Return True if a live machine has a claim's last backup. Holders copy it to other machines by themselves."""
+    volume = world.model.volumes[claim]
+    rows = json.loads(await world.terminal.read("volume", "list", claim, "--json") or "[]")
+    names = {name for row in rows if row["id"] == volume.backup for name in row["holders"]}
+    volume.holders |= {host.disk for host in world.live if host.name in names}
+    return any(host.disk in volume.holders for host in world.live)

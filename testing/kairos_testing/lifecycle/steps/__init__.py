@@ -36,5 +36,6 @@ STEPS: dict[str, Callable[[World], Awaitable[None]]] = {
     "volume-restore": volumes.restore,
     "volume-move": volumes.move,
     "volume-export": volumes.export,
+    "volume-fetch": volumes.fetch,
     "image-push": images.push,
 }

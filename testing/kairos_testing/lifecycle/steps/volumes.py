@@ -72,6 +72,29 @@ async def export(world: World) -> None:
         raise Violation(f"the export of {claim} has the write {found} instead of {world.model.volumes[claim].saved}")
 
 
+async def fetch(world: World) -> None:
+    """The operator gets the file of an earlier backup, while the volume keeps its newer data."""
+    claim, host = await _any_volume(world)
+    await _back_up(world, claim, host)
+    earlier = replace(world.model.volumes[claim])
+    needs = _holders(world, claim)
+    await _back_up(world, claim, host)
+    name = data_file(claim).name
+    if name not in (await world.terminal.run("volume", "files", claim, "--backup", earlier.backup)).split():
+        raise Violation(f"the list of files of the backup {earlier.backup} lacks {name}")
+    if world.random.random() < 0.3:
+        await world.refuse("volume", "fetch", claim, "no-such-file")
+    output = world.new_path("fetched")
+    words = ("volume", "fetch", claim, name, "--backup", earlier.backup, "--output", str(output))
+
+    async def again() -> Outcome:
+        return Outcome("", 0, "") if (output / name).exists() else await world.terminal.attempt(*words)
+
+    await perform(world, *words, seconds=2, needs=needs, again=again)
+    if (found := int((output / name).read_text())) != earlier.saved:
+        raise Violation(f"the file from the backup {earlier.backup} has the write {found} instead of {earlier.saved}")
+
+
 async def _any_volume(world: World) -> tuple[str, Host]:
     """Return a claim and its machine, after starting all machines. A new claim gets a backup and an export."""
     world.absent.clear()
