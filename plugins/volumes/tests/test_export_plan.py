@@ -35,7 +35,7 @@ def cluster(monkeypatch, tmp_path):
     """A cluster whose holders have `latest`, and list `older` only if they are asked for one claim."""
     it = SimpleNamespace(volumes=[], latest=[], older=[], damaged=[], copied=[])
 
-    def listing(claim):
+    def listing(claim, is_fresh):
         if it.volumes is None:
             raise ControlError("no master is online")
         return {"volumes": [each for each in it.volumes if claim in ("", each["claim"])]}
@@ -107,12 +107,13 @@ def test_the_last_good_backup_and_the_one_before_a_break_are_exported_too(cluste
 
 
 def test_claims_that_are_frozen_together_are_exported_from_one_moment(cluster):
-    cluster.volumes = [volume(name, freeze_group="pod") for name in ("db", "wal")]
+    cluster.volumes = [volume(name, group="pod", freeze_group="pod") for name in ("db", "wal")]
     cluster.latest = [backup("db", time=2, group="second"), backup("wal", time=1, group="first")]
     cluster.older = [backup("db", time=1, group="first")]
     assert "default/wal: warning: a restore may need its backup second" in cluster.export()[0]
     assert cluster.copied == cluster.older + cluster.latest
     assert "Backed up together: default/db, default/wal" in cluster.run("list")[0]
+    assert "its pods use other claims too" in cluster.export("--claim", "db")[0]
 
 
 def test_an_id_exports_all_claims_of_its_group_but_no_imitation(cluster):

@@ -56,6 +56,8 @@ def export(directory: Path, claim: str | None, name: str | None, api: str | None
         run.copy_named(latest, name, has_all=claim is not None)
     else:
         run.copy_newest(latest)
+    if claim and origins.volumes.get(claim, {}).get("group"):
+        say(f"{claim}: warning: its pods use other claims too, which a restore needs. To export them, omit --claim")
     if run.failed:
         raise ControlError(
             f"the export of {', '.join(sorted(run.failed))} is incomplete. To continue, fix the cause and run it "

@@ -80,7 +80,9 @@ def survey(client: VolumeClient, claim: str) -> tuple[Origins, list[Backup], str
     """
     failure = None
     try:
-        volumes = client.listing(claim)["volumes"]  # first, so that it names no backup that is too new to be found
+        # First, so that it names no backup that is too new to be found. For one claim, a fresh list would make the
+        # master choose nodes for a restore.
+        volumes = client.listing(claim, is_fresh=not claim)["volumes"]
     except NotFoundError:  # the agent lacks the plugin
         raise
     except ControlError as error:
