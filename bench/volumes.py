@@ -27,7 +27,7 @@ from pathlib import Path
 import click
 import kairos_volumes
 from backup import Meter
-from kairos_volumes.holding.holder import STREAM_TIME
+from kairos_volumes.holding.room import STREAM_TIME
 
 from kairos_app.cli.output import format_columns
 from kairos_testing.agents import CONFIG, Agent

@@ -8,7 +8,8 @@ import click
 
 from kairos_app.api.client import ApiClient, HungAgentError
 from kairos_app.cli.options import api_option, json_option, state_option
-from kairos_app.cli.output import print_result, printable
+from kairos_app.cli.output import print_result, printable, text_beside_json
+from kairos_app.cli.plugin_commands import run_before_loss
 from kairos_app.cli.progress import Progress, duration_option
 from kairos_core.errors import ControlError
 
@@ -26,6 +27,11 @@ def leave(force: bool, timeout: float, api: str | None, as_json: bool) -> None:
     out of the network, even after a reboot, until you run `kairos join`.
     """
     client = ApiClient(api)
+    if not force:
+        peer = client.get("status")["me"]["peer"]
+        with text_beside_json(as_json):
+            run_before_loss(api, peer, dry_run=True, wait=timeout)
+            run_before_loss(api, peer, dry_run=False, wait=timeout)
     answer = client.post({"force": force}, "leave")
     wait_until_left(client, Progress(timeout))
     text = "This machine has left the network. To remove the agent: kairos uninstall. To rejoin: kairos join"

@@ -12,8 +12,8 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.key_holders import key_holder_reason
 from kairos_app.cli.leave import wait_until_left
 from kairos_app.cli.options import api_option, complete_nodes, json_option
-from kairos_app.cli.output import print_json, printable
-from kairos_app.cli.plugin_commands import plugin_command_names, run_after_loss
+from kairos_app.cli.output import print_json, printable, text_beside_json
+from kairos_app.cli.plugin_commands import plugin_command_names, run_after_loss, run_before_loss
 from kairos_app.cli.progress import Progress, wait_option
 from kairos_app.cli.signing import Signer
 from kairos_core.cluster.leave_requests import LEAVE_REQUEST
@@ -33,11 +33,12 @@ def node() -> None:
 @click.argument("name", shell_complete=complete_nodes)
 @click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
+@click.option("--force", is_flag=True, help="Do not first copy the backups that it holds to other machines.")
 @wait_option("5m", "How long to wait. The removal continues afterwards.")
 @api_option
 @json_option
 def remove(  # noqa: PLR0913 - one parameter for each option
-    name: str, *, yes: bool, dry_run: bool, wait: float, api: str | None, as_json: bool
+    name: str, *, yes: bool, dry_run: bool, force: bool = False, wait: float, api: str | None, as_json: bool
 ) -> None:
     """Remove an online or offline machine.
 
@@ -50,10 +51,16 @@ def remove(  # noqa: PLR0913 - one parameter for each option
         raise ControlError(removal["refusal"])
     if removal["state"] == "present":
         signer = None if removal["is_me"] else Signer.find(client, "remove a machine")
-        click.echo("\n".join(map(printable, (*_plan(removal), *_losses(client, removal)))), err=as_json)
+        will_save = removal["alive"] and not force
+        with text_beside_json(as_json):
+            click.echo("\n".join(map(printable, (*_plan(removal), *_losses(client, removal)))))
+            run_before_loss(api, removal["peer"], dry_run=True, wait=wait if will_save else 0)
         if not dry_run:
             if not yes and not click.confirm(f"Remove {_label(removal)}?", default=False, err=True):
                 raise ControlError("nothing was changed")
+            if will_save:
+                with text_beside_json(as_json):
+                    run_before_loss(api, removal["peer"], dry_run=False, wait=wait)
             _request(client, signer, removal)
     elif dry_run:
         click.echo(f"The removal of {_label(removal)} is already requested.", err=as_json)
@@ -63,7 +70,13 @@ def remove(  # noqa: PLR0913 - one parameter for each option
         print_json(removal)
     elif not dry_run:
         click.echo(_outcome(removal))
-        if not removal["is_me"]:
+    if not dry_run and not removal["is_me"]:
+        _recover(api, yes=yes, as_json=as_json)
+
+
+def _recover(api: str | None, *, yes: bool, as_json: bool) -> None:
+    if yes or not as_json:  # a program that reads the JSON cannot answer questions
+        with text_beside_json(as_json):
             run_after_loss(api, yes=yes)
 
 
@@ -169,7 +182,9 @@ def replace(  # noqa: PLR0913 - one parameter for each option
     plan = json.loads(client.text("machines", name, "replacement", query={"with": successor}))
     if plan["state"] == "present":
         signer = Signer.find(client, "replace a machine")
-        click.echo("\n".join(map(printable, _replacement_plan(client, plan))), err=as_json)
+        with text_beside_json(as_json):
+            click.echo("\n".join(map(printable, _replacement_plan(client, plan))))
+            run_before_loss(api, plan["peer"], dry_run=True, wait=0)
         if not dry_run:
             if not yes and not click.confirm(f"Replace {_label(plan)}?", default=False, err=True):
                 raise ControlError("nothing was changed")
@@ -182,7 +197,8 @@ def replace(  # noqa: PLR0913 - one parameter for each option
         print_json(plan)
     elif not dry_run:
         click.echo(f"{_label(plan)} is replaced, and is ready.")
-        run_after_loss(api, yes=yes)
+    if not dry_run:
+        _recover(api, yes=yes, as_json=as_json)
 
 
 def _replacement_plan(client: ApiClient, plan: Removal) -> Iterator[str]:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext, redirect_stdout
 from typing import Any, NamedTuple
 
 import click
@@ -30,6 +32,11 @@ def print_colored(text: str) -> None:
     """Print text. Its colours appear only on a terminal, and only if $NO_COLOR is empty (https://no-color.org)."""
     is_plain = os.environ.get("NO_COLOR") or os.environ.get("TERM") == "dumb"
     click.echo(text, color=False if is_plain else None)
+
+
+def text_beside_json(as_json: bool) -> AbstractContextManager[object]:
+    """Send the text that a block prints to standard error, if standard output must be one JSON document."""
+    return redirect_stdout(sys.stderr) if as_json else nullcontext()
 
 
 def print_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:

@@ -3,8 +3,8 @@
 A plugin declares a command in the entry point group `kairos.commands`, as `"NAME - Help. [SECTION]" = "module"`.
 The optional SECTION is a key of `command_table.SECTIONS`; `[SECTION, linux]` marks a command that needs Linux. The
 module implements `register_commands`, and is imported only when the command runs. The name `cluster.NAME` adds a
-subcommand to `kairos cluster`, and `doctor.nodes` lets `kairos doctor` check other machines. Each `after-loss.NAME`
-runs after a command that has given up a machine.
+subcommand to `kairos cluster`, and `doctor.nodes` lets `kairos doctor` check other machines. Each `before-loss.NAME`
+runs before a command gives up a machine, and each `after-loss.NAME` afterwards.
 """
 
 from __future__ import annotations
@@ -58,6 +58,13 @@ def find_plugin_command(name: str) -> Provider | None:
     """Find a plugin command by name. Plugins whose entry points list only other commands are not imported."""
     declaring = (point for point in _declared() if point.name.partition(" - ")[0] == name)
     return _load((*declaring, *_undeclared())).get(name)
+
+
+def run_before_loss(api: str | None, peer: str, *, dry_run: bool, wait: float) -> None:
+    """Let plugins save what is on a machine, or with `dry_run` print their part of the plan. Raises KairosError."""
+    for name in plugin_command_names("before-loss"):
+        if offer := find_plugin_command(f"before-loss.{name}"):
+            click.get_current_context().invoke(offer.create(), api=api, peer=peer, dry_run=dry_run, wait=wait)
 
 
 def run_after_loss(api: str | None, *, yes: bool) -> None:

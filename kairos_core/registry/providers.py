@@ -25,7 +25,9 @@ Model: TypeAlias = "type[Settings] | type[BaseModel]"
 """The class of a configuration section: derived from Settings, or from pydantic, which costs an agent 15 MB."""
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,39}")
-_COMMAND_NAME = re.compile(rf"(cluster\.|after-loss\.)?{_NAME.pattern}|doctor\.nodes|get-kubeconfig\.user")
+_COMMAND_NAME = re.compile(
+    rf"(cluster\.|before-loss\.|after-loss\.)?{_NAME.pattern}|doctor\.nodes|get-kubeconfig\.user"
+)
 _JOB_NAME = re.compile(rf"{_NAME.pattern}|p2p\.vpn\.firewall")
 _SERVICE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]*")
 _SECTION = re.compile(r"[a-z0-9][a-z0-9_-]*(\.[a-z0-9][a-z0-9_-]*)*")

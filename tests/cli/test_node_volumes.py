@@ -1,5 +1,6 @@
 """`kairos node remove` names the volumes of a machine, and afterwards lets plugins recover them."""
 
+import json
 from types import SimpleNamespace
 
 import click
@@ -7,6 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from kairos_app.cli import kubeconfig, node, plugin_commands
+from kairos_core import ControlError
 from kairos_sdk.kubernetes import local_volumes
 
 
@@ -22,7 +24,8 @@ def removal(monkeypatch):
     def recover(api, yes):
         click.echo(f"recovers through {api}, {yes=}")
 
-    monkeypatch.setattr(node, "ApiClient", lambda _: SimpleNamespace(get=lambda *_: removal))
+    client = SimpleNamespace(get=lambda *_: removal, text=lambda *_, query: json.dumps(removal))
+    monkeypatch.setattr(node, "ApiClient", lambda _: client)
     monkeypatch.setattr(node.Signer, "find", lambda *_: None)
     monkeypatch.setattr(node, "key_holder_reason", lambda *_: "")
     monkeypatch.setattr(node, "_request", lambda *_: None)
@@ -54,6 +57,48 @@ def test_the_plan_promises_no_restore_without_the_plugin(removal, monkeypatch):
     assert remove("--dry-run").splitlines()[-1].endswith("pv-1 (shop/db)")
 
 
-def test_plugins_recover_after_a_removal_but_not_after_a_dry_run_or_within_json(removal):
+def test_plugins_recover_after_a_removal_but_not_after_a_dry_run(removal):
     assert remove("--yes").endswith("recovers through unix:///agent, yes=True\n")
-    assert "recovers" not in remove("--yes", "--dry-run") + remove("--yes", "--json")
+    assert "recovers" not in remove("--yes", "--dry-run") + remove("--yes", "--dry-run", "--json")
+
+
+@pytest.mark.parametrize("command", [node.remove, node.replace])
+def test_with_json_plugins_recover_too_and_write_to_standard_error(removal, monkeypatch, command):
+    monkeypatch.setattr(node, "_replacement_plan", lambda *_: ["the plan"])
+    monkeypatch.setattr(node, "_request_replacement", lambda *_: None)
+    monkeypatch.setattr(node, "_wait_until_replaced", lambda *_: {"state": "replaced"})
+    result = CliRunner().invoke(command, ["two", "--yes", "--json"])
+    assert json.loads(result.stdout)["state"] in ("removed", "replaced")
+    assert "recovers through None, yes=True" in result.stderr
+
+
+@pytest.fixture
+def calls(removal, monkeypatch):
+    """The calls of a plugin that cannot save what is on the machine, and the requests to remove it."""
+    calls = []
+
+    @click.command()
+    def save(api, peer, dry_run, wait):
+        calls.append("plan" if dry_run else f"save {peer} within {wait:.0f} s")
+        click.echo("the plugin's text")
+        if not dry_run:
+            raise ControlError("it cannot be saved")
+
+    offers = {"before-loss.volumes": SimpleNamespace(create=lambda: save)}
+    monkeypatch.setattr(plugin_commands, "find_plugin_command", offers.get)
+    monkeypatch.setattr(node, "_request", lambda *_: calls.append("remove"))
+    return calls
+
+
+def test_a_plugin_that_cannot_save_something_stops_the_removal(calls):
+    result = CliRunner().invoke(node.remove, ["two", "--yes", "--json"])
+    assert (str(result.exception), result.stdout) == ("it cannot be saved", "")
+    assert calls == ["plan", "save peer within 300 s"]
+
+
+def test_plugins_only_add_to_the_plan_of_a_dry_run_a_forced_removal_or_an_offline_machine(removal, calls):
+    assert remove("--dry-run").endswith("the plugin's text\n")
+    remove("--yes", "--force")
+    removal["alive"] = False
+    remove("--yes")
+    assert calls == ["plan", "plan", "remove", "plan", "remove"]

@@ -32,4 +32,5 @@ def register_routes(register: Register[Sequence[object]]) -> None:
 @hookimpl
 def register_commands(register: Register[click.Command]) -> None:
     register("volume", lambda: import_module("kairos_volumes.cli.commands").group)
+    register("before-loss.volumes", lambda: import_module("kairos_volumes.cli.handing_over").hand_over)
     register("after-loss.volumes", lambda: import_module("kairos_volumes.cli.restoring").restore_stranded)

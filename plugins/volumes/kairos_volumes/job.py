@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from kairos_core import ControlError, Finding, Job, JobHost, Metric, PeerService, Severity, Stream
 from kairos_volumes.settings import LOCAL_PATH, NAME, VolumeSettings
-from kairos_volumes.topics import HEALTH, has_volumes, of_master
+from kairos_volumes.topics import HEALTH, HOLDERS, has_volumes, of_master
 
 if TYPE_CHECKING:
     from kairos_volumes.parts import Parts
@@ -73,7 +73,8 @@ class VolumesJob(Job):
     def facts(self) -> Mapping[str, str]:
         if not (count := self._count("count")):
             return {}
-        recent, names = self._count("recent"), ", ".join(claim for claim, *_ in self._problems() if claim)
+        recent = self._count("recent")
+        names = ", ".join(dict.fromkeys(claim for claim, *_ in self._problems() if claim))
         return {"volumes": f"{recent} of {count} have a recent backup" + (f"; check {names}" if names else "")}
 
     def metrics(self) -> Sequence[Metric]:
@@ -102,7 +103,15 @@ class VolumesJob(Job):
         value = self._health().get(name)
         return value if isinstance(value, int) else 0
 
-    def _problems(self) -> Iterator[tuple[str, bool, str, str]]:
+    def _problems(self) -> list[tuple[str, bool, str, str]]:
+        problems = list(self._problems_of_master())
+        if self._running and any("short" in entry for entry in self._running[0].published(HOLDERS).values()):
+            from kairos_volumes.holding.shortages import shortages  # noqa: PLC0415 - most agents never need it
+
+            problems += shortages(self._running[0], {claim for claim, *_ in problems})
+        return problems
+
+    def _problems_of_master(self) -> Iterator[tuple[str, bool, str, str]]:
         with suppress(TypeError, ValueError):
             for claim, is_wrong, message, remedy in self._health().get("problems", ()):
                 yield str(claim), bool(is_wrong), str(message), str(remedy)

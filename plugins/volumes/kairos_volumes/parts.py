@@ -26,6 +26,7 @@ _PARTS = {
     "master": "cluster.master:Master",
     "owner": "backup.owner:Owner",
     "holder": "holding.holder:Holder",
+    "handover": "holding.handover:Handover",
     "target": "restore.target:Target",
     "transfers": "transfers:Transfers",
     "storage_class": "provisioning.storage_class:StorageClass",
@@ -37,7 +38,8 @@ _PARTS = {
 
 _HANDLERS = {
     "volumes": "master",
-    **dict.fromkeys(("room", "take", "hold", "backups"), "holder"),
+    **dict.fromkeys(("room", "take", "hold", "abandon", "backups", "copy"), "holder"),
+    "hand_over": "handover",
     **dict.fromkeys(("stage", "swap", "abort"), "target"),
     "last_backup": "owner",
     **dict.fromkeys(("create_directory", "delete_directory"), "directories"),

@@ -50,6 +50,18 @@ async def _backups(call: Call) -> Response:
     return json_response(found if body.get("detailed") is True else found["backups"])
 
 
+async def _hand_over(call: Call) -> Response:
+    from kairos_volumes.record import read_peers  # noqa: PLC0415 - keeps the agent's start fast
+
+    body = _body(call)
+    try:
+        [peer] = read_peers([body.get("peer")])
+    except ProtocolError:
+        raise Refusal(400, "bad_body", "peer must be a peer ID") from None
+    handover = parts_of(call.control.job(NAME)).start("handover")
+    return json_response(await handover.ask(peer, str(body.get("id")), is_trial=body.get("is_trial") is True))
+
+
 async def _fetch(call: Call) -> Response:
     from kairos_volumes.record import read_peers  # noqa: PLC0415 - keeps the agent's start fast
 
@@ -112,6 +124,7 @@ _BACKUPS = list[Document] | Document
 ROUTES = (
     Route("GET", "/api/v1/volumes", _volumes, "The claims, and the state of their backups", Document),
     Route("POST", "/api/v1/volume-backups", _backups, "Ask the machines for their backups", _BACKUPS, Document),
+    Route("POST", "/api/v1/volume-handover", _hand_over, "Copy a machine's backups to others", Document, Document),
     Route("POST", _FILE, _fetch, "Fetch a file of a volume's backup to this node", Document, Document),
     Route("GET", _FILE, _download, "A fetched file of a volume's backup", is_secret=True, media=_BYTES),
     Route("PUT", _FILE, _upload, "Upload a piece of an exported file", Document, Document, max_body=1 << 20),

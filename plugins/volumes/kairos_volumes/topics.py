@@ -5,6 +5,7 @@ volumes         a master: {"version": changes with the list of volumes, "owners"
                 no "version" while the master cannot list the volumes
 volume-health   a master: {"count", "recent", "problems": [[claim, is_wrong, message, remedy], …], "more"}
 volume-backups  a node: for each of its claims, by `report_key`, the fields of a `Report`
+volume-holders  a holder: {"short": [[claim, kind of shortage, reason], …], "only": the claims that no other one holds}
 
 The list of volumes itself could exceed a ledger entry, so nodes ask the master for it.
 """
@@ -16,7 +17,19 @@ from typing import Any
 
 from kairos_core import JobHost, PeerId
 
-VOLUMES, HEALTH, REPORTS = "volumes", "volume-health", "volume-backups"
+VOLUMES = "volumes"
+HEALTH = "volume-health"
+REPORTS = "volume-backups"
+HOLDERS = "volume-holders"
+
+OWN_MACHINE = "own-machine"
+"""The shortage of a claim that has backups only on the machine with its volume."""
+
+FEW = "few"
+"""The shortage of a claim whose backups have one copy, although the cluster has machines for two."""
+
+DAMAGED = "damaged"
+"""The shortage of a claim whose backups have lost files that no other holder can send."""
 
 MAX_ENTRY = 15_000
 """Bytes of JSON that fit into a ledger entry."""
@@ -34,6 +47,11 @@ def of_master(host: JobHost, topic: str) -> tuple[PeerId | None, Mapping[str, An
 def is_online(host: JobHost, peer: PeerId) -> bool:
     """Return True if a peer is this machine, or a member that answers."""
     return peer == host.identity.peer_id or (host.is_alive(peer) and host.is_member(peer))
+
+
+def is_node(host: JobHost, peer: PeerId) -> bool:
+    """Return True if a peer is a master, or a master has let it join Kubernetes. Any member can report a role."""
+    return host.cluster is not None and (peer in host.cluster.masters or host.has_join_token(peer))
 
 
 def has_volumes(host: JobHost, peer: PeerId) -> bool:

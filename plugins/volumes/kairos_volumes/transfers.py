@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from kairos_core import KairosError, PeerId, ProtocolError, safe_name
+from kairos_volumes.holding.listing import pages
 from kairos_volumes.parts import Parts
 from kairos_volumes.record import Record
 from kairos_volumes.topics import is_online
@@ -16,15 +17,6 @@ PATIENCE = 8.0
 
 AT_ONCE = 64
 """Machines that are asked at the same time. Each open stream needs 0.6 MB of buffers."""
-
-PAGE = 80
-"""Records in one answer of a holder."""
-
-MAX_PAGES = 100
-"""Answers that one machine may use for the latest backups of all claims."""
-
-MAX_PAGES_OF_CLAIM = 20
-"""The same for one claim, which has about 60 backups from each machine that has had it."""
 
 
 class Transfers:
@@ -74,22 +66,12 @@ class _Search:
         self._slots = asyncio.Semaphore(AT_ONCE)
 
     async def ask(self, peer: PeerId) -> None:
-        skip = 0
         with suppress(KairosError):  # the machine is too old, or has just gone offline
-            for _ in range(MAX_PAGES_OF_CLAIM if self._claim else MAX_PAGES):
-                async with self._slots:
-                    reply = await self._parts.ask(peer, {"request": "backups", "claim": self._claim, "skip": skip})
-                page = reply.get("records")
-                if not isinstance(page, list):
-                    return
-                for value in page[:PAGE]:
-                    self._add(peer, value)
-                if not reply.get("more"):
-                    self.complete.add(peer)
-                    return
-                if not page:
-                    return
-                skip += len(page[:PAGE])
+            async with self._slots:
+                async for reply in pages(self._parts, peer, self._claim):
+                    for value in reply["records"]:
+                        self._add(peer, value)
+            self.complete.add(peer)
 
     def _add(self, peer: PeerId, value: object) -> None:
         with suppress(ProtocolError):  # one bad record must not hide the others

@@ -1,159 +1,282 @@
 """A holder with a real store, and nodes that send it good and bad backups."""
 
 import asyncio
-import hashlib
 import itertools
+import json
 import os
-import time
-from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
 import pytest
+from kairos_volumes import transfers
 from kairos_volumes.backup import copies as copies_module
 from kairos_volumes.backup.copies import Copies
-from kairos_volumes.holding import holder as holder_module
-from kairos_volumes.holding import shelf as shelf_module
-from kairos_volumes.holding.holder import Holder
-from kairos_volumes.holding.retention import HOUR, MAX_AGE, RECENT
-from kairos_volumes.holding.shelf import Shelf
-from kairos_volumes.parts import Parts
-from kairos_volumes.record import format_files
-from kairos_volumes.settings import VolumeSettings
+from kairos_volumes.holding import shelf
+from kairos_volumes.holding.retention import DAY, HOUR, RECENT, WEEK
+from kairos_volumes.holding.room import GIVEN_UP
+from kairos_volumes.record import Record
 
-from kairos_core import Member, TransportError
-from kairos_sdk.blobs import store as store_module
-from kairos_sdk.blobs.store import IN_USE, Blob, BlobStore
+from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError
-from kairos_testing.jobs import FakeJobHost
+from plugins.volumes.tests.holders import open_site
 from plugins.volumes.tests.records import identity, signed_record
 
 NODE = identity(1).peer_id
 
 
-def put(store, content):
-    blob = Blob(hashlib.sha256(content).hexdigest(), len(content))
-    store.directory.mkdir(parents=True, exist_ok=True)
-    store.path(blob).write_bytes(content)
-    return blob
-
-
-def backup_of(store, *contents, **fields):
-    """Put a backup's files into a store, and return its record and all its files."""
-    blobs = [put(store, content) for content in contents]
-    listed = put(store, format_files({f"data/{blob.digest}": blob for blob in blobs}))
-    return signed_record(files=listed, **fields), {listed, *blobs}
+@pytest.fixture
+async def site(tmp_path, monkeypatch):
+    async with open_site(tmp_path, monkeypatch) as site:
+        yield site
 
 
 @pytest.fixture
-def clock(monkeypatch):
-    clock = SimpleNamespace(now=1000 * HOUR)
-    monkeypatch.setattr(shelf_module, "time", SimpleNamespace(time=lambda: clock.now))
-    return clock
+def node(site):
+    node = site.add()
+    for name in ("db", "films", "wal"):
+        site.assign(node, name)
+    return node
 
 
 @pytest.fixture
-def store(tmp_path):
-    return BlobStore(tmp_path / "files", 1 << 30)
+def holder(site):
+    return site.add(quota_mb=1)
 
 
-async def test_a_flood_of_empty_backups_leaves_the_old_ones_complete(tmp_path, store, clock):
-    shelf = Shelf(tmp_path / "records", store)
-    await shelf.add(*(old := backup_of(store, b"precious", b"shared")))
-    clock.now += HOUR
+def kilobytes(count):
+    return os.urandom(count * 1000)
+
+
+def stored(holder):
+    return sum(path.stat().st_size for path in holder.file(b"").parent.iterdir())
+
+
+async def listed(node, holder, claim=""):
+    reply = await node.parts.ask(holder.peer, {"request": "backups", "claim": claim, "skip": 0})
+    return [Record.from_json(each).digest for each in reply["records"]]
+
+
+async def test_a_flood_of_empty_backups_leaves_the_old_ones_complete(site, node, holder):
+    old = await node.back_up([holder], b"precious", b"shared")
+    site.now += HOUR
     for number in range(RECENT + 5):
-        await shelf.add(*backup_of(store, b"shared", b"%d" % number, time=1 << 34))
-    held = [each.record for each in shelf.read(*shelf.volumes())]
-    assert (held[0], len(held)) == (old[0], RECENT + 2)
-    assert all(map(store.has, old[1]))
-    assert set(os.listdir(store.directory)) == set(shelf.uses)
+        await node.back_up([holder], b"shared", b"%d" % number, time=1 << 34)
+    assert (holder.held()[0], len(holder.held())) == (old, RECENT + 2)
+    assert holder.file(b"precious").exists()
+    assert set(os.listdir(holder.file(b"").parent)) == set(holder.holder._shelf.uses)
 
 
-@pytest.mark.parametrize("is_repaired", [True, False])
-async def test_a_list_that_was_damaged_at_the_start_takes_no_files_from_other_backups(
-    tmp_path, store, clock, is_repaired
-):
-    shelf = Shelf(tmp_path / "records", store)
-    old, new = backup_of(store, b"shared", b"old"), backup_of(store, b"shared", b"new")
-    await shelf.add(*old)
-    await shelf.add(*new)
-    listed = store.path(old[0].files).read_bytes()
-    store.path(old[0].files).write_bytes(b"")
-    (shelf := Shelf(tmp_path / "records", store)).load()
-    put(store, listed)
-    if is_repaired:
-        await shelf.add(*old)
-    clock.now += MAX_AGE
-    await shelf.expire(*shelf.volumes())
-    assert [each.record for each in shelf.read(*shelf.volumes())] == [new[0]]
-    assert all(map(store.has, new[1]))
-    assert shelf.uses == {blob.digest: 1 for blob in new[1]}
+async def test_a_list_that_was_damaged_at_the_start_takes_no_files_from_other_backups(site, node, holder):
+    await node.back_up([holder], b"shared", b"old")
+    [old_list] = set(holder.file(b"").parent.iterdir()) - {holder.file(b"shared"), holder.file(b"old")}
+    site.now += DAY
+    new = await node.back_up([holder], b"shared", b"new")
+    old_list.write_bytes(b"")
+    holder.restart()
+    site.forget(site.now - 2 * HOUR)
+    await holder.holder.expire()
+    assert await listed(node, holder, "default/db") == [new]
+    assert holder.file(b"shared").exists()
+    assert set(holder.holder._shelf.uses.values()) == {1}
 
 
-@asynccontextmanager
-async def holding(tmp_path, monkeypatch, **settings):
-    """Provide a holder, and the store from which it takes a node's files. The master knows `default/db`."""
-
-    async def ask_master(parts, claim):
-        return {"volumes": [{"uid": "uid", "machines": str(NODE)}] if claim == "default/db" else []}
-
-    async def nothing(*_):
-        pass
-
-    monkeypatch.setattr(holder_module, "ask_master", ask_master)
-    monkeypatch.setattr(holder_module, "has_volumes", lambda *_: True)
-    monkeypatch.setattr(holder_module, "spare_space", lambda *_: 1 << 40)
-    monkeypatch.setattr(store_module, "_reserve", lambda *_: 0)
-    host = FakeJobHost(tmp_path)
-    host.signed_values = lambda prefix: {}
-    parts = Parts(host, None, VolumeSettings(**settings), 0)
-    parts.start = lambda name: SimpleNamespace(copy_from=nothing)
-    holder = Holder(parts)
-    task = asyncio.create_task(holder.run())
-    yield holder, parts.open_store(tmp_path / "spool").store
-    task.cancel()
-    await asyncio.gather(task, return_exceptions=True)
+async def test_a_node_cannot_store_backups_of_volumes_that_are_not_its_own(site, node, holder):
+    other = site.add()
+    site.assign(other, "other")
+    own = await node.back_up([holder])
+    for author, name in ((node, "invented"), (node, "other"), (other, "db")):
+        with pytest.raises(OperationError, match="has not told it"):
+            await author.back_up([holder], name=name)
+    with pytest.raises(OperationError, match="only the author"):
+        await other.parts.ask(holder.peer, {"request": "hold", "record": signed_record(2).to_json(), "sources": []})
+    assert await listed(node, holder) == [own]
 
 
-async def test_a_node_cannot_store_backups_of_volumes_that_are_not_its_own(tmp_path, monkeypatch):
-    async with holding(tmp_path, monkeypatch) as (holder, spool):
-
-        async def hold(caller, **fields):
-            record, _ = backup_of(spool, b"data", **fields)
-            return await holder.on_hold(caller, {"record": record.to_json(), "sources": []})
-
-        assert await hold(NODE) == {"missing": 0}
-        for caller, fields in ((1, {"uid": "other"}), (1, {"claim": "default/other"}), (2, {"number": 2})):
-            with pytest.raises(OperationError, match="has not told it"):
-                await hold(identity(caller).peer_id, **fields)
-        with pytest.raises(OperationError, match="only the author"):
-            await hold(identity(2).peer_id)
-        assert len((await holder.on_backups(NODE, {"skip": 0}))["records"]) == 1
+async def test_a_holder_asks_the_node_only_after_the_other_holder_has_failed(site, node, holder):
+    other = site.add()
+    with pytest.raises(OperationError, match=f"{other.me.name}: it does not .*; {node.me.name}: it does not"):
+        await node.parts.ask(holder.peer, {"request": "take", "file": ["1" * 64, 1], "sources": [str(other.peer)]})
 
 
-async def test_a_holder_asks_the_node_only_after_the_other_holder_has_failed(tmp_path, monkeypatch):
-    other, asked = identity(2).peer_id, []
+@pytest.mark.parametrize("name", ["films", ""], ids=["new node", "node of 0.3.0"])
+async def test_an_oversized_volume_fails_alone_and_its_files_go_at_once(node, holder, name):
+    await node.back_up([holder], kilobytes(100))
+    for _ in range(7):
+        await node.take(holder, kilobytes(100), name)
+    for size in (100, 1):  # the second file was already on its way
+        with pytest.raises(OperationError, match=r"too large .* Raise p2p\.volumes\.quota_mb") as refusal:
+            await node.take(holder, kilobytes(size), name)
+    assert "forget" not in str(refusal.value)
+    assert stored(holder) < 101_000
+    await node.back_up([holder], kilobytes(200))
+    await node.parts.ask(holder.peer, {"request": "room", "needed": 0, "uid": name and f"uid-{name}"})
+    await node.take(holder, kilobytes(100), name)
 
-    async def open_stream(host, peer, service):
-        asked.append(peer)
-        raise TransportError("no answer")
 
-    monkeypatch.setattr(FakeJobHost, "open_stream", open_stream)
-    monkeypatch.setattr(FakeJobHost, "members", lambda host: [Member(NODE, "node"), Member(other, "other")])
-    async with holding(tmp_path, monkeypatch) as (holder, _):
-        with pytest.raises(OperationError, match="other: no answer; node: no answer"):
-            await holder.on_take(NODE, {"file": ["1" * 64, 1], "sources": [str(other)]})
-    assert asked == [other, NODE]
+async def test_a_volume_that_just_fits_leaves_room_for_a_small_one(node, holder):
+    films = kilobytes(790)
+    await node.back_up([holder], films, name="films")
+    with pytest.raises(OperationError, match="too large"):
+        await node.back_up([holder], films, kilobytes(50), name="films")
+    await node.back_up([holder], kilobytes(100))
+    await node.back_up([holder], films, kilobytes(1), name="films")
+    assert len(holder.held("default/films")) == 2
 
 
-async def test_a_slow_backup_that_exceeds_the_quota_does_not_evict_its_own_files(tmp_path, monkeypatch):
-    async with holding(tmp_path, monkeypatch, quota_mb=1) as (holder, spool):
-        first, second = put(spool, b"1" * 600_000), put(spool, b"2" * 600_000)
-        await holder.on_take(NODE, {"file": [first.digest, first.size]})
-        os.utime(tmp_path / "volumes/holder/files" / first.digest, (time.time() - 2 * IN_USE,) * 2)
-        with pytest.raises(OperationError, match=r"Raise p2p\.volumes\.quota_mb"):
-            await holder.on_take(NODE, {"file": [second.digest, second.size]})
-        monkeypatch.setattr(holder_module, "GIVEN_UP", 0)  # the node has given up
-        assert await holder.on_room(NODE, {"needed": second.size}) == {"bytes": 1_000_000, "used": 0}
+async def test_a_small_volume_displaces_the_running_backup_of_a_large_one_but_not_the_reverse(node, holder):
+    await node.take(holder, kilobytes(700), "films")
+    await node.take(holder, small := kilobytes(300))
+    with pytest.raises(OperationError, match="too large"):
+        await node.take(holder, kilobytes(1), "films")
+    await node.parts.ask(holder.peer, {"request": "room", "needed": 0, "uid": "uid-films"})
+    with pytest.raises(OperationError, match="too large"):
+        await node.take(holder, kilobytes(700), "films")
+    assert holder.file(small).exists()
+
+
+@pytest.mark.parametrize("end", ["abandoned", "node is dead", "node is silent", "holder restarts"])
+async def test_the_files_of_an_unfinished_backup_give_way_to_a_larger_one(site, node, holder, end):
+    other = site.add()
+    site.assign(other, "other")
+    await node.take(holder, unfinished := kilobytes(400))
+    if end == "abandoned":
+        await node.parts.ask(holder.peer, {"request": "abandon", "uid": "uid-db"})
+        assert not stored(holder)
+    node.set_online(end != "node is dead")
+    site.now += GIVEN_UP * (end == "node is silent")
+    if end == "holder restarts":
+        holder.restart()
+    await other.back_up([holder], kilobytes(700), name="other")
+    assert not holder.file(unfinished).exists()
+
+
+async def test_a_slow_backup_that_exceeds_the_quota_does_not_evict_its_own_files(site, node, holder):
+    await node.take(holder, kilobytes(600))
+    site.now += 2 * GIVEN_UP
+    with pytest.raises(OperationError, match=r"Raise p2p\.volumes\.quota_mb"):
+        await node.take(holder, kilobytes(600))
+
+
+async def test_a_volume_that_changes_much_keeps_getting_its_hourly_backups(site, node, holder):
+    for _ in range(24 * 9):
+        site.now += HOUR
+        newest = await node.back_up([holder], kilobytes(100))
+    assert holder.held()[-1] == newest
+    assert len(holder.held()) == 7
+
+
+async def test_a_backup_that_cannot_fit_deletes_no_history(site, node, holder):
+    for _ in range(3):
+        await node.back_up([holder], kilobytes(100))
+    before = holder.held()
+    with pytest.raises(OperationError, match="too large"):
+        await node.back_up([holder], kilobytes(750))
+    assert holder.held() == before
+
+
+async def test_large_backups_erase_the_history_no_faster_than_time_does(site, node, holder):
+    for _ in range(7):
+        site.now += HOUR
+        await node.back_up([holder], kilobytes(100))
+    history = set(holder.held())
+    for size in [100, 200, 300, 400] * 5:
+        await asyncio.gather(node.back_up([holder], kilobytes(size)), return_exceptions=True)
+    assert len(history - set(holder.held())) == 3  # the latest, one hourly backup, and one weekly one
+
+
+async def test_making_room_deletes_a_whole_group_and_never_the_last_good_backup(site, node, holder):
+    async def back_up(group, **fields):
+        await node.back_up([holder], name="wal", group=group, **fields)
+        return await node.back_up([holder], kilobytes(250), group=group, **fields)
+
+    good = await back_up("a")
+    for group in "bcde":
+        await back_up(group, live="it was not frozen")
+    assert holder.held()[0] == good
+    assert len(holder.held()) == len(holder.held("default/wal")) == 3
+
+
+async def test_forget_deletes_what_is_there_and_nothing_later_whatever_the_clocks_say(site, node, holder):
+    await node.back_up([holder])
+    site.forget(site.now + 500 * WEEK)
+    await holder.holder.expire()
+    assert not list(holder.state_directory.glob("volumes/holder/*/*"))
+    holder.skew = node.skew = -site.now
+    later = await node.back_up([holder])
+    holder.restart()
+    await site.settle(HOUR)
+    assert holder.held() == [later]
+
+
+@pytest.mark.parametrize("wrong", ["holder", "node"])
+async def test_forget_keeps_a_young_backup_that_one_clock_calls_old(site, node, holder, wrong):
+    await node.back_up([holder])
+    site.now += WEEK
+    {"holder": holder, "node": node}[wrong].skew = -site.now
+    young = await node.back_up([holder])
+    site.forget(site.now - DAY)
+    await site.settle()
+    assert holder.held() == [young]
+
+
+async def test_records_of_the_last_release_keep_their_order(site, node, holder):
+    digests = [await node.back_up([holder], time=time) for time in (500, 600, 5)]
+    for file in holder.state_directory.glob("volumes/holder/records/*/*.json"):
+        content = json.loads(file.read_text())
+        file.write_text(json.dumps({"record": content["record"], "arrival": content["arrival"]}))
+    holder.restart()
+    digests.append(await node.back_up([holder], time=6))
+    assert await listed(node, holder, "default/db") == digests
+
+
+async def test_without_a_claim_a_holder_lists_the_latest_the_good_and_the_named_backups(node, holder):
+    before_break, _, of_group, good, _ = [await node.back_up([holder], live="no" * (n == 4)) for n in range(5)]
+    newest = await node.back_up([holder], live="no", last_good=of_group[:8], before_break=before_break[:8])
+    assert await listed(node, holder) == [before_break, of_group, good, newest]
+
+
+async def test_the_list_of_one_claim_reads_no_record_of_another(node, holder, monkeypatch):
+    own = await node.back_up([holder])
+    await node.back_up([holder], name="films")
+    await listed(node, holder)
+    read = []
+    signed_in = shelf._signed_in
+    monkeypatch.setattr(shelf, "_signed_in", lambda file: read.append(file) or signed_in(file))
+    assert await listed(node, holder, "default/db") == [own]
+    assert len(read) == 1
+
+
+async def test_a_search_returns_what_it_has_found_and_names_who_is_missing(site, node, holder, monkeypatch):
+    slow, endless, offline = site.add(), site.add(), site.add()
+    await node.back_up([holder])
+    offline.set_online(False)
+    record = signed_record(2)
+    has_asked_again = asyncio.Event()
+    deadlines = []
+
+    async def slowly(stream, request):
+        if request["skip"]:
+            has_asked_again.set()
+            await asyncio.Future()
+        return {"records": ["nonsense", {"text": "{}"}, record.to_json()], "more": True}
+
+    async def endlessly(stream, request):
+        return {"records": [0], "more": True}
+
+    def timeout(seconds):
+        deadlines.append(asyncio.timeout(None))
+        return deadlines[-1]
+
+    slow.handle = slowly
+    endless.handle = endlessly
+    fakes = {"timeout": timeout, "gather": asyncio.gather, "Semaphore": lambda count: asyncio.Semaphore(1)}
+    monkeypatch.setattr(transfers, "asyncio", SimpleNamespace(**fakes))
+    site.machines[slow.peer] = site.machines.pop(slow.peer)  # it is asked last
+    search = asyncio.create_task(node.parts.start("transfers").search("default/db"))
+    await has_asked_again.wait()
+    deadlines[0].reschedule(0)
+    found = await search
+    assert [list(each["holders"].values()) for each in found["backups"]] == [[holder.me.name], [slow.me.name]]
+    assert (found["silent"], found["offline"]) == ([slow.me.name, endless.me.name], [offline.me.name])
 
 
 @pytest.mark.parametrize("lie", ["stores nothing", "never finishes", "answers nonsense", "take", "hold"])

@@ -1,44 +1,127 @@
 """Which backups a holder keeps."""
 
+import itertools
 import random
+from dataclasses import replace
 
 import pytest
-from kairos_volumes.holding.retention import DAY, HOUR, MAX_AGE, PERIODS, RECENT, WEEK, retained
+from kairos_volumes.holding.retention import (
+    BREAKS,
+    DAY,
+    HOUR,
+    PERIODS,
+    RECENT,
+    WEEK,
+    Entry,
+    Series,
+    in_order,
+    is_forgotten,
+    retained,
+)
 
 START = 3000 * WEEK
+DB = Series("node", "uid-db", "default/db")
+WAL = Series("node", "uid-wal", "default/wal")
+PLACES = itertools.count()
 
 
-def after(arrivals, held=()):
-    """Return the arrivals that remain if a holder expires backups after each one."""
+def entry(arrival, **fields):
+    place = next(PLACES)
+    usual = {"group": "", "time": int(arrival), "size": 10**6, "directory": "", "names": (), "place": place}
+    return Entry(digest=f"{place:08}", arrival=arrival, **usual | {"is_good": True, "is_complete": True} | fields)
+
+
+def hourly(start, hours, **fields):
+    return [entry(start + hour * HOUR, **fields) for hour in range(hours)]
+
+
+def after(entries, held=()):
+    """Return the backups that remain if a holder expires some after each new one."""
     held = list(held)
-    for arrival in arrivals:
-        held.append(arrival)
-        held = [held[position] for position in sorted(retained(held, arrival))]
+    for new in entries:
+        held = in_order([*held, new])
+        kept = retained({DB: held})
+        held = [each for each in held if each.digest in kept]
     return held
 
 
 def test_hourly_backups_thin_out_to_days_and_weeks():
     now = START + 8 * WEEK - HOUR
-    held = after(range(START, now + 1, HOUR))
+    held = after(hourly(START, 8 * 7 * 24))
     hours = range(now - 23 * HOUR, now + 1, HOUR)
-    days, weeks = range(START + 7 * WEEK, now, DAY), range(START + 4 * WEEK, now, WEEK)
-    assert held == sorted({*hours, *days, *weeks})
+    days = range(START + 7 * WEEK, now, DAY)
+    weeks = range(START + 4 * WEEK, now, WEEK)
+    assert [each.arrival for each in held] == sorted({*hours, *days, *weeks})
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_a_flood_displaces_no_more_than_the_passing_time_does(seed):
-    draw, now = random.Random(seed), START + 2 * WEEK
-    honest, seconds = after(range(START, now, HOUR)), draw.randrange(HOUR, 3 * DAY)
-    flooded = after(sorted([now + draw.uniform(0, seconds) for _ in range(2000)]), honest)
-    assert set(after(range(now, now + seconds, HOUR), honest)) & set(honest) <= set(flooded)
-    assert START in flooded
-    assert len(flooded) <= RECENT + sum(PERIODS.values())
+    draw = random.Random(seed)
+    now = START + 2 * WEEK
+    honest = after(hourly(START, 14 * 24))
+    seconds = draw.randrange(HOUR, 3 * DAY)
+    arrivals = sorted(now + draw.uniform(0, seconds) for _ in range(1000))
+    lies = [entry(each, time=draw.randrange(1 << 35), size=draw.choice((0, 10**9)), group="a") for each in arrivals]
+    flooded = after(lies, honest)
+    assert set(after(hourly(now, seconds // HOUR + 1), honest)) & set(honest) <= set(flooded)
+    assert honest[0] in flooded
+    assert len(flooded) <= RECENT + 2 * sum(PERIODS.values()) + 2 * BREAKS + 1
 
 
-def test_the_last_backup_of_a_deleted_claim_stays():
-    assert retained([START, START + HOUR], START + HOUR + MAX_AGE) == {1}
-    assert retained([], START) == set()
+def test_a_long_absence_deletes_no_more_than_one_new_backup_does():
+    before = hourly(START, 3)
+    assert after([*before, entry(START + 60 * WEEK)])[:3] == before
 
 
-def test_a_clock_that_goes_back_deletes_nothing():
-    assert retained([START, START + HOUR, 0], 0) == {0, 1, 2}
+@pytest.mark.parametrize("clock", ["arrival", "time"])
+@pytest.mark.parametrize("jump", [-1, 0, 1], ids=["back", "stuck in 1970", "forward"])
+def test_one_wrong_clock_does_not_shorten_the_history(clock, jump):
+    right = hourly(START, 10 * 24)
+    wrong = [replace(each, **{clock: abs(jump) * START + jump * n * 2 * WEEK}) for n, each in enumerate(right)]
+    assert {each.digest for each in after(right)} <= {each.digest for each in after(wrong)}
+
+
+def test_the_last_good_and_the_last_complete_backup_outlast_any_number_of_worse_ones():
+    good = [*hourly(START, 2), entry(START + 2 * HOUR)]
+    live = hourly(START + 3 * HOUR, 2, is_good=False)
+    incomplete = [entry(START + day * DAY, is_good=False, is_complete=False) for day in range(1, 100)]
+    assert after([*good, *live, *incomplete])[:2] == [good[-1], live[-1]]
+
+
+@pytest.mark.parametrize("change", [{"size": 21}, {"directory": "new"}], ids=["shrunk", "replaced"])
+def test_the_last_good_backup_before_a_break_stays_also_after_the_volume_has_grown_again(change):
+    before = hourly(START, 3, directory="old")
+    broken = entry(START + 3 * HOUR, **change)
+    later = [entry(START + day * DAY, directory=change.get("directory", "old")) for day in range(1, 100)]
+    assert after([*before, broken, *later])[0] == before[-1]
+
+
+def test_the_backups_that_the_newest_one_names_stay_also_with_another_author():
+    old = hourly(START, 3)
+    new = entry(START + WEEK, names=(old[1].id,))
+    kept = retained({DB: old, DB._replace(author="successor"): [new]}, retired=[DB])
+    assert kept.keys() == {old[1].digest, old[2].digest, new.digest}
+
+
+def test_a_damaged_backup_does_not_replace_the_last_good_one():
+    history = [*hourly(START, 2), entry(START + 2 * HOUR, is_damaged=True)]
+    assert retained({DB: history}, retired=[DB]).keys() == {each.digest for each in history[1:]}
+
+
+def test_the_backups_of_a_group_stay_together():
+    data = [entry(START + n, group=f"g{n}", is_good=n <= 5) for n in range(100)]
+    log = [entry(START + n, group=f"g{n}") for n in range(100)]
+    kept = retained({DB: data, WAL: log})
+    groups = [[each.group for each in history if each.digest in kept] for history in (data, log)]
+    assert groups[0] == groups[1] == ["g0", "g5", *(f"g{n}" for n in range(100 - RECENT, 100))]
+
+
+def test_copies_with_false_ages_displace_nothing_from_elsewhere():
+    held = after(hourly(START, 48, source="honest") + hourly(START + 2 * DAY, 3))
+    lies = [entry(START + week * WEEK, source="liar") for week in range(100)]
+    assert set(held) <= set(after(lies, held))
+
+
+def test_a_backup_from_the_far_future_can_be_forgotten_but_not_by_a_holder_that_is_behind():
+    assert is_forgotten(entry(START, time=1 << 34), START + 1, START + 2)
+    assert not is_forgotten(entry(0, time=START), START - DAY, 0)

@@ -13,6 +13,7 @@ import secrets
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from kairos_core import KairosError, Member, PeerId
 from kairos_sdk.blobs.store import Blob
@@ -21,7 +22,9 @@ from kairos_sdk.peers.messages import TIMEOUT, Message, number
 from kairos_sdk.text import format_size
 from kairos_volumes.parts import Parts
 from kairos_volumes.record import Record
-from kairos_volumes.restic.repository import Repository
+
+if TYPE_CHECKING:
+    from kairos_volumes.restic.repository import Repository
 
 COPIES = 2
 """Machines that hold each backup."""
@@ -59,6 +62,14 @@ def rank_holders(me: Member, members: Iterable[Member], previous: Collection[Pee
     return [each.peer for each in dict.fromkeys((*near[:1], *far[:1], *ranked))]
 
 
+def too_large(room: int) -> str:
+    """Return the error for a backup that needs more than `room` bytes."""
+    return (
+        f"the volume is too large for the {format_size(room)} that are left for it. Raise p2p.volumes.quota_mb, free "
+        "some disk space, or add a machine"
+    )
+
+
 class Copies:
     """The copies of one backup. `holders` have taken every new file so far, and `problems` says why others have not.
 
@@ -86,10 +97,7 @@ class Copies:
                     request = {"request": "room", "needed": needed, "uid": self._uid}
                     room = number(await self._parts.ask(peer, request), "bytes")
                     if room <= needed:
-                        raise OperationError(
-                            f"the volume is too large for the {format_size(room)} that are left. Raise "
-                            "p2p.volumes.quota_mb, free some disk space, or run: kairos volume forget CLAIM"
-                        )
+                        raise OperationError(too_large(room))
                     self.holders.append(peer)
                 except KairosError as error:
                     self.problems[peer] = str(error)

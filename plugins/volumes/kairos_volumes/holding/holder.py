@@ -1,34 +1,38 @@
 """Answers the requests of nodes whose backups this machine holds. The holder fetches each file, and checks its hash.
 
-{"request": "room", "needed"}            {"bytes", "used"}: how much more this machine can hold, and how much it holds
-{"request": "take", "file", "sources"}   fetch one file of a running backup from other holders, or else from the caller
-{"request": "hold", "record", "sources"} {"missing"}: fetch the rest, and keep the backup. Repeat it until that is 0
-{"request": "backups", "claim", "skip"}  {"records", "more"}
+{"request": "room", "needed", "uid"}           {"bytes", "used"}: the room for this claim, and the bytes of all files
+{"request": "take", "file", "sources", "uid"}  fetch one file of a running backup from other holders, or the caller
+{"request": "hold", "record", "sources"}       {"missing"}: fetch the rest, and keep the backup. Repeat it until 0
+{"request": "abandon", "uid"}                  delete the files of a backup that has failed
+
+"room" with a UID starts a backup. Version 0.3.0 sends no UID, so all its running backups count as one.
+The request "backups" is described in `listing.py`, and "copy" in `copying.py`.
 """
 
 from __future__ import annotations
 
 import asyncio
-import math
-import os
-import secrets
 import time
-from collections.abc import Sequence
+from collections.abc import Collection
 from contextlib import suppress
+from dataclasses import replace
 
 from kairos_core import PeerId
-from kairos_sdk.blobs.store import Blob, spare_space
-from kairos_sdk.errors import OperationError, disk_errors
+from kairos_sdk.blobs.store import Blob
+from kairos_sdk.errors import OperationError
 from kairos_sdk.peers.messages import Message, number
 from kairos_volumes import orders
 from kairos_volumes.cluster.listing import ask_master
+from kairos_volumes.holding.copying import Copying
+from kairos_volumes.holding.expiry import Expiry
+from kairos_volumes.holding.listing import PAGE
+from kairos_volumes.holding.repair import Repair
+from kairos_volumes.holding.retention import Entry, Series, latest, next_place
+from kairos_volumes.holding.room import Room, Upload
 from kairos_volumes.holding.shelf import Shelf
 from kairos_volumes.parts import Parts
-from kairos_volumes.record import Record, parse_files, read_blob, read_peers
+from kairos_volumes.record import Record, is_token, read_blob, read_peers
 from kairos_volumes.topics import has_volumes
-
-KEEP_FREE = 2_000_000_000
-"""Bytes of disk that volumes leave to the backups of the datastore, in addition to the reserve for Kubernetes."""
 
 TURN = 15.0
 """Seconds after which a request to hold a backup is answered, even if files are still missing."""
@@ -36,169 +40,179 @@ TURN = 15.0
 GOSSIP_TIME = 5.0
 """Seconds to wait for the master's word that the caller has volumes."""
 
-UPKEEP, ROUNDS = 3600.0, 168
-"""Seconds between two rounds of expiry and verification, and the rounds in which each file is read once: a week."""
+UPKEEP = 3600.0
+"""Seconds between two rounds of expiry and verification."""
 
-GIVEN_UP = 600.0
-"""Seconds without a new file after which a node has given up its backup."""
-
-STREAM_TIME = 5.0
-"""Seconds for which streams are reused. Each new one costs a handshake, and each open one 0.6 MB of buffers."""
-
-PAGE = 80
-"""Records in one answer."""
+ROUNDS = 168
+"""The rounds in which each file is read once: a week."""
 
 _UNKNOWN = "the master has not told it about this volume"
 
 
 class Holder:
-    """Keeps the backups of other nodes, within `p2p.volumes.quota_mb`. A new backup never displaces an old one."""
+    """Keeps the backups of other nodes, within `p2p.volumes.quota_mb`. No volume displaces another's backups."""
 
     def __init__(self, parts: Parts) -> None:
-        self._parts, self._host = parts, parts.host
-        self._blobs = parts.open_store(parts.directory / "holder/files", parts.settings.quota_mb * 1_000_000)
-        self._store = self._blobs.store
+        self._parts = parts
+        self._host = parts.host
+        blobs = parts.open_store(parts.directory / "holder/files", parts.settings.quota_mb * 1_000_000)
+        self._store = blobs.store
         self._shelf = Shelf(parts.directory / "holder/records", self._store)
-        self._taken: dict[PeerId, tuple[float, set[str]]] = {}
-        self._store.pins += [lambda: self._shelf.uses, self._of_running_backups]
-        self._loaded, self._changing = asyncio.Event(), asyncio.Lock()
-        self._is_fetching = asyncio.Event()
+        self._expiry = Expiry(parts, self._shelf)
+        self._room = Room(parts, blobs, self._shelf, self._expiry)
+        self._copying = Copying(parts, self._shelf, self._expiry, self._room)
+        self.repair = Repair(parts, self._shelf, self._expiry, self._copying)
 
     async def run(self) -> None:
-        if not self._loaded.is_set():
-            await asyncio.to_thread(self._shelf.load)
-            self._loaded.set()
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._reuse_streams())
-            await self._maintain()
+        await self._shelf.load()
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._room.reuse_streams())
+                tasks.create_task(self.repair.run())
+                tasks.create_task(self._follow_orders())
+                while True:
+                    await self.expire()
+                    await asyncio.sleep(UPKEEP)
+                    await self.verify(int(time.time() // UPKEEP) % ROUNDS)
+        finally:
+            await self._copying.close()
 
-    async def _reuse_streams(self) -> None:
-        while await self._is_fetching.wait():
-            self._is_fetching.clear()
-            async with self._blobs.client.keep_open():
-                await asyncio.sleep(STREAM_TIME)
+    async def _follow_orders(self) -> None:
+        seen: object = {}
+        async for _ in self._host.changes():
+            if (given := self._host.signed_values(orders.key(self._host.me.cluster, "forget/"))) != seen:
+                seen = given
+                await self.expire()
+                self.repair.check_all()
 
-    async def _maintain(self) -> None:
-        while True:
-            seen = self._forget_orders()
-            await self._expire()
-            try:
-                async with asyncio.timeout(UPKEEP):
-                    async for _ in self._host.changes():
-                        if self._forget_orders() != seen:
-                            break
-            except TimeoutError:
-                await self._verify_some()
+    async def expire(self) -> None:
+        """Delete the backups that are forgotten or have expired, and the files that nothing needs."""
+        await self._shelf.load()
+        for claim in self._shelf.claims():
+            async with self._shelf.changing:
+                await self._expiry.forget(claim)
+                await self._expiry.expire(claim)
+            await asyncio.sleep(0)  # thousands of claims must not hold up the agent
+        self._room.sweep()
 
-    def _of_running_backups(self) -> set[str]:
-        """Return the files from nodes that still send some. A backup must not make room by deleting its own start."""
-        self._taken = {peer: each for peer, each in self._taken.items() if time.monotonic() - each[0] < GIVEN_UP}
-        return {digest for _, digests in self._taken.values() for digest in digests}
+    async def verify(self, turn: int) -> None:
+        """Read one of `ROUNDS` shares of the files. A damaged one is deleted, and fetched from another holder."""
 
-    def _forget_orders(self) -> object:
-        return self._host.signed_values(orders.key(self._host.me.cluster, "forget/"))
+        def is_due(digest: str) -> bool:
+            return int(digest[:8], 16) % ROUNDS == turn
 
-    async def _expire(self) -> None:
-        for volume in self._shelf.volumes():
-            async with self._changing:
-                await self._shelf.expire(volume, lambda claim: orders.read(self._host, "forget", claim) or 0)
-        self._store.sweep()
-
-    async def _verify_some(self) -> None:
-        """Read a share of the files. A damaged one is deleted, and fetched again with its volume's next backup."""
-        turn = int(time.time() // UPKEEP) % ROUNDS
-        for digest in [digest for digest in self._shelf.uses if int(digest[:8], 16) % ROUNDS == turn]:
+        for digest in list(filter(is_due, self._shelf.uses)):
             with suppress(OSError):
                 await self._store.is_intact(Blob(digest, max(1, (self._store.directory / digest).stat().st_size)))
+        if await self._shelf.find_damage(is_due):
+            self.repair.check_all()
 
     async def on_room(self, caller: PeerId, request: Message) -> Message:
         await self._admit(caller)
-        with disk_errors(f"use {self._store.directory}"):
-            await self._store.count()
-            self._store.shortage(Blob("0" * 64, number(request, "needed") + 1))  # deletes what failed backups have left
-            used = self._store.used
-            return {"bytes": max(0, min(self._store.quota - used, self._free())), "used": used}
+        needed = number(request, "needed")
+        if uid := _uid_in(request):
+            self._room.end(caller, uid)
+        self._room.forgive(caller, uid)
+        return {"bytes": await self._room.available(self._upload(caller, uid), needed + 1), "used": self._store.used}
 
     async def on_take(self, caller: PeerId, request: Message) -> Message:
         await self._admit(caller)
-        blob, holders = read_blob(request.get("file")), read_peers(request.get("sources", []))
-        await self._fetch(blob, [*holders, caller], caller)
-        digests = self._taken.get(caller, (0, set()))[1]
-        digests.add(blob.digest)
-        self._taken[caller] = time.monotonic(), digests
+        blob = read_blob(request.get("file"))
+        holders = read_peers(request.get("sources", []))
+        await self._room.fetch(self._upload(caller, _uid_in(request)), blob, [*holders, caller])
+        return {}
+
+    async def on_abandon(self, caller: PeerId, request: Message) -> Message:
+        await self._admit(caller)
+        self._room.refuse(self._upload(caller, _uid_in(request)), "the backup was given up")
         return {}
 
     async def on_hold(self, caller: PeerId, request: Message) -> Message:
         await self._admit(caller)
-        record, sources = Record.from_json(request.get("record")), [caller, *read_peers(request.get("sources"))]
+        record = Record.from_json(request.get("record"))
+        holders = read_peers(request.get("sources"))
         if record.author != caller:
             raise OperationError("only the author of a backup may ask a machine to hold it")
         await self._require_own_volume(record)
+        if self._expiry.has_deleted(record.claim, record.digest):
+            raise OperationError("it has deleted this backup")
         await self._parts.start("supply").copy_from(caller)
-        await self._fetch(record.files, sources, caller)
-        with disk_errors(f"read from {self._store.directory}"):
-            files = await asyncio.to_thread(lambda: parse_files(self._store.path(record.files).read_bytes()))
-        blobs, deadline = {record.files, *files.values()}, time.monotonic() + TURN
-        for blob in await asyncio.to_thread(self._missing, blobs):
+        self._room.forgive(caller, record.uid)
+        upload = self._upload(caller, record.uid)
+        blobs = await self._room.open(upload, record, [caller, *holders])
+        deadline = time.monotonic() + TURN
+        for blob in await self._room.missing(blobs):
             if time.monotonic() < deadline:
-                await self._fetch(blob, sources, caller)
-        async with self._changing:  # so that no file expires between the check and the record
-            if not (missing := len(await asyncio.to_thread(self._missing, blobs))):
-                await self._shelf.add(record, blobs)
-                self._taken.get(caller, (0, set()))[1].difference_update(blob.digest for blob in blobs)
+                await self._room.fetch(upload, blob, [caller, *holders])
+        async with self._shelf.changing:  # so that no file expires between the check and the record
+            if not (missing := len(await self._room.missing(blobs))):
+                await self._keep(record, blobs)
+                self._room.end(caller, record.uid)
+                self._room.settle(caller, "", blobs)
+                self.repair.note(record.claim, holders)
         return {"missing": missing}
+
+    async def on_copy(self, caller: PeerId, request: Message) -> Message:
+        self._require_holding()
+        await self._shelf.load()
+        return await self._copying.on_copy(caller, request)
 
     async def on_backups(self, caller: PeerId, request: Message) -> Message:
         start = number(request, "skip")
-        records = await asyncio.to_thread(self._records, request.get("claim"))
-        return {"records": [each.to_json() for each in records[start:][:PAGE]], "more": len(records) > start + PAGE}
+        claim = str(request.get("claim") or "")
+        await self._shelf.load(claim)
+        if claim:
+            backups = [(series, entry) for series, each in self._shelf.of_claim(claim).items() for entry in each]
+        else:
+            backups = [each for name in self._shelf.claims() for each in latest(self._shelf.of_claim(name))]
+        page = backups[start : start + PAGE]
+        records = [
+            {**signed, "arrival": entry.arrival, "place": entry.place, "is_damaged": entry.is_damaged}
+            for (_, entry), signed in zip(page, await self._shelf.signed(page), strict=True)
+            if signed
+        ]
+        return {"records": records, "more": len(backups) > start + PAGE, "forgotten": self._expiry.forgotten(claim)}
 
-    def _records(self, claim: object) -> list[Record]:
-        """Return all backups of a claim. Without one, return each volume's latest backup and latest consistent one."""
-        found: list[Record] = []
-        for volume in self._shelf.volumes():
-            records = [each.record for each in self._shelf.read(volume)]
-            latest = dict.fromkeys(records[-1:] + [each for each in records if not each.live][-1:])
-            found += [each for each in records if each.claim == claim] if claim else latest
-        return found
+    async def _keep(self, record: Record, blobs: Collection[Blob]) -> None:
+        series = Series.of(record)
+        await self._expiry.forget(record.claim)
+        history = self._shelf.history(series)
+        own = next((each for each in history if each.digest == record.digest and not each.source), None)
+        if own is None:
+            await self._shelf.add(record, Entry.of(record, time.time(), next_place(history, record.time)), blobs)
+            self._expiry.renew(series)
+            await self._expiry.expire(record.claim)
+        elif own.is_damaged:
+            await self._shelf.add(record, replace(own, is_damaged=False), blobs)
 
-    def _missing(self, blobs: set[Blob]) -> list[Blob]:
-        return [blob for blob in blobs if not self._store.has(blob)]
+    def _upload(self, caller: PeerId, uid: str) -> Upload:
+        return self._room.upload(caller, uid, self._shelf.series_of(str(caller), uid))
 
-    def _free(self) -> int:
-        return spare_space(self._store.directory, self._host.engine) - KEEP_FREE
-
-    async def _admit(self, caller: PeerId) -> None:
+    def _require_holding(self) -> None:
         if self._host.is_bridge or not self._parts.settings.hold:
             raise OperationError("p2p.volumes.hold is off")
+
+    async def _admit(self, caller: PeerId) -> None:
+        self._require_holding()
         try:
             async with asyncio.timeout(GOSSIP_TIME):
-                async for _ in self._host.changes():
-                    if has_volumes(self._host, caller):
-                        break
+                await self._host.wait_until(lambda: has_volumes(self._host, caller))
         except TimeoutError:
             raise OperationError(_UNKNOWN) from None
-        await self._loaded.wait()
+        await self._shelf.load()
 
     async def _require_own_volume(self, record: Record) -> None:
         """Refuse invented volumes, whose records could crowd the real backups out of every list."""
-        if not await asyncio.to_thread(self._shelf.knows, record):
+        series = Series.of(record)
+        if self._shelf.series_of(series.author, series.uid) not in (None, series):
+            raise OperationError(_UNKNOWN)
+        if all(entry.source for entry in self._shelf.history(series)):
             volumes = (await ask_master(self._parts, claim=record.claim))["volumes"]
             owned = ((each["uid"], each["machines"].partition(",")[0]) for each in volumes)
-            if (record.uid, str(record.author)) not in owned:
+            if (record.uid, series.author) not in owned:
                 raise OperationError(_UNKNOWN)
 
-    async def _fetch(self, blob: Blob, sources: Sequence[PeerId], owner: PeerId) -> None:
-        with disk_errors(f"write to {self._store.directory}"):
-            if not self._store.has(blob) and self._free() < blob.size:
-                raise OperationError(f"the disk of {self._store.directory} is almost full")
-            own = [each.store.path(blob) for each in self._parts.stores if each.store.has(blob)]
-            if own and not self._store.has(blob):  # the only machine of a cluster holds its own backups
-                self._store.require_room(blob)
-                os.link(own[0], link := self._parts.directory / f"holder/{secrets.token_hex(8)}")
-                await self._store.add(blob, link)
-        settings, site = self._parts.settings, self._host.me.site
-        is_near = any(each.peer == owner and each.site == site for each in self._host.members())
-        speed = (settings.speed_mb if is_near else settings.offsite_speed_mb) * 1_000_000
-        self._is_fetching.set()
-        await self._blobs.fetch(blob, sources, speed=speed or math.inf)
+
+def _uid_in(request: Message) -> str:
+    uid = request.get("uid")
+    return str(uid) if is_token(uid) else ""

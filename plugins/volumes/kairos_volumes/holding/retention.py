@@ -1,14 +1,25 @@
-"""Decides which backups of one volume a holder keeps. No I/O.
+"""Decides which backups a holder keeps. No I/O.
 
-A node that is compromised can send any number of backups, with any time in them. So only the holder's own clock counts,
-and the *first* backup of each hour, day and week stays: later ones cannot take its place.
+Backups expire by count, and never by age. So neither a long absence nor a wrong clock deletes any.
+
+A node that is compromised can send any number of backups, with any time in them. So the *first* backup of each hour,
+day and week stays: later ones cannot take its place. The holder's clock and the node's each choose their own, so one
+right clock is enough.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import NamedTuple
 
-HOUR, DAY, WEEK = 3600, 86400, 7 * 86400
+from kairos_volumes.record import Record, has_shrunk
+
+HOUR = 3600
+DAY = 24 * HOUR
+WEEK = 7 * DAY
 
 RECENT = 24
 """The number of the latest backups that are kept."""
@@ -16,17 +27,186 @@ RECENT = 24
 PERIODS = {HOUR: 24, DAY: 7, WEEK: 4}
 """For each length of time, the number of the latest such periods whose first backup is kept."""
 
-MAX_AGE = 5 * WEEK
-"""Seconds after which only the latest backup is kept, for example because the claim was deleted or has moved."""
+BREAKS = 3
+"""The number of the latest breaks in the data whose preceding backups are kept. Each may cost a volume's size."""
+
+PROTECTED = math.inf
+"""The worth of a backup that only `kairos volume forget` deletes."""
+
+MAX_PLACE = 1 << 36
+"""The latest place that another holder may give a copy. It is above any time in a record."""
+
+CLOCK_SLACK = HOUR
+"""Seconds by which a holder's clock may be ahead of the operator's, so that `forget` still deletes a new backup."""
+
+FAR_FUTURE = 365 * DAY
+"""Seconds by which a time must be ahead to count as false. Otherwise, such a backup could never be forgotten."""
 
 
-def retained(arrivals: Sequence[float], unix_now: float) -> set[int]:
-    """Return the positions of the backups to keep. `arrivals` are their times of arrival, in the order of arrival."""
-    positions = range(len(arrivals))
-    kept = set(positions[-RECENT:])
-    for length, count in PERIODS.items():
-        first: dict[float, int] = {}
-        for position in positions:
-            first.setdefault(arrivals[position] // length, position)
-        kept.update(list(first.values())[-count:])
-    return {position for position in kept if unix_now - arrivals[position] < MAX_AGE or position == positions[-1]}
+class Series(NamedTuple):
+    """Names the backups that one machine (a peer ID) has made of one claim."""
+
+    author: str
+    uid: str
+    claim: str
+
+    @staticmethod
+    def of(record: Record) -> Series:
+        """Return the series of a backup."""
+        return Series(str(record.author), record.uid, record.claim)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Entry:
+    """What a holder remembers of a backup. Most fields are those of its `Record`."""
+
+    digest: str
+    group: str
+    time: int
+    size: int
+    directory: str
+    is_good: bool
+    is_complete: bool
+    names: tuple[str, ...]
+    """The IDs of the earlier backups that its node wants to be kept."""
+    arrival: float
+    """The Unix time at which its first holder got it."""
+    place: int
+    """Orders a series. This is `time`, unless the node's clock has gone back."""
+    source: str = ""
+    """The holder from which it was copied, or empty if its node has sent it."""
+    is_damaged: bool = False
+
+    @staticmethod
+    def of(record: Record, arrival: float, place: int, source: str = "") -> Entry:
+        """Describe a backup."""
+        return Entry(
+            digest=record.digest,
+            group=record.group,
+            time=record.time,
+            size=record.size,
+            directory=record.directory,
+            is_good=record.is_good,
+            is_complete=not record.missing,
+            names=tuple(filter(None, (record.last_good, record.before_break))),
+            arrival=arrival,
+            place=place,
+            source=source,
+        )
+
+    @property
+    def id(self) -> str:
+        """The same as `Record.id`."""
+        return self.group or self.digest[:8]
+
+
+Histories = Mapping[Series, Sequence[Entry]]
+"""The backups of each series, as `in_order` returns them."""
+
+
+def in_order(entries: Iterable[Entry]) -> list[Entry]:
+    """Sort the backups of a series, the oldest first."""
+    return sorted(entries, key=lambda each: (each.place, each.time, each.digest))
+
+
+def next_place(history: Sequence[Entry], time: int) -> int:
+    """Return the place of a backup that its node sends now."""
+    return max(time, history[-1].place + 1) if history else time
+
+
+def retained(histories: Histories, retired: Collection[Series] = ()) -> dict[str, float]:
+    """Return the worth of each backup to keep, by digest: `PROTECTED`, the period that it stands for, or 0.
+
+    `histories` must include all series that share a claim or a group. A `retired` one keeps only what is protected.
+    """
+    worth: dict[str, float] = {}
+    for series, history in histories.items():
+        for view in _views(history):
+            if series not in retired:
+                for entry, period in _by_count(view):
+                    worth[entry.digest] = max(period, worth.get(entry.digest, 0))
+            worth |= {entry.digest: PROTECTED for entry in _protected(view)}
+    worth |= {entry.digest: PROTECTED for entry in _named(histories)}
+    for group in groups(histories).values():
+        if kept := [worth[entry.digest] for entry in group.values() if entry.digest in worth]:
+            worth |= {entry.digest: max(kept) for entry in group.values()}
+    return worth
+
+
+def groups(histories: Histories) -> dict[tuple[str, str], dict[Series, Entry]]:
+    """Return the backups that are from one moment, by author and ID. A series cannot add a second one to a group."""
+    found: dict[tuple[str, str], dict[Series, Entry]] = {}
+    for series, history in histories.items():
+        for entry in history:
+            if entry.group:
+                found.setdefault((series.author, entry.group), {}).setdefault(series, entry)
+    return found
+
+
+def latest(histories: Histories) -> Iterator[tuple[Series, Entry]]:
+    """Yield the latest backup of each series of a claim, its latest good one, and those that the latest names."""
+    named = set(_named(histories))
+    for series, history in histories.items():
+        good = [entry for entry in history if entry.is_good]
+        wanted = {*history[-1:], *good[-1:], *named}
+        yield from ((series, entry) for entry in history if entry in wanted)
+
+
+def is_forgotten(entry: Entry, before: float, unix_now: float) -> bool:
+    """Return True if an order to forget the backups from `before` a time means this one. Both clocks must agree."""
+    times = [entry.time, entry.arrival - CLOCK_SLACK]
+    if unix_now >= before:  # otherwise this clock is behind, and cannot tell what the future is
+        times = [time for time in times if time < unix_now + FAR_FUTURE]
+    return bool(times) and max(times) <= before
+
+
+def _views(history: Sequence[Entry]) -> Iterator[list[Entry]]:
+    """Yield the node's own backups, alone and together with the copies from each holder.
+
+    Another holder may lie about a copy's age. Its copies must not displace what has come from elsewhere.
+    """
+    for source in {"", *(entry.source for entry in history)}:
+        if view := [entry for entry in history if entry.source in ("", source)]:
+            yield view
+
+
+def _by_count(history: Sequence[Entry]) -> Iterator[tuple[Entry, float]]:
+    yield from ((entry, 0) for entry in history[-RECENT:])
+    for times in ([entry.arrival for entry in history], [entry.time for entry in history]):
+        for length, count in PERIODS.items():
+            first: dict[float, Entry] = {}
+            for entry, time in zip(history, times, strict=True):
+                first.setdefault(time // length, entry)
+            yield from ((entry, length) for entry in list(first.values())[-count:])
+
+
+def _protected(history: Sequence[Entry]) -> Iterator[Entry]:
+    yield from _last_usable(history)
+    breaks = [position for position, pair in enumerate(pairwise(history), 1) if _is_break(*pair)]
+    for position in breaks[-BREAKS:]:
+        yield from _last_usable(history[:position])
+        yield history[position]  # without it, the break would no longer show once the volume has grown again
+
+
+def _last_usable(history: Sequence[Entry]) -> Iterator[Entry]:
+    """Yield the last backup, the last complete one and the last good one. A damaged one does not replace another."""
+    for entries in (history, [entry for entry in history if not entry.is_damaged]):
+        yield from entries[-1:]
+        yield from [entry for entry in entries if entry.is_complete][-1:]
+        yield from [entry for entry in entries if entry.is_good][-1:]
+
+
+def _is_break(before: Entry, after: Entry) -> bool:
+    is_replaced = bool(before.directory and after.directory) and before.directory != after.directory
+    return is_replaced or has_shrunk(before.size, after.size)
+
+
+def _named(histories: Histories) -> Iterator[Entry]:
+    """Yield the backups that the latest of each series names. After a move, they may be from another machine."""
+    names: dict[str, set[str]] = {}
+    for series, history in histories.items():
+        for view in _views(history):
+            names.setdefault(series.claim, set()).update(view[-1].names)
+    for series, history in histories.items():
+        for name in names.get(series.claim, ()):
+            yield from [entry for entry in history if entry.id == name][:1]

@@ -1,7 +1,7 @@
 """The backups on a holder's disk. A file stays as long as the list of any of these backups names it.
 
 files/SHA-256                      the files of restic, and the lists
-records/AUTHOR.UID/NUMBER.json     {"record", "arrival": Unix time}, numbered in the order of arrival
+records/AUTHOR.UID/NUMBER.json     {"record", "arrival", "place", "source"}; see `Entry`. 0.3.0 wrote the first two
 """
 
 from __future__ import annotations
@@ -10,94 +10,231 @@ import asyncio
 import hashlib
 import json
 import logging
-import time
+import os
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any
 
 from kairos_core import KairosError
 from kairos_sdk.blobs.store import Blob, BlobStore
 from kairos_sdk.errors import disk_errors
 from kairos_sdk.host.files import write_file
-from kairos_volumes.holding.retention import retained
+from kairos_volumes.holding.retention import Entry, Series, in_order, next_place
 from kairos_volumes.record import Record, parse_files
 
 logger = logging.getLogger(__name__)
 
+_DAMAGED = (OSError, ValueError, LookupError, TypeError, KairosError)
 
-class Held(NamedTuple):
-    """A backup on this machine, and the file with its record."""
 
-    file: Path
-    record: Record
-    arrival: float
+@dataclass(slots=True)
+class _Directory:
+    """The backups of a series, the number of each one's record, and the bytes of their files."""
+
+    entries: list[Entry] = field(default_factory=list)
+    numbers: dict[str, int] = field(default_factory=dict)
+    size: int = 0
 
 
 class Shelf:
-    """Records stay on the disk, and only the number of backups that need each file is in memory. Call `load` first."""
+    """Records stay on the disk. In memory are an `Entry` for each, and the number of backups that need each file.
+
+    Call `load` first, and hold `changing` from a decision until its `add` or `remove` has returned.
+    """
 
     def __init__(self, directory: Path, store: BlobStore) -> None:
-        self._directory, self._store = directory, store
         self.uses: Counter[str] = Counter()
+        self.changing = asyncio.Lock()
+        self._directory = directory
+        self._store = store
+        self._claims: dict[str, dict[Series, _Directory]] = {}
+        self._authors: dict[str, set[Series]] = {}
+        self._unread: dict[str, list[Series]] = {}
+        self._listed_at = 0
+        self._lost: set[str] = set()
         self._counted: set[str] = set()  # a record whose list was damaged is not in `uses`, and must not lower it
+        store.pins.append(lambda: self.uses)
 
-    def load(self) -> None:
-        """Count the uses of each file. This blocks."""
-        for each in (each for volume in self.volumes() for each in self.read(volume)):
-            self._count(each.record, self._blobs(each.record))
+    async def load(self, claim: str = "") -> None:
+        """Read the directories that are new, or only those of one claim. This is cheap if there are none."""
+        with disk_errors(f"read {self._directory}"), suppress(FileNotFoundError, NotADirectoryError):
+            if self._directory.stat().st_mtime_ns != self._listed_at:
+                async with self.changing:
+                    await self._find_directories()
+        for name in [claim] if claim else list(self._unread):
+            if name in self._unread:
+                async with self.changing:
+                    for series in self._unread.get(name, ()):
+                        await self._load(series)
+                    self._unread.pop(name, None)
 
-    def volumes(self) -> list[Path]:
-        """Return a directory for each volume of each author."""
-        return sorted(self._directory.glob("*.*"))
+    def claims(self) -> list[str]:
+        """Return the claims that have backups here."""
+        return sorted(self._claims)
 
-    def read(self, volume: Path) -> list[Held]:
-        """Return the backups of a volume in the order of arrival, without those whose record is damaged."""
-        found = []
-        for file in sorted(volume.glob("[0-9]*.json")):
-            with suppress(OSError, ValueError, LookupError, TypeError, KairosError):
-                content = json.loads(file.read_bytes())
-                found.append(Held(file, Record.from_json(content["record"]), float(content["arrival"])))
+    def of_claim(self, claim: str) -> dict[Series, list[Entry]]:
+        """Return the backups of a claim."""
+        return {series: each.entries for series, each in self._claims.get(claim, {}).items()}
+
+    def history(self, series: Series) -> list[Entry]:
+        """Return the backups of a series, the oldest first."""
+        return self._of(series).entries
+
+    def size(self, series: Series) -> int:
+        """Return the bytes of a series' files."""
+        return self._of(series).size
+
+    def series_of(self, author: str, uid: str) -> Series | None:
+        """Return the series that a machine has made of the claim with a UID, if it is here."""
+        return next((each for each in self._authors.get(author, ()) if each.uid == uid), None)
+
+    def related(self, claim: str) -> dict[Series, list[Entry]]:
+        """Return the backups of a claim, and of all claims that were ever frozen together with one of those."""
+        found = self.of_claim(claim)
+        waiting = list(found)
+        while waiting:
+            series = waiting.pop()
+            if groups := {entry.group for entry in found[series] if entry.group}:
+                for other in self._authors[series.author]:
+                    if other not in found and any(entry.group in groups for entry in self.history(other)):
+                        found |= self.of_claim(other.claim)
+                        waiting += self.of_claim(other.claim)
         return found
 
-    def knows(self, record: Record) -> bool:
-        """Return True if a backup of the same volume, from the same machine, is here. This blocks."""
-        return any(each.record.claim == record.claim for each in self.read(self._volume_of(record)))
+    async def signed(self, backups: Iterable[tuple[Series, Entry]]) -> list[Any]:
+        """Return the signed record of each backup as JSON, without verifying it again; None if it is unreadable."""
+        files = [self._file(*each) for each in backups]
+        return await asyncio.to_thread(lambda: list(map(_signed_in, files)))
 
-    async def add(self, record: Record, blobs: Collection[Blob]) -> None:
-        """Keep a backup whose files are all in the store. Adding it again changes nothing. Raises OperationError."""
-        volume = self._volume_of(record)
-        self._count(record, blobs)
-        if any(each.record == record for each in await asyncio.to_thread(self.read, volume)):
-            return
-        number = max((int(file.stem) for file in volume.glob("[0-9]*.json")), default=0) + 1
-        content = json.dumps({"record": record.to_json(), "arrival": time.time()}).encode()
-        with disk_errors(f"write to {volume}"):
-            await asyncio.to_thread(write_file, volume / f"{number:012}.json", content)
-        await self.expire(volume)
+    async def record(self, series: Series, entry: Entry) -> Record | None:
+        """Return the record of a backup, or None if it is damaged."""
+        with suppress(KairosError):
+            return Record.from_json((await self.signed([(series, entry)]))[0])
+        return None
 
-    async def expire(self, volume: Path, forget_before: Callable[[str], float] = lambda claim: 0) -> None:
-        """Delete the backups of a volume that have expired, or that the operator has asked to forget."""
-        held = await asyncio.to_thread(self.read, volume)
-        kept = retained([each.arrival for each in held], time.time())
-        for position, (file, record, arrival) in enumerate(held):
-            if position not in kept or arrival < forget_before(record.claim):
-                blobs = await asyncio.to_thread(self._blobs, record) if record.digest in self._counted else set()
-                self._counted.discard(record.digest)
-                file.unlink()
-                for blob in self._release(blobs):
-                    self._store.remove(blob)
-        with suppress(OSError):
-            await asyncio.to_thread(volume.rmdir)  # if it is empty
+    async def blobs(self, series: Series, entry: Entry) -> set[Blob]:
+        """Return the files of a backup, or none if its record or its list is damaged."""
+        record = await self.record(series, entry)
+        return await asyncio.to_thread(self._blobs, record) if record else set()
 
-    def _volume_of(self, record: Record) -> Path:
-        return self._directory / f"{record.author}.{record.uid}"
+    async def add(self, record: Record, entry: Entry, blobs: Collection[Blob]) -> None:
+        """Keep a backup whose files are all in the store, or replace its entry. Raises OperationError."""
+        series = Series.of(record)
+        path = self._path(series)
+        content = {"record": record.to_json(), "arrival": entry.arrival, "place": entry.place, "source": entry.source}
+        with disk_errors(f"write to {path}"):
+            number = self._of(series).numbers.get(entry.digest)
+            if number is None:
+                number = max(_numbers(path), default=0) + 1
+            await asyncio.to_thread(write_file, path / f"{number:012}.json", json.dumps(content).encode())
+        self._remember(series, entry, number, blobs)
+        self._lost -= {blob.digest for blob in blobs}
 
-    def _count(self, record: Record, blobs: Collection[Blob]) -> None:
-        if blobs and record.digest not in self._counted:
-            self._counted.add(record.digest)
+    async def remove(self, series: Series, entry: Entry) -> None:
+        """Delete a backup, and the files that only it needs. Raises OSError."""
+        blobs = await self.blobs(series, entry) if entry.digest in self._counted else set()
+        self._file(series, entry).unlink(missing_ok=True)
+        self._counted.discard(entry.digest)
+        directory = self._of(series)
+        directory.entries = [each for each in directory.entries if each.digest != entry.digest]
+        del directory.numbers[entry.digest]
+        unused = list(self._release(blobs))
+        directory.size = max(0, directory.size - sum(blob.size for blob in unused))
+        self.discard(unused)
+        if not directory.entries:
+            self._forget(series)
+
+    def discard(self, blobs: Iterable[Blob]) -> None:
+        """Delete those of these files that no backup needs, finished or not."""
+        pinned = [pin() for pin in self._store.pins]
+        for blob in blobs:
+            if not any(blob.digest in each for each in pinned):
+                self._store.remove(blob)
+
+    async def find_damage(self, is_due: Callable[[str], bool]) -> bool:
+        """Mark the backups that have lost a file, and return True if there are new ones.
+
+        This reads all backups if a file is newly missing, and otherwise only those whose digest `is_due`.
+        """
+        names = await asyncio.to_thread(lambda: {path.name for path in self._store.directory.glob("*")})
+        lost = self.uses.keys() - names
+        has_lost_more = not lost <= self._lost
+        self._lost = lost
+        has_found = False
+        for claim in self.claims():
+            async with self.changing:
+                for series, history in self.of_claim(claim).items():
+                    for entry in history:
+                        if not entry.is_damaged and (has_lost_more or is_due(entry.digest)):
+                            has_found |= await self._mark_if_damaged(series, entry)
+        return has_found
+
+    async def _mark_if_damaged(self, series: Series, entry: Entry) -> bool:
+        is_damaged = not await asyncio.to_thread(self._has_all, await self.blobs(series, entry))
+        if is_damaged:
+            self._remember(series, replace(entry, is_damaged=True), self._number(series, entry), ())
+        return is_damaged
+
+    def _of(self, series: Series) -> _Directory:
+        return self._claims.get(series.claim, {}).get(series) or _Directory()
+
+    def _path(self, series: Series) -> Path:
+        return self._directory / f"{series.author}.{series.uid}"
+
+    def _number(self, series: Series, entry: Entry) -> int:
+        return self._of(series).numbers.get(entry.digest, -1)
+
+    def _file(self, series: Series, entry: Entry) -> Path:
+        return self._path(series) / f"{self._number(series, entry):012}.json"
+
+    async def _find_directories(self) -> None:
+        listed_at = self._directory.stat().st_mtime_ns
+        known = [*self._authors.values(), *self._unread.values()]
+        names = {f"{series.author}.{series.uid}" for each in known for series in each}
+
+        def find() -> list[Series | None]:
+            return [_series_in(self._directory / name) for name in os.listdir(self._directory) if name not in names]
+
+        for series in filter(None, await asyncio.to_thread(find)):
+            self._unread.setdefault(series.claim, []).append(series)
+        self._listed_at = listed_at
+
+    async def _load(self, series: Series) -> None:
+        for number in await asyncio.to_thread(_numbers, self._path(series)):
+            with suppress(*_DAMAGED):
+                entry, blobs = await asyncio.to_thread(self._read, series, number)
+                self._remember(series, entry, number, blobs)
+
+    def _read(self, series: Series, number: int) -> tuple[Entry, set[Blob]]:
+        content = json.loads((self._path(series) / f"{number:012}.json").read_bytes())
+        record = Record.from_json(content["record"])
+        if Series.of(record) != series:
+            raise ValueError
+        place = int(content.get("place", next_place(self.history(series), record.time)))
+        entry = Entry.of(record, float(content["arrival"]), place, str(content.get("source", "")))
+        blobs = self._blobs(record)
+        return replace(entry, is_damaged=not self._has_all(blobs)), blobs
+
+    def _remember(self, series: Series, entry: Entry, number: int, blobs: Collection[Blob]) -> None:
+        directory = self._claims.setdefault(series.claim, {}).setdefault(series, _Directory())
+        self._authors.setdefault(series.author, set()).add(series)
+        directory.entries = in_order([*(each for each in directory.entries if each.digest != entry.digest), entry])
+        directory.numbers[entry.digest] = number
+        if blobs and entry.digest not in self._counted:
+            self._counted.add(entry.digest)
+            directory.size += sum(blob.size for blob in blobs if blob.digest not in self.uses)
             self.uses.update(blob.digest for blob in blobs)
+
+    def _forget(self, series: Series) -> None:
+        self._authors[series.author].remove(series)
+        del self._claims[series.claim][series]
+        if not self._claims[series.claim]:
+            del self._claims[series.claim]
+        with suppress(OSError):
+            self._path(series).rmdir()  # unless it has damaged records
 
     def _release(self, blobs: Collection[Blob]) -> Iterator[Blob]:
         for blob in blobs:
@@ -105,6 +242,9 @@ class Shelf:
             if self.uses[blob.digest] <= 0:
                 del self.uses[blob.digest]
                 yield blob
+
+    def _has_all(self, blobs: Collection[Blob]) -> bool:
+        return bool(blobs) and all(map(self._store.has, blobs))
 
     def _blobs(self, record: Record) -> set[Blob]:
         try:
@@ -115,3 +255,25 @@ class Shelf:
         except (OSError, KairosError) as error:
             logger.warning("the backup %s of the volume %s is damaged here: %s", record.id, record.claim, error)
             return set()
+
+
+def _numbers(directory: Path) -> list[int]:
+    with suppress(OSError):
+        stems = (name.removesuffix(".json") for name in os.listdir(directory))
+        return sorted(int(stem) for stem in stems if stem.isdecimal())
+    return []
+
+
+def _signed_in(file: Path) -> Any:
+    with suppress(*_DAMAGED):
+        return dict(json.loads(file.read_bytes())["record"])
+    return None
+
+
+def _series_in(directory: Path) -> Series | None:
+    for number in _numbers(directory):
+        with suppress(KairosError):
+            series = Series.of(Record.from_json(_signed_in(directory / f"{number:012}.json")))
+            if directory.name == f"{series.author}.{series.uid}":
+                return series
+    return None

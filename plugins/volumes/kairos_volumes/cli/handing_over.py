@@ -1,0 +1,122 @@
+"""The command `before-loss.volumes`, which saves the backups that a machine holds before it is removed."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+import click
+
+from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_app.cli.output import printable
+from kairos_app.cli.progress import Progress
+from kairos_core import ControlError
+from kairos_volumes.cli.client import Document, say
+
+PLAN_TIME = 120.0
+"""Seconds to wait for the plan. It needs a few requests for each claim."""
+
+MAX_NAMED = 10
+"""Claims that one sentence names."""
+
+
+@click.command()
+@click.argument("peer")
+@click.option("--dry-run", is_flag=True)
+@click.option("--wait", type=float)
+@click.option("--api")
+def hand_over(peer: str, dry_run: bool, wait: float, api: str | None) -> None:
+    """Copy the backups that a machine holds to other machines."""
+    client = ApiClient(api)
+    try:
+        plan = _ask(client, peer, Progress(PLAN_TIME), is_trial=True)
+    except NotFoundError:  # the agent lacks the plugin, or is older
+        return
+    except ControlError as error:
+        plan = {"state": "unreachable", "reason": str(error), "only": []}
+    if dry_run:
+        for line in _describe(plan, will_copy=wait > 0):
+            say(line)
+        if reason := plan.get("reason"):
+            click.echo(printable(f"The backups of volumes that it may hold could not be checked: {reason}"), err=True)
+    elif plan["state"] == "working":
+        raise _refusal(peer, "the backups that it holds could not be counted in time")
+    elif plan["state"] == "unreachable" and plan["only"]:
+        raise _cannot_copy(peer, plan)
+    elif any(each["copying"] for each in plan.get("claims", ())):
+        _copy(client, peer, plan["claims"], Progress(wait))
+
+
+def _ask(client: ApiClient, peer: str, progress: Progress, *, is_trial: bool) -> Document:
+    """Return the first answer that is final, or the last one when the time is up."""
+    request = {"peer": peer, "is_trial": is_trial, "id": secrets.token_hex(4)}
+    counted: Document = {"state": "working"}
+    while True:
+        answer: dict[str, Any] = client.post(request, "volume-handover")
+        if answer["state"] != "working":
+            counted = answer
+            copying = [each["claim"] for each in answer.get("claims", ()) if each["copying"]]
+            if is_trial or not copying:
+                return answer
+            progress.report(f"copying the backups of {_names(copying)} to other machines")
+        if progress.is_over:
+            return counted
+        progress.pause()
+
+
+def _describe(plan: Document, *, will_copy: bool) -> Iterator[str]:
+    if plan["state"] == "working":
+        yield "The backups of volumes that it holds could not be counted in time."
+    elif plan["state"] == "unreachable":
+        if plan["only"]:
+            yield f"Backups of these volumes will be LOST, because only it holds them: {_names(plan['only'])}"
+    else:
+        yield from _losses(plan["claims"], "will")
+        copying = _names(each["claim"] for each in plan["claims"] if each["copying"])
+        if copying and will_copy:
+            yield f"First, other machines get copies of the backups that it holds: {copying}"
+        elif copying:
+            yield f"Backups of these volumes will lack a copy, and are LOST if only it holds them: {copying}"
+
+
+def _copy(client: ApiClient, peer: str, planned: Sequence[Document], progress: Progress) -> None:
+    """Wait for the copies. Raises ControlError if a backup would be lost that the plan has not named."""
+    result = _ask(client, peer, progress, is_trial=False)
+    if result["state"] == "unreachable":
+        raise _cannot_copy(peer, result)
+    if result["state"] == "working" or any(each["copying"] for each in result["claims"]):
+        raise _refusal(peer, "other machines are still copying its backups. Run this again, with a longer --wait")
+    announced = {each["claim"] for each in planned if each["lost"]}
+    if lost := [each for each in result["claims"] if each["lost"] and each["claim"] not in announced]:
+        names = _names(each["claim"] for each in lost)
+        raise _refusal(peer, f"backups of {names} would be lost. {lost[0]['reason']}. Fix that, and run this again")
+    for line in _losses([each for each in result["claims"] if not each["lost"]], "still"):
+        say(line)
+    if not result["claims"]:
+        say("Other machines now hold its backups.")
+
+
+def _cannot_copy(peer: str, answer: Document) -> ControlError:
+    return _refusal(peer, f"the backups that it holds cannot be copied: {answer['reason'] or 'it has gone offline'}")
+
+
+def _refusal(peer: str, reason: str) -> ControlError:
+    anyway = f"To remove it without its backups: kairos node remove {peer[-8:]} --force"
+    return ControlError(printable(f"nothing was removed, because {reason}. {anyway}"))
+
+
+def _losses(claims: Sequence[Document], adverb: str) -> Iterator[str]:
+    if lost := [each for each in claims if each["lost"]]:
+        names = _names(f"{each['lost']} of {each['claim']}" for each in lost)
+        yield f"These backups will be LOST, because only it holds them: {names}. {lost[0]['reason']}."
+        yield "To keep them, first add a machine, or run: kairos volume export DIRECTORY"
+    if short := [each for each in claims if each["short"]]:
+        names = _names(each["claim"] for each in short)
+        yield f"Backups of these volumes {adverb} lack a copy: {names}. {short[0]['reason']}".strip()
+
+
+def _names(claims: Iterable[str]) -> str:
+    names = list(claims)
+    more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
+    return ", ".join(names[:MAX_NAMED]) + more

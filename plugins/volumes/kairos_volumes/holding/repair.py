@@ -1,0 +1,298 @@
+"""Brings each backup of this holder back to two copies on machines that do not have its volume.
+
+A holder checks a claim when its machine or the cluster's machines change, and otherwise once an hour. That costs one
+request, to the claim's other holder, as long as nothing is missing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import math
+import time
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from kairos_core import KairosError, PeerId
+from kairos_volumes.backup.copies import COPIES
+from kairos_volumes.holding.copying import Copying
+from kairos_volumes.holding.expiry import Expiry
+from kairos_volumes.holding.owners import Owned, is_confirmed, is_in_use
+from kairos_volumes.holding.retention import HOUR, PROTECTED, Series
+from kairos_volumes.holding.shelf import Shelf
+from kairos_volumes.holding.spreading import Spread, Spreader, candidates
+from kairos_volumes.parts import Parts
+from kairos_volumes.record import Record
+from kairos_volumes.topics import DAMAGED, FEW, HOLDERS, MAX_ENTRY, OWN_MACHINE, VOLUMES, of_master
+
+logger = logging.getLogger(__name__)
+
+INTERVAL = HOUR
+"""Seconds between two checks of a claim that has all its copies."""
+
+FIRST_RETRY = 2.0
+"""Seconds until a claim that lacks copies is checked again. The time then doubles."""
+
+MAX_RETRY = 300.0
+"""The limit of that time."""
+
+MAX_POLL = 30.0
+"""The limit of that time while copies are on their way."""
+
+ABSENCE = 1800.0
+"""Seconds for which an absent holder's copies still count. A lower value copies much data for each reboot."""
+
+LASTING = 600.0
+"""Seconds after which a missing second copy is reported."""
+
+REST = 1.0
+"""Seconds between two rounds, so that a burst of changes needs only one more."""
+
+
+@dataclass(slots=True)
+class _State:
+    """What the last check of a claim has found. Times are monotonic."""
+
+    due: float = 0
+    pause: float = FIRST_RETRY
+    owner: str | None = None
+    partners: set[PeerId] | None = None
+    """The other machines that have had its backups, or None if some may not be known."""
+    expired: set[str] = field(default_factory=set)
+    short_since: float | None = None
+    shortage: tuple[str, str] | None = None
+    is_only_holder: bool = False
+
+
+class Repair:
+    """Checks the claims that are due, and publishes the shortages that it cannot fix."""
+
+    def __init__(self, parts: Parts, shelf: Shelf, expiry: Expiry, copying: Copying) -> None:
+        self._parts = parts
+        self._host = parts.host
+        self._shelf = shelf
+        self._expiry = expiry
+        self._copying = copying
+        self._states: dict[str, _State] = {}
+        self._machines: dict[PeerId, bool] = {}
+        self._absent_since: dict[PeerId, float] = {}
+        self._is_due = copying.has_copied
+
+    def note(self, claim: str, holders: Iterable[PeerId]) -> None:
+        """Remember the other holders of a new backup."""
+        if claim not in self._states:
+            self._states[claim] = _State(due=time.monotonic() + FIRST_RETRY, partners=set())
+            self._is_due.set()
+        if (partners := self._states[claim].partners) is not None:
+            partners.update(peer for peer in holders if peer in self._machines or self._host.is_member(peer))
+
+    def check_all(self) -> None:
+        """Check all claims soon."""
+        for state in self._states.values():
+            state.due = 0
+            state.pause = FIRST_RETRY
+            state.expired = set()
+        self._is_due.set()
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._watch())
+            retry = FIRST_RETRY
+            while True:
+                self._is_due.clear()
+                try:
+                    await self.check()
+                    retry = FIRST_RETRY
+                    pause = min((each.due - time.monotonic() for each in self._states.values()), default=None)
+                except KairosError as error:  # without a master, nobody knows where the volumes are
+                    logger.debug("cannot check the copies of backups: %s", error)
+                    retry = pause = min(2 * retry, MAX_RETRY)
+                await asyncio.sleep(REST)
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self._is_due.wait(), pause)
+
+    async def _watch(self) -> None:
+        seen = None
+        async for _ in self._host.changes():
+            self.observe_machines()
+            if (version := of_master(self._host, VOLUMES)[1].get("version")) != seen:
+                seen = version
+                self._is_due.set()
+
+    def observe_machines(self) -> None:
+        """Note which of the possible holders are online."""
+        members = (each for each in self._host.members() if each.role and each.cluster == self._host.me.cluster)
+        machines = {each.peer: each.alive for each in members}
+        if machines != self._machines:
+            self._machines = machines
+            self._absent_since = {peer: since for peer, since in self._absent_since.items() if not machines.get(peer)}
+            self.check_all()
+
+    async def check(self) -> None:
+        """Check each claim that is due, or has moved. Raises KairosError if no master answers."""
+        self._states = {claim: self._states.get(claim) or _State() for claim in self._shelf.claims()}
+        if self._states:
+            volumes = await self._copying.owners.volumes()
+            await self._observe_use(volumes)
+            spreader = Spreader(self._parts)
+            async with self._parts.client.keep_open():
+                for claim, state in list(self._states.items()):
+                    volume = volumes.get(claim)
+                    if state.due <= time.monotonic() or state.owner != (volume.owner if volume else ""):
+                        await self._check(spreader, claim, state, volume)
+        self._publish()
+
+    async def _observe_use(self, volumes: Mapping[str, Owned]) -> None:
+        me = self._parts.me.short
+        async with self._shelf.changing:
+            held = (series for claim in self._shelf.claims() for series in self._shelf.of_claim(claim))
+            await self._expiry.observe({series: is_in_use(series, volumes.get(series.claim), me) for series in held})
+
+    async def _check(self, spreader: Spreader, claim: str, state: _State, volume: Owned | None) -> None:
+        if state.owner != (owner := volume.owner if volume else ""):
+            state.owner = owner
+            state.pause = FIRST_RETRY
+        state.due = time.monotonic() + INTERVAL  # a change during this check makes it due again
+        async with self._shelf.changing:
+            await self._expiry.forget(claim)
+        peers = candidates(self._parts, claim, volume, state.partners or ())
+        is_whole = await self._mend(spreader, claim)
+        digests = [each.digest for it in self._shelf.of_claim(claim).values() for each in it if not each.is_damaged]
+        spread = Spread(claim=claim, source=self._parts.me, digests=digests, candidates=peers)
+        spread.expired = state.expired.intersection(digests)
+        if self._parts.me in peers:
+            spread.copies[self._parts.me] = set(digests)
+        await spreader.find(spread)
+        is_waiting = bool(spread.lacking()) and self._awaits_holder(spread, state)
+        if is_waiting:
+            spread.wanted = 1
+        if spread.lacking():
+            await spreader.fill(spread, await self._vital(claim))
+        await self._adopt(spread, volume)
+        if not is_waiting:
+            state.partners = {peer for peer, copies in spread.copies.items() if copies}
+        state.expired = spread.expired
+        state.is_only_holder = not any(copies for peer, copies in spread.copies.items() if peer != self._parts.me)
+        if spread.has_copied:
+            self._offer_again(claim)
+        is_short = self._judge(state, spread, spreader.explain(spread))
+        if is_waiting and state.partners:  # the copies are on a machine that is only restarting
+            state.shortage = None
+        if not is_whole and not state.shortage:
+            state.shortage = DAMAGED, ""
+        self._schedule(state, is_copying=bool(spread.promised), is_done=is_whole and not (is_short or is_waiting))
+
+    def _schedule(self, state: _State, *, is_copying: bool, is_done: bool) -> None:
+        if is_done and not is_copying:
+            state.pause = FIRST_RETRY
+            return
+        limit = MAX_POLL if is_copying else MAX_RETRY
+        state.due = min(state.due, time.monotonic() + min(state.pause, limit))
+        state.pause = min(2 * state.pause, limit)
+
+    def _awaits_holder(self, spread: Spread, state: _State) -> bool:
+        """Return True if a machine that may have the missing copies has been away for only a short time."""
+        now = time.monotonic()
+        for peer in spread.holdings:
+            self._absent_since.pop(peer, None)
+        expected = self._machines.keys() if state.partners is None else state.partners
+        absent = [
+            peer
+            for peer in expected - {self._parts.me, *spread.holdings}
+            if str(peer) != state.owner and self._host.is_member(peer)
+        ]
+        return now - max((self._absent_since.setdefault(peer, now) for peer in absent), default=-math.inf) < ABSENCE
+
+    def _offer_again(self, claim: str) -> None:
+        """A holder may now want backups that it has called expired, because they belong to the group of a new one."""
+        for series in self._shelf.related(claim):
+            if (state := self._states.get(series.claim)) and state.expired:
+                state.expired = set()
+                state.due = 0
+
+    async def _vital(self, claim: str) -> dict[str, Record]:
+        worth = self._expiry.worth(claim)
+        vital = {}
+        for series, history in self._shelf.of_claim(claim).items():
+            for entry in history:
+                if worth.get(entry.digest) == PROTECTED and (record := await self._shelf.record(series, entry)):
+                    vital[entry.digest] = record
+        return vital
+
+    async def _mend(self, spreader: Spreader, claim: str) -> bool:
+        """Fetch the files that a claim's backups have lost here. Return True if none is damaged now."""
+        damaged = [
+            (series, each) for series, it in self._shelf.of_claim(claim).items() for each in it if each.is_damaged
+        ]
+        if not damaged:
+            return True
+        peers = candidates(self._parts, claim, None)
+        spread = Spread(
+            claim=claim, source=self._parts.me, digests=[each.digest for _, each in damaged], candidates=peers
+        )
+        spread.wanted = 1
+        await spreader.find(spread)
+        is_whole = True
+        for series, entry in reversed(damaged):
+            sources = [peer for peer, holding in spread.holdings.items() if holding.items]
+            try:
+                await self._copying.mend(series, entry, sources)
+            except KairosError as error:
+                logger.debug("cannot repair a backup of the volume %s: %s", claim, error)
+                is_whole = False
+        return is_whole
+
+    async def _adopt(self, spread: Spread, volume: Owned | None) -> None:
+        """Copy the backups that only a holder of 0.3.0 has, because it does not ask for that itself."""
+        if self._parts.me not in spread.candidates or not self._parts.settings.hold:
+            return
+        for peer, holding in spread.holdings.items():
+            if holding.forgotten is None:
+                digests = [each for each in holding.items if spread.count(each) < COPIES and each not in spread.digests]
+                if digests := [each for each in digests if self._is_credible(holding.items[each], volume)]:
+                    with suppress(KairosError):
+                        if (await self._copying.poll(peer, spread.claim, digests))["state"] != "done":
+                            spread.promised[self._parts.me] = set(digests)
+
+    def _is_credible(self, item: object, volume: Owned | None) -> bool:
+        with suppress(KairosError):
+            series = Series.of(Record.from_json(item))
+            return bool(self._shelf.history(series)) or is_confirmed(series, volume)
+        return False
+
+    def _judge(self, state: _State, spread: Spread, reason: str) -> bool:
+        """Set the shortage to report. Return True if copies are missing that the present machines could hold."""
+        possible = sum(str(peer) != state.owner for peer in self._machines)
+        spread.wanted = 1
+        is_unsafe = bool(spread.lacking())
+        spread.wanted = min(possible, COPIES)
+        is_short = bool(spread.lacking())
+        if not is_short:
+            state.short_since = None
+        elif state.short_since is None:
+            state.short_since = time.monotonic()
+        state.shortage = None
+        if is_unsafe:
+            state.shortage = OWN_MACHINE, reason or ("No other machine is online" if possible else "")
+        elif state.short_since is not None and time.monotonic() - state.short_since >= LASTING:
+            state.shortage = FEW, reason or "No further machine is online"
+        return is_short
+
+    def _publish(self) -> None:
+        short = [
+            [claim, each.shortage[0], each.shortage[1][:400]] for claim, each in self._states.items() if each.shortage
+        ]
+        short.sort(key=lambda row: row[1] != OWN_MACHINE)
+        only = [claim for claim, each in self._states.items() if each.is_only_holder]
+        entry = {name: _first(rows, MAX_ENTRY // 2) for name, rows in (("short", short), ("only", only)) if rows}
+        if self._host.published(HOLDERS).get(self._parts.me, {}) != entry:
+            with suppress(KairosError):  # the ledger is full, which the status shows
+                self._host.publish(HOLDERS, entry or None)
+
+
+def _first(rows: Iterable[object], room: int) -> list[object]:
+    """Return the first rows that fit into some bytes of JSON."""
+    return [row for row in rows if (room := room - len(json.dumps(row)) - 2) > 0]

@@ -1,0 +1,63 @@
+"""What `kairos node remove` says about the backups that a machine holds, and when it stops."""
+
+from types import SimpleNamespace
+
+import pytest
+from click.testing import CliRunner
+from kairos_volumes.cli import handing_over
+
+from kairos_app.cli import progress
+
+WORKING = {"state": "working"}
+DONE = {"state": "done", "claims": []}
+
+
+def done(**counts):
+    outcome = {"claim": "shop/db", "lost": 0, "short": 0, "copying": 0, "reason": "node-3: it is full"}
+    return {"state": "done", "claims": [outcome | counts]}
+
+
+@pytest.fixture
+def run(monkeypatch):
+    monkeypatch.setattr(progress, "POLL_INTERVAL", 0)
+
+    def run(answers, *options):
+        client = SimpleNamespace(post=lambda *_: answers.pop(0))
+        monkeypatch.setattr(handing_over, "ApiClient", lambda api: client)
+        result = CliRunner().invoke(handing_over.hand_over, ["peer", "--wait=100", *options])
+        assert not answers
+        return result.output, str(result.exception or "")
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("answer", "words"),
+    [
+        (done(copying=2), "other machines get copies of the backups that it holds: shop/db"),
+        (done(lost=2), "LOST, because only it holds them: 2 of shop/db. node-3: it is full"),
+        (done(short=2), "will lack a copy: shop/db"),
+        ({"state": "unreachable", "reason": "", "only": ["shop/db"]}, "LOST, because only it holds them: shop/db"),
+        ({"state": "unreachable", "reason": "no answer", "only": []}, "could not be checked: no answer"),
+    ],
+)
+def test_the_plan_says_what_happens_to_the_backups(run, answer, words):
+    assert words in run([WORKING, answer], "--dry-run")[0]
+
+
+def test_the_plan_of_a_machine_without_backups_says_nothing(run):
+    assert run([DONE], "--dry-run") == ("", "")
+
+
+def test_the_removal_waits_for_the_copies(run):
+    assert run([done(copying=2), WORKING, done(copying=1), DONE]) == ("Other machines now hold its backups.\n", "")
+
+
+def test_a_loss_stops_the_removal_only_if_the_plan_has_not_named_it(run):
+    assert "backups of shop/db would be lost. node-3: it is full" in run([done(copying=2), done(lost=2)])[1]
+    assert run([done(copying=1, lost=1), done(lost=1)])[1] == ""
+
+
+def test_nothing_is_removed_while_copies_are_on_their_way_or_the_only_holder_does_not_answer(run):
+    assert "still copying" in run([done(copying=2), done(copying=1)], "--wait=0")[1]
+    assert "cannot be copied: no answer" in run([{"state": "unreachable", "reason": "no answer", "only": ["a/b"]}])[1]

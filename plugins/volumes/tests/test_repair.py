@@ -1,0 +1,414 @@
+"""Holders keep two copies of each backup, whatever happens to the machines."""
+
+import os
+import random
+
+import pytest
+from kairos_volumes.holding import copying, expiry, retention
+from kairos_volumes.holding.holder import ROUNDS
+from kairos_volumes.holding.repair import ABSENCE, LASTING, MAX_RETRY
+from kairos_volumes.holding.retention import DAY, HOUR, WEEK
+from kairos_volumes.record import Record
+
+from kairos_core.model import Role
+from kairos_sdk.errors import OperationError
+from plugins.volumes.tests.holders import open_site
+
+
+@pytest.fixture
+async def site(tmp_path, monkeypatch):
+    async with open_site(tmp_path, monkeypatch) as site:
+        yield site
+
+
+@pytest.fixture
+def node(site):
+    node = site.add()
+    site.assign(node)
+    return node
+
+
+async def history(site, node, holders, count=3):
+    digests = []
+    for _ in range(count):
+        site.now += HOUR
+        digests.append(await node.back_up(holders))
+    await site.settle(HOUR)
+    return digests
+
+
+async def test_a_holder_with_all_its_copies_asks_one_machine_once_an_hour(site, node):
+    holders = [site.add() for _ in range(6)][-2:]
+    await history(site, node, holders)
+    site.requests.clear()
+    await site.settle(HOUR)
+    asked = sorted(each for each in site.requests if each[1] != "volumes")
+    assert asked == [(each.number, "backups") for each in holders]
+
+
+@pytest.mark.parametrize("is_deleted", [False, True], ids=["claim exists", "claim is deleted"])
+async def test_a_removed_holder_is_replaced_by_exactly_one_machine(site, node, is_deleted):
+    first, second, *_ = [site.add() for _ in range(5)]
+    digests = await history(site, node, [first, second])
+    if is_deleted:
+        site.delete()
+    site.remove(second)
+    await site.settle()
+    for _ in range(3):
+        site.add()
+        first.restart()
+        await site.settle(HOUR)
+    assert [each.held() for each in site.machines.values() if each.held()] == [digests] * 2
+    assert is_deleted or not node.held()
+
+
+async def test_an_offline_holder_is_replaced_only_after_a_long_time(site, node):
+    first, second, spare = site.add(), site.add(), site.add()
+    digests = await history(site, node, [first, second])
+    second.set_online(False)
+    await site.settle()
+    await site.settle(ABSENCE - 1)
+    assert not spare.held()
+    await site.settle(MAX_RETRY)
+    assert spare.held() == digests
+
+
+async def test_a_lone_machine_copies_its_own_backups_to_one_that_joins(site, node):
+    digests = await history(site, node, [node])
+    [(_, is_wrong, message, _)] = node.findings()
+    assert (is_wrong, message) == (False, "the volume default/db has backups only on its own machine")
+    new = site.add()
+    await site.settle()
+    await site.settle(2 * LASTING)
+    assert (new.held(), node.findings()) == (digests, [])
+
+
+async def test_a_move_onto_the_only_holder_is_reported_until_another_machine_has_copies(site, node):
+    holder = site.add()
+    digests = await history(site, node, [holder])
+    node.set_online(False)
+    site.assign(holder)
+    await site.settle()
+    [(claim, is_wrong, message, _)] = site.master.findings()
+    assert (claim, is_wrong) == ("default/db", True)
+    assert f"only on its own machine, {holder.me.name}. No other machine is online" in message
+    node.set_online(True)
+    await site.settle()
+    assert (node.held(), site.master.findings()) == (digests, [])
+
+
+async def test_a_lasting_lack_of_a_second_copy_is_reported_with_its_reason(site, node):
+    holder, full = site.add(), site.add(quota_mb=1)
+    await node.back_up([holder], os.urandom(900_000))
+    await site.settle(HOUR)
+    assert not node.findings()
+    await site.settle(LASTING)
+    [(_, is_wrong, message, _)] = node.findings()
+    assert not is_wrong
+    assert f"lack their second copy. {full.me.name}: the volume is too large" in message
+    assert not list(full.file(b"").parent.iterdir())
+
+
+async def test_old_backups_that_arrive_late_do_not_count_as_the_newest(site, node):
+    first = site.add()
+    old = await history(site, node, [first], 30)
+    second = site.add()
+    newest = await node.back_up([first, second])
+    await site.settle()
+    second.restart()
+    reply = await node.parts.ask(second.peer, {"request": "backups", "skip": 0})
+    assert [Record.from_json(each).digest for each in reply["records"]] == [newest]
+    assert second.held() == first.held()
+    assert old[0] in second.held()
+
+
+async def test_a_former_holder_spreads_no_expired_backups_and_thins_out_its_own(site, node, monkeypatch):
+    monkeypatch.setattr(expiry, "RETIRE_AFTER", DAY)
+    former, first = site.add(), site.add()
+    old = await history(site, node, [former, first], 10)
+    second = site.add()
+    site.add()
+    await history(site, node, [first, second], 40)
+    assert set(old) & {*first.held(), *second.held()} == {old[0]}
+    for _ in range(12):
+        assert former.held() == old
+        await site.settle(2 * HOUR)
+    await site.settle(HOUR)
+    await site.settle(HOUR)
+    assert former.held() == old[-1:]
+    assert [len(site.holders_of(each)) for each in old] == [2, *[0] * 8, 1]
+
+
+async def test_a_deleted_claim_is_thinned_out_only_by_observed_time_and_keeps_its_last_good_backup(
+    site, node, monkeypatch
+):
+    monkeypatch.setattr(expiry, "RETIRE_AFTER", DAY)
+    holder = site.add()
+    digests = [*await history(site, node, [holder]), await node.back_up([holder], live="it was not frozen")]
+    site.delete()
+    site.remove(node)
+    for _ in range(3):
+        holder.skew += 50 * WEEK
+        holder.restart()
+        await site.settle(50 * WEEK)
+        await site.settle(HOUR)
+    assert holder.held() == digests
+    for _ in range(23):
+        await site.settle(HOUR)
+    assert holder.held() == digests[-2:]
+
+
+async def test_a_former_owners_history_stays_until_the_new_owner_has_its_own(site, node, monkeypatch):
+    monkeypatch.setattr(expiry, "RETIRE_AFTER", 5 * HOUR)
+    holder, successor = site.add(), site.add()
+    digests = await history(site, node, [holder])
+    site.assign(successor)
+    for _ in range(10):
+        await site.settle(HOUR)
+    assert holder.held() == digests
+    new = await successor.back_up([holder, node])
+    for _ in range(10):
+        await site.settle(HOUR)
+    assert holder.held() == node.held() == [digests[-1], new]
+
+
+@pytest.mark.parametrize("part", ["data", "list", "record"])
+async def test_a_damaged_file_is_fetched_again_without_a_new_backup(site, node, part):
+    first, second = site.add(), site.add()
+    digest = await node.back_up([first, second], b"data")
+    site.delete()
+    site.remove(node)
+    [listed] = set(first.file(b"").parent.iterdir()) - {first.file(b"data")}
+    [record] = first.state_directory.glob("volumes/holder/records/*/*")
+    file = {"data": first.file(b"data"), "list": listed, "record": record}[part]
+    content = file.read_bytes()
+    file.write_bytes(bytes(len(content)))
+    for turn in range(ROUNDS):
+        await first.holder.verify(turn)
+    assert not first.held()
+    await site.settle(HOUR)
+    assert (first.held(), file.read_bytes()) == ([digest], content)
+
+
+async def test_a_backup_that_is_damaged_everywhere_is_reported(site, node):
+    holder = site.add()
+    await node.back_up([holder], b"data")
+    holder.file(b"data").unlink()
+    await holder.holder.verify(0)
+    await site.settle()
+    assert f"damaged on {holder.me.name}" in node.findings()[0][2]
+
+
+async def test_a_holder_that_has_missed_an_order_to_forget_brings_nothing_back(site, node):
+    first, ignorant = site.add(), site.add()
+    await history(site, node, [first, ignorant])
+    ignorant.signed_values = lambda prefix: {}
+    site.forget(site.now)
+    new = site.add()
+    await site.settle(HOUR)
+    later = await node.back_up([first])
+    await site.settle(HOUR)
+    assert first.held() == [later]
+    assert set(new.held()) <= {later}
+
+
+async def test_a_later_backup_gets_its_copies_although_the_order_to_forget_is_from_the_future(site, node):
+    first, second = site.add(), site.add()
+    site.forget(site.now + 100 * WEEK)
+    digests = await history(site, node, [first])
+    assert first.held() == second.held() == digests
+
+
+async def test_a_holder_of_the_last_release_counts_as_a_copy_and_serves_as_a_source(site, node):
+    old = site.add()
+    old.is_old = True
+    digests = await history(site, node, [old])
+    new, spare = site.add(), site.add()
+    digests.append(await node.back_up([old, new]))
+    await site.settle()
+    await site.settle(HOUR)
+    assert (new.held(), spare.held()) == (digests, [])
+
+
+@pytest.mark.parametrize("role", [None, Role.NONE])
+async def test_a_member_that_is_no_node_cannot_plant_backups(site, node, role):
+    holder, visitor = site.add(), site.add(role)
+    await node.back_up([holder])
+    site.assign(visitor, "invented")
+    planted = await visitor.back_up([visitor], name="invented")
+    site.delete("invented")
+    request = {"request": "copy", "claim": "default/invented", "digests": [planted]}
+    for source in (visitor, node):
+        with pytest.raises(OperationError, match="only a"):
+            await visitor.parts.ask(holder.peer, {**request, "source": str(source.peer)})
+    [outcome] = (await site.hand_over(visitor))["claims"]
+    assert "has not told it" in outcome["reason"]
+    assert site.holders_of(planted, "default/invented") == [visitor]
+
+
+async def test_a_node_can_plant_only_a_limited_number_of_unknown_volumes(site, node, monkeypatch):
+    monkeypatch.setattr(copying, "MAX_UNKNOWN", 3)
+    for name in "abcde":
+        site.assign(node, name)
+        await node.back_up([node], name=name)
+        site.delete(name)
+    holder = site.add()
+    await site.settle()
+    assert sum(bool(holder.held(f"default/{name}")) for name in "abcde") == 3
+
+
+@pytest.mark.parametrize("is_old", [False, True], ids=["new holder", "holder of 0.3.0"])
+async def test_a_machine_hands_over_its_backups_and_a_trial_copies_nothing(site, node, is_old):
+    leaving = site.add()
+    leaving.is_old = is_old
+    digests = await history(site, node, [leaving])
+    successor = site.add()
+    [outcome] = (await site.hand_over(leaving, is_trial=True))["claims"]
+    assert (outcome["copying"], outcome["lost"], successor.held()) == (3, 0, [])
+    assert (await site.hand_over(leaving))["claims"] == []
+    assert (successor.held(), node.held()) == (digests, [])
+
+
+async def test_the_volumes_own_machine_is_the_last_resort_and_otherwise_the_loss_is_named(site, node):
+    leaving = site.add()
+    digests = await history(site, node, [leaving])
+    node.set_online(False)
+    [outcome] = (await site.hand_over(leaving, is_trial=True))["claims"]
+    assert (outcome["claim"], outcome["lost"], outcome["reason"]) == ("default/db", 3, "No other machine is online")
+    node.set_online(True)
+    assert (await site.hand_over(leaving))["claims"] == []
+    assert node.held() == digests
+
+
+async def test_the_claims_that_only_an_offline_machine_holds_are_known(site, node):
+    lost, other = site.add(), site.add(hold=False)
+    site.assign(other, "shared")
+    site.assign(other, "deleted")
+    await other.back_up([lost, node], name="shared")
+    await node.back_up([lost])
+    await other.back_up([lost], name="deleted")
+    site.delete("deleted")
+    node.set_online(False)
+    await site.settle(HOUR)
+    lost.set_online(False)
+    assert {"default/db", "default/deleted"} <= set((await site.hand_over(lost, is_trial=True))["only"])
+
+
+class Life:
+    """A volume's life with random gaps, wrong clocks, bad backups, breaks, moves and changes of holders."""
+
+    def __init__(self, site, seed):
+        self.site = site
+        self.draw = random.Random(seed)
+        self.owner, *_ = [site.add() for _ in range(4)]
+        self.contents = {}
+        self.last_good = None
+        self.before_break = None
+        self.size = 10**6
+        self.kind = {}
+        site.assign(self.owner)
+
+    def others(self):
+        return [each for each in self.site.machines.values() if each not in (self.owner, self.site.master)]
+
+    async def back_up(self):
+        for _ in range(self.draw.choice((1, 1, 3, 30))):
+            self.site.now += self.draw.choice((1, HOUR, DAY))
+            online = [each for each in self.others() if each.me.alive]
+            content = self.draw.randbytes(8)
+            digest = await self.owner.back_up(online[:2] or [self.owner], content, size=self.size, **self.kind)
+            self.contents[digest] = content
+            if not self.kind:
+                self.last_good = digest
+
+    async def change_quality(self):
+        self.kind = self.draw.choice(({}, {"live": "it was not frozen"}, {"live": "no", "missing": "a file"}))
+
+    async def break_data(self):
+        if self.before_break is None and not self.kind:
+            await self.back_up()
+            self.before_break = self.last_good
+            self.size = 21
+            await self.back_up()
+
+    async def pause(self):
+        self.site.now += self.draw.choice((HOUR, DAY, 6 * WEEK, 60 * WEEK))
+
+    async def set_clock(self):
+        machine = self.draw.choice([self.owner, *self.others()])
+        machine.skew = self.draw.choice((0, -self.site.now, -6 * WEEK, 6 * WEEK, machine.skew + 500 * WEEK))
+
+    async def switch(self):
+        machine = self.draw.choice(self.others())
+        machine.set_online(not machine.me.alive)
+        machine.restart()
+        await machine.holder.expire()
+
+    async def move(self):
+        if online := [each for each in self.others() if each.me.alive]:
+            self.owner = self.draw.choice(online)
+            self.site.assign(self.owner)
+
+    async def remove_holder(self):
+        machine = self.draw.choice(self.others())
+        machine.set_online(True)
+        self.site.add()
+        assert not any(each["lost"] for each in (await self.site.hand_over(machine))["claims"])
+        self.site.remove(machine)
+
+    async def lose_holder(self):
+        await self.recover()
+        self.site.remove(self.draw.choice(self.others()))
+        self.site.add()
+
+    async def recover(self):
+        for machine in self.others():
+            machine.set_online(True)
+        await self.site.settle(HOUR)
+        await self.site.settle(HOUR)
+        self.check(self.others(), 2)
+
+    def check(self, machines, copies):
+        for digest in filter(None, (self.last_good, self.before_break)):
+            holders = [each for each in machines if digest in each.held() and each.file(self.contents[digest]).exists()]
+            assert len(holders) >= copies, "a good backup is lost"
+
+    async def play(self, steps):
+        events = [self.back_up] * 4 + [self.change_quality, self.break_data, self.pause, self.set_clock, self.switch]
+        events += [self.move, self.remove_holder, self.lose_holder]
+        for _ in range(steps):
+            await self.draw.choice(events)()
+            if self.draw.random() < 0.7:
+                await self.site.settle(self.draw.choice((0, HOUR)))
+            self.check(self.site.machines.values(), 1)
+        self.site.delete()
+        for _ in range(6):
+            await self.site.settle(2 * HOUR)
+        await self.recover_deleted()
+
+    async def recover_deleted(self):
+        for machine in self.others():
+            machine.set_online(True)
+        await self.site.settle(HOUR)
+        self.check(self.site.machines.values(), 2)
+
+
+SEEDS = [pytest.param(seed, marks=pytest.mark.thorough if seed > 3 else ()) for seed in range(1, 41)]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+async def test_no_gap_clock_break_or_change_of_holders_loses_the_last_good_backup(site, monkeypatch, seed):
+    monkeypatch.setattr(expiry, "RETIRE_AFTER", 6 * HOUR)
+    await Life(site, seed).play(40)
+
+
+async def test_the_rule_of_the_last_release_loses_the_last_good_backup(site, monkeypatch):
+    def by_age(histories, retired):
+        unix_now = expiry.time.time()
+        kept = [each for history in histories.values() for each, _ in retention._by_count(history)]
+        young = [each for each in kept if unix_now - each.arrival < 5 * WEEK]
+        return {each.digest: 0 for each in (*young, *(history[-1] for history in histories.values()))}
+
+    monkeypatch.setattr(expiry, "retained", by_age)
+    with pytest.raises(AssertionError, match="a good backup is lost"):
+        await Life(site, 0).play(40)
