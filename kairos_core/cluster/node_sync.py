@@ -106,6 +106,29 @@ class Machines:
         return {machine.node.lower(): machine for machine in ranked if machine.node}
 
     @cached_property
+    def namesakes(self) -> dict[str, list[NodeEntry]]:
+        """The members that report each node name. Any member can report any name."""
+        found: dict[str, list[NodeEntry]] = {}
+        for machine in self.view.nodes.values():
+            if machine.node:
+                found.setdefault(machine.node.lower(), []).append(machine)
+        return found
+
+    def member_for(self, node: Node, record: Record | None) -> NodeEntry | None:
+        """Return the most credible member that reports a Node's name. Its online machine yields only to a master."""
+        recorded = record.machine if record and record.uid == node.uid else None
+
+        def rank(machine: NodeEntry) -> tuple[bool, ...]:
+            is_alive = machine.peer in self.view.alive
+            is_recorded = is_alive and machine.peer == recorded
+            return machine.peer in self.masters, is_recorded, is_alive, self.has_address(machine, node)
+
+        return max(self.namesakes.get(node.name, ()), key=rank, default=None)
+
+    def has_address(self, machine: NodeEntry, node: Node) -> bool:
+        return not node.addresses.isdisjoint(self.addresses(machine))
+
+    @cached_property
     def removed(self) -> dict[PeerId, NodeEntry]:
         """The offline machines that an administrator has removed, except those whose first removal is in progress."""
         view, decision = self.view, self.decision
@@ -127,13 +150,14 @@ class Machines:
 
 def is_in_step(it: Machines, node: Node, record: Record | None) -> bool:
     """Return True if `decide` would change nothing. This needs only the Node's metadata, which is cheap to list."""
-    member = it.by_name.get(node.name)
+    member = it.member_for(node, record)
     return not it.is_just_restored and member is not None and record == _record(it, node, member)
 
 
 def decide(it: Machines, node: Node, record: Record | None, *, is_settled: bool) -> Verdict:
-    """Decide about one Node. `is_settled`: it was seen for so long that Ready proves a running kubelet."""
-    member, own = it.by_name.get(node.name), record if record and record.uid == node.uid else None
+    """Decide about one Node. `is_settled`: it was seen with its member for so long that Ready proves a kubelet."""
+    member = it.member_for(node, record)
+    own = record if record and record.uid == node.uid else None
     if it.is_just_restored and CONTROL_PLANE in node.labels and not _is_of_master(it, node):
         return _delete(node, own or Record(uid=node.uid, machine=member.peer if member else None))
     if own is None:
@@ -143,15 +167,16 @@ def decide(it: Machines, node: Node, record: Record | None, *, is_settled: bool)
         return _delete(node, own) if is_stale else Verdict(Action.KEEP, own)
     if own.machine == member.peer or (member.peer in it.masters and CONTROL_PLANE in node.labels):
         return _assign(it, node, own, member)
-    return _decide_contested(it, node, own, is_settled=is_settled)
+    return _decide_contested(it, node, own, member, is_settled=is_settled)
 
 
-def _decide_contested(it: Machines, node: Node, record: Record, *, is_settled: bool) -> Verdict:
+def _decide_contested(it: Machines, node: Node, record: Record, member: NodeEntry, *, is_settled: bool) -> Verdict:
     """Decide about a Node whose name another machine has now. k3s refuses that machine until the Node is deleted."""
-    member = it.by_name[node.name]
     if node.is_silent:
         is_stale = _is_gone(it, record) or record.machine in it.view.revoked
         return _delete(node, record) if is_stale and CONTROL_PLANE not in node.labels else Verdict(Action.KEEP, record)
+    if record.machine and not _is_gone(it, record) and not it.has_address(member, node):
+        return Verdict(Action.KEEP, record)  # the kubelet runs on while its agent is stopped
     if not is_settled:
         return Verdict(Action.WAIT, record)
     return _assign(it, node, record, member) if it.is_ready(member.peer) else Verdict(Action.KEEP, record)
@@ -159,23 +184,40 @@ def _decide_contested(it: Machines, node: Node, record: Record, *, is_settled: b
 
 def _decide_unrecorded(it: Machines, node: Node, earlier: Record | None, *, is_settled: bool) -> Verdict:
     """Decide about a new Node, or one from a backup without records. `earlier` is about a deleted Node of its name."""
-    member = it.by_name.get(node.name)
-    is_restored = it.decision is not None and bool(it.decision.origin) and CONTROL_PLANE not in node.labels
+    member = it.member_for(node, None)
     if member is not None:
-        if earlier or not is_restored or not node.addresses.isdisjoint(it.addresses(member)):
-            return _assign(it, node, earlier, member)
-        if member.peer not in it.view.alive or (node.is_silent and it.is_ready(member.peer)):
-            return Verdict(Action.KEEP, None)
-        verdict = _decide_contested(it, node, Record(uid=node.uid, machine=None), is_settled=is_settled)
-        return verdict if verdict.action is Action.DELETE or is_settled else replace(verdict, record=None)
+        return _decide_claimed(it, node, earlier, member, is_settled=is_settled)
     former = next((peer for peer, each in it.removed.items() if each.node.lower() == node.name), None)
-    if is_restored and former is not None:
+    if _is_restored(it, node) and former is not None:
         if node.is_silent:
             return _delete(node, Record(uid=node.uid, machine=former, cluster=it.cluster))
         if not is_settled:
             return Verdict(Action.WAIT, earlier)
     by_hand = Record(uid=node.uid, machine=None, cluster=it.cluster) if former else earlier
     return Verdict(Action.DELETE_UNKNOWN, earlier) if _is_unknown(it, node) else Verdict(Action.KEEP, by_hand)
+
+
+def _decide_claimed(
+    it: Machines, node: Node, earlier: Record | None, member: NodeEntry, *, is_settled: bool
+) -> Verdict:
+    """Decide about a Node without a record, whose name a member reports."""
+    if it.has_address(member, node):
+        return _assign(it, node, earlier, member)
+    if earlier or not _is_restored(it, node):
+        return _assign(it, node, earlier, member) if _has_kubernetes(it, member) else Verdict(Action.KEEP, earlier)
+    if member.peer not in it.view.alive or (node.is_silent and it.is_ready(member.peer)):
+        return Verdict(Action.KEEP, None)
+    verdict = _decide_contested(it, node, Record(uid=node.uid, machine=None), member, is_settled=is_settled)
+    return verdict if verdict.action is Action.DELETE or is_settled else replace(verdict, record=None)
+
+
+def _is_restored(it: Machines, node: Node) -> bool:
+    """Return True if a worker's Node may come from a backup."""
+    return it.decision is not None and bool(it.decision.origin) and CONTROL_PLANE not in node.labels
+
+
+def _has_kubernetes(it: Machines, member: NodeEntry) -> bool:
+    return it.view.reports.get(member.peer, Report()).engine not in ("", EngineState.ABSENT)
 
 
 def _is_gone(it: Machines, record: Record) -> bool:

@@ -57,7 +57,8 @@ class NodeSync:
 
     def __init__(self, reconciler: ReconcilerDriver) -> None:
         self._reconciler, self._lock = reconciler, asyncio.Lock()
-        self._seen: dict[str, float] = {}  # since when each Node is known, by UID (monotonic)
+        # For each Node's UID: the member that reports its name, and since when (monotonic).
+        self._seen: dict[str, tuple[PeerId | None, float]] = {}
         self._suspects: set[str] = set()
         self._revoked_since: float | None = None
 
@@ -96,7 +97,7 @@ class NodeSync:
         is_responsible = min(filter(it.is_ready, able), default=None) == view.me
         if decision and not (is_responsible and has_current_data(decision, self._reconciler.actions.local.durable)):
             return None
-        members = {name: (m.peer, it.is_ready(m.peer), it.is_staying(m.peer)) for name, m in it.by_name.items()}
+        members = {peer: (m.node, it.is_ready(peer), it.is_staying(peer)) for peer, m in view.nodes.items() if m.node}
         return runner.status.nodes, decision, members, set(it.removed), len(view.revoked)
 
     def _machines(self, driver: GossipDriver, book: OrderBook | None) -> Machines:
@@ -110,15 +111,16 @@ class NodeSync:
         """Bring the Nodes in step once. Return False if a Node must be checked again. Raises EngineError."""
         async with self._lock:
             (records, checked), outlines = await api.load(), await api.outlines()
-            origin, now = it.decision.origin if it.decision else "", time.monotonic()
+            origin = it.decision.origin if it.decision else ""
             it = replace(
                 it,
                 left={each.machine for each in records.values() if each.machine and _has_left(driver, each.machine)},
                 is_just_restored=origin not in ("", checked),
                 node_names={node.name for node in outlines},
             )
-            self._seen = {node.uid: self._seen.get(node.uid, now) for node in outlines}
-            names = [node.name for node in outlines if not node_sync.is_in_step(it, node, records.get(node.name))]
+            open_nodes = [node for node in outlines if not node_sync.is_in_step(it, node, records.get(node.name))]
+            names = [node.name for node in open_nodes]
+            self._seen = {node.uid: self._seen[node.uid] for node in open_nodes if node.uid in self._seen}
             verdicts, errors = await self._check_each(api, it, {name: records.get(name) for name in names})
             changes = {name: each.record for name, each in verdicts.items() if each.record != records.get(name)}
             changes |= {name: None for name in records.keys() - it.node_names if not is_needed(it, records[name])}
@@ -134,19 +136,26 @@ class NodeSync:
         self, api: NodeRecords, it: Machines, records: Mapping[str, Record | None]
     ) -> tuple[dict[str, node_sync.Verdict], list[EngineError]]:
         """Carry out the decision about each Node. A failure with one must not protect another from deletion."""
-        suspects, self._suspects, now = self._suspects, set(), time.monotonic()
+        suspects, self._suspects = self._suspects, set()
         verdicts, errors = {}, []
         for name, record in records.items():
             try:
                 if node := await api.node(name):
-                    verdict = node_sync.decide(
-                        it, node, record, is_settled=now - self._seen.get(node.uid, now) >= SETTLE
-                    )
+                    verdict = node_sync.decide(it, node, record, is_settled=self._is_settled(it, node, record))
                     await self._carry_out(api, node, verdict, is_suspect=name in suspects)
                     verdicts[name] = verdict
             except EngineError as error:
                 errors.append(error)
         return verdicts, errors
+
+    def _is_settled(self, it: Machines, node: Node, record: Record | None) -> bool:
+        """The time starts anew for each member, since a Node stays Ready for a while after its machine has died."""
+        now = time.monotonic()
+        member = it.member_for(node, record)
+        peer = member.peer if member else None
+        if node.uid not in self._seen or self._seen[node.uid][0] != peer:
+            self._seen[node.uid] = peer, now
+        return now - self._seen[node.uid][1] >= SETTLE
 
     async def _carry_out(self, api: NodeRecords, node: Node, verdict: node_sync.Verdict, *, is_suspect: bool) -> None:
         if verdict.patch:

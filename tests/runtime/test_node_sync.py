@@ -193,6 +193,63 @@ async def test_a_restored_node_that_its_new_machine_keeps_ready_is_not_deleted(c
     assert not await cluster.sync.prepare(NodeRemoval("c", OLD, "two"))
 
 
+async def machine_of(cluster, name):
+    await cluster.check()
+    record = (await cluster.api.load())[0].get(name)
+    return record and record.machine
+
+
+def report_address_of(cluster, peer, other):
+    reports = {**cluster.view.reports, peer: cluster.view.reports[other]}
+    cluster.view = replace(cluster.view, reports=reports)
+
+
+@pytest.mark.parametrize("peers", [(OLD, NEW), (NEW, OLD)])
+async def test_a_member_that_reports_the_name_of_an_online_machine_never_gets_its_node(cluster, monkeypatch, peers):
+    monkeypatch.setattr(node_sync, "SETTLE", 0)
+    for peer in peers:
+        cluster.introduce(peer, "two")
+    cluster.register("two", cluster.view.reports[OLD].address)
+    assert await machine_of(cluster, "two") == OLD
+    report_address_of(cluster, NEW, OLD)
+    assert await machine_of(cluster, "two") == OLD
+
+
+async def test_a_node_whose_agent_is_stopped_does_not_pass_to_a_member_at_another_address(cluster, monkeypatch):
+    monkeypatch.setattr(node_sync, "SETTLE", 0)
+    cluster.join(OLD, "two")
+    await cluster.check()
+    cluster.introduce(NEW, "two")
+    cluster.view = replace(cluster.view, alive=cluster.view.alive - {OLD})
+    assert await machine_of(cluster, "two") == OLD
+
+
+@pytest.mark.parametrize("is_reinstalled", [False, True])
+async def test_a_node_passes_to_a_namesake_only_if_it_stays_ready_without_its_machine(
+    cluster, monkeypatch, is_reinstalled
+):
+    clock = SimpleNamespace(now=0.0)
+    monkeypatch.setattr(node_sync, "time", SimpleNamespace(monotonic=lambda: clock.now))
+    cluster.join(OLD, "two")
+    await cluster.check()
+    cluster.introduce(NEW, "two")
+    report_address_of(cluster, NEW, OLD)
+    await cluster.check()
+    clock.now += HOUR
+    cluster.view = replace(cluster.view, alive=cluster.view.alive - {OLD})
+    assert await machine_of(cluster, "two") == OLD
+    clock.now += node_sync.SETTLE
+    if not is_reinstalled:
+        cluster.silent.add("two")
+    assert await machine_of(cluster, "two") == (NEW if is_reinstalled else OLD)
+
+
+async def test_a_member_without_kubernetes_does_not_get_a_node_that_was_joined_by_hand(cluster):
+    cluster.register("by-hand", "192.168.0.9")
+    cluster.introduce(NEW, "by-hand", "absent")
+    assert await machine_of(cluster, "by-hand") is None
+
+
 @pytest.mark.parametrize("successor", [NEW, None])
 async def test_only_a_successor_gets_the_labels_and_taints_of_a_removed_node(cluster, successor):
     cluster.join(OLD, "two")
