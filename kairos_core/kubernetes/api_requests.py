@@ -21,10 +21,10 @@ MAX_ANSWER = 8 << 20
 """Maximum bytes in a response. A list of the names of 5,000 nodes has about 6 MiB."""
 
 MAX_OBJECT = 20 << 20
-"""Maximum bytes of one object, in a watch or alone on a page. The API server accepts 3 MiB, and sends `<` as six."""
+"""Maximum bytes of one object, also in a watch. The API server accepts 3 MiB, and sends each `<` as six bytes."""
 
 OBJECT_TIMEOUT = 30.0
-"""Seconds for a page of one object, which cannot be made smaller."""
+"""Seconds for the rest of an answer with one object, once it has begun. Unlike a page, it cannot be made smaller."""
 
 # Request only metadata if the server supports that (Kubernetes >= 1.15), otherwise whole objects.
 NAMES = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json"
@@ -83,17 +83,18 @@ async def read_response(
 ) -> tuple[int, str]:
     """Return the status code and text of a response. Raises OSError, such as TimeoutError and AnswerTooLargeError."""
     limit = MAX_OBJECT if is_one_object else MAX_ANSWER
-    seconds = OBJECT_TIMEOUT if is_one_object else HEALTH_TIMEOUT
     answer = bytearray()
     try:
-        async with asyncio.timeout(seconds), request as (status, reader):
+        async with asyncio.timeout(HEALTH_TIMEOUT) as timeout, request as (status, reader):
+            if is_one_object:
+                timeout.reschedule(asyncio.get_running_loop().time() + OBJECT_TIMEOUT)
             while part := await reader.read(1 << 16):
                 answer += part
                 if len(answer) > limit:
                     raise AnswerTooLargeError(f"the answer is larger than {limit >> 20} MiB")
     except TimeoutError:
         if answer:
-            raise SlowAnswerError(f"the answer has not ended within {seconds:.0f} s") from None
+            raise SlowAnswerError("its answer has begun, but is too slow") from None
         raise
     return status, answer.decode(errors="replace")
 

@@ -19,7 +19,7 @@ from urllib.parse import urlencode
 
 from kairos_core.cluster.node_name import NODE_NAME
 from kairos_core.errors import EngineError
-from kairos_core.kubernetes.api_requests import request_server, silence
+from kairos_core.kubernetes.api_requests import AnswerTooLargeError, SlowAnswerError, request_server, silence
 from kairos_core.kubernetes.credentials import parse_kubeconfig
 from kairos_core.kubernetes.objects import Object, path_of
 
@@ -50,9 +50,8 @@ class NodePods:
         """Return the pods that are bound to the node. Raises EngineError."""
         if not NODE_NAME.fullmatch(self._name):  # the node chose its name, and "," would select all unscheduled pods
             return ()
-        query = urlencode({"fieldSelector": f"spec.nodeName={self._name}"})
         try:
-            pods: Sequence[Object] = (await self._request("GET", f"{path_of('Pod')}?{query}"))["items"] or ()
+            pods = await self._list()
             self.secrets |= secrets_of(pods)
         except EngineError as error:
             raise EngineError(f"cannot list the pods of {self._name}: {error}") from None
@@ -108,16 +107,32 @@ class NodePods:
             "creates them"
         )
 
-    async def _request(self, method: str, path: str, body: Object | None = None) -> Any:
+    async def _list(self) -> Sequence[Object]:
+        """Read all pods at once, or one by one if any user's large pods make that answer too large."""
+        query = {"fieldSelector": f"spec.nodeName={self._name}"}
+        try:
+            return (await self._request("GET", f"{path_of('Pod')}?{urlencode(query)}"))["items"] or ()
+        except EngineError as error:
+            if not isinstance(error.__cause__, AnswerTooLargeError | SlowAnswerError):
+                raise
+        pods: tuple[Object, ...] = ()
+        while True:
+            page = await self._request("GET", f"{path_of('Pod')}?{urlencode(query)}&limit=1", is_one_object=True)
+            pods += tuple(page["items"] or ())
+            if not (position := page["metadata"].get("continue")):
+                return pods
+            query["continue"] = position
+
+    async def _request(self, method: str, path: str, body: Object | None = None, *, is_one_object: bool = False) -> Any:
         """Return the API server's response, or an empty one if the object is gone or replaced. Raises EngineError."""
         media = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers, content = {"Accept": "application/json", "Content-Type": media}, json.dumps(body) if body else ""
         try:
             status, text = await request_server(
-                parse_kubeconfig(self._kubeconfig), f"{method} {path}", headers, content
+                parse_kubeconfig(self._kubeconfig), f"{method} {path}", headers, content, is_one_object
             )
         except (OSError, ValueError) as error:
-            raise EngineError(silence(error)) from None
+            raise EngineError(silence(error)) from error
         if status in (HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT):
             return {}
         try:

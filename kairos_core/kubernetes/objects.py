@@ -126,13 +126,12 @@ class ClusterObjects:
         return bool(present["metadata"].get("labels", {}).get(MANAGED_BY) == self._owner)
 
     async def _request(self, method: str, path: str, body: Object | None = None, accept: str = JSON) -> Object | None:
-        """Return the API server's response, or None if the object to read or delete does not exist."""
-        return await self._exchange(method, path, body, accept, is_one_object=False)
+        """Return the API server's response, or None if the object to read or delete does not exist.
 
-    async def _exchange(
-        self, method: str, path: str, body: Object | None, accept: str, *, is_one_object: bool
-    ) -> Object | None:
-        """Like `_request`. If the answer did not arrive whole, the error's `__cause__` says why."""
+        If the answer has not arrived whole, the error's `__cause__` says why.
+        """
+        query = path.partition("?")[2]
+        is_one_object = not query or "limit=1" in query.split("&")
         media = "application/merge-patch+json" if method == "PATCH" else JSON
         headers = {"Accept": accept, "Content-Type": media}
         content = "" if body is None else json.dumps(body)

@@ -143,14 +143,12 @@ class KubernetesClient(ClusterObjects):
 
     async def _page(self, target: str, accept: str, size: int) -> tuple[Object | None, str]:
         """Return a page. Of a single object that is too large, return the metadata and the error."""
-        if size > 1:
-            return await self._request("GET", target, accept=accept), ""
         try:
-            return await self._exchange("GET", target, None, accept, is_one_object=True), ""
+            return await self._request("GET", target, accept=accept), ""
         except EngineError as error:
-            if not isinstance(error.__cause__, AnswerTooLargeError):
+            if size > 1 or not isinstance(error.__cause__, AnswerTooLargeError):
                 raise
-            return await self._exchange("GET", target, None, NAMES, is_one_object=True), str(error.__cause__)
+            return await self._request("GET", target, accept=NAMES), str(error.__cause__)
 
 
 class Follower:

@@ -4,7 +4,7 @@ import asyncio
 import json
 import re
 import ssl
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from types import SimpleNamespace
 from urllib.parse import parse_qsl, urlsplit
@@ -12,6 +12,7 @@ from urllib.parse import parse_qsl, urlsplit
 import pytest
 
 from kairos_core import EngineError, SecretStr
+from kairos_core.kubernetes import api_requests
 from kairos_sdk.kubernetes import client
 from kairos_sdk.kubernetes.client import KubernetesClient, Watch
 from kairos_testing.k3s.authority import issue, new_authority
@@ -52,8 +53,12 @@ def scripted(tmp_path, monkeypatch):
             if not waiting:
                 seen.is_over.set()
                 await reader.read()
+            elif isinstance(waiting[0], bytes):  # the start of an answer that never ends
+                writer.write(waiting.pop(0))
+                with suppress(ConnectionError):
+                    await reader.read()
             elif answer := waiting.pop(0):
-                writer.write("\n".join([f"HTTP/1.0 {answer[0]} x\r\n\r", *map(json.dumps, answer[1:])]).encode())
+                writer.write("\n".join([f"HTTP/1.0 {answer[0]} x\r\n\r", *map(json.dumps, answer[1:]), ""]).encode())
             writer.close()
 
         async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context) as server:
@@ -156,3 +161,60 @@ async def test_a_watch_of_the_fake_api_server_sees_a_finalizer_delay_a_deletion(
         await cluster.patch("PersistentVolumeClaim", "default", "a", {"metadata": {"finalizers": None}})
         assert await states.get() == {}
         task.cancel()
+
+
+def limits(server):
+    return [int(query["limit"]) for _, _, query in server.requests if "limit" in query]
+
+
+async def test_a_page_that_is_too_large_is_halved_and_grows_again(scripted, monkeypatch):
+    monkeypatch.setattr(api_requests, "MAX_ANSWER", 1000)
+    large = page(item("a", notes="x" * 1000))
+    small = [page(item(f"pod-{number}"), position="next") for number in range(client.GROW_AFTER)]
+    async with scripted(large, large, *small, page()) as server:
+        assert len(await KubernetesClient(server.kubeconfig, "us").list("Pod")) == len(small)
+    assert limits(server) == [100, 50, 25, 25, 25, 25, 50]
+
+
+async def test_an_answer_that_is_too_large_is_an_error_that_says_so(scripted):
+    async with scripted((200, item("a", notes="x" * api_requests.MAX_OBJECT))) as server:
+        with pytest.raises(EngineError, match="/shop/pods/a: the answer is larger than 20 MiB"):
+            await KubernetesClient(server.kubeconfig, "us").get("Pod", "shop", "a")
+
+
+async def test_a_slow_page_is_halved_but_a_silent_server_is_asked_only_once(scripted, monkeypatch):
+    monkeypatch.setattr(api_requests, "HEALTH_TIMEOUT", 2.0)
+    async with scripted(b'HTTP/1.0 200 x\r\n\r\n{"items": [', page(item("a")), b"") as server:
+        cluster = KubernetesClient(server.kubeconfig, "us")
+        assert len(await cluster.list("Pod")) == 1
+        with pytest.raises(EngineError, match="no answer"):
+            await cluster.list("Pod")
+    assert limits(server) == [100, 50, 100]
+
+
+async def test_a_watch_asks_a_silent_server_for_a_smaller_page_next_time(scripted, monkeypatch):
+    monkeypatch.setattr(api_requests, "HEALTH_TIMEOUT", 2.0)
+    async with scripted(b"", page(item("a"))) as server:
+        await run_until(server.is_over, Watch("Pod", bool).run(lambda: KubernetesClient(server.kubeconfig, "us"), list))
+    assert limits(server) == [100, 50]
+
+
+async def test_the_end_of_a_watch_without_events_causes_no_list(scripted):
+    async with scripted(page(version="5"), events(), events()) as server:
+        await run_until(server.is_over, Watch("Pod", bool).run(lambda: KubernetesClient(server.kubeconfig, "us"), list))
+    assert [query.get("resourceVersion") for _, _, query in server.requests] == [None, "5", "5", "5"]
+
+
+async def test_a_watch_reads_an_event_that_is_larger_than_a_page_may_be(scripted):
+    watch = Watch("Pod", lambda pod: len(pod["notes"]))
+    size = api_requests.MAX_ANSWER + 1
+    async with scripted(page(), events(("ADDED", item("a", notes="x" * size)))) as server:
+        await run_until(server.is_over, watch.run(lambda: KubernetesClient(server.kubeconfig, "us"), list))
+    assert (watch.objects, limits(server)) == ({"shop/a": size}, [100])
+
+
+async def test_an_error_in_one_object_does_not_stop_a_watch(scripted):
+    watch = Watch("Pod", lambda pod: 6 // pod["size"])
+    async with scripted(page(item("a", size=2), item("b"), item("c", size=0))) as server:
+        await run_until(server.is_over, watch.run(lambda: KubernetesClient(server.kubeconfig, "us"), list))
+    assert (watch.objects, watch.error) == ({"shop/a": 3}, "")
