@@ -122,9 +122,9 @@ def findings_of(table: Table[Any], now: float) -> list[Finding]:
         findings.append(Finding("kubernetes", Severity.WRONG, message, f"kubectl get {kind.lower()} --all-namespaces"))
     for key in sorted(table.problems)[:MAX_PROBLEMS]:
         namespace, _, name = clean(key, 320).rpartition("/")
-        command = f"kubectl edit {kind.lower()} {name}" + (f" -n {namespace}" if namespace else "")
+        command = f"kubectl get {kind.lower()} {name} -o yaml" + (f" -n {namespace}" if namespace else "")
         message = f"cannot read the {kind} {clean(key, 320)}: {table.problems[key]}"
-        findings.append(Finding("kubernetes", Severity.NOTE, message, f"change or delete it: {command}"))
+        findings.append(Finding("kubernetes", Severity.NOTE, message, f"change or delete it. See: {command}"))
     if (more := len(table.problems) - MAX_PROBLEMS) > 0:
         findings.append(Finding("kubernetes", Severity.NOTE, f"cannot read {more} more objects of the kind {kind}"))
     return findings
