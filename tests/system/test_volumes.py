@@ -86,6 +86,13 @@ class Cluster(LabFleet):
     async def restore(self, *arguments, code=0):
         return await self.kairos("volume", "restore", *arguments, "--yes", code=code)
 
+    async def roll_back(self, *arguments, code=0):
+        return await self.restore(*arguments, "--replace-existing", code=code)
+
+    async def follow(self, said, start):
+        """Run the command of some advice that has the words `start` before it."""
+        return await self.kairos(*re.search(f"{start}.*?: kairos (.*)", said)[1].split(), "--yes")
+
     async def until_row(self, name, holds):
         async def check():
             rows = json.loads(await self.kairos("volume", "list", "--json"))
@@ -154,7 +161,10 @@ async def test_a_volume_comes_back_from_a_machine_that_cannot_read_it(lab: Lab) 
     (volume / "file").write_text("newer")
     shutil.rmtree(volume / "sub")
     (volume / "sub").symlink_to(f"{DATA}/outside")
-    replaced = re.search("until you delete it: (.*)", await cluster.restore("db"))[1]
+    refusal = await cluster.restore("db", code=1)
+    assert "has data that the backup lacks: the file file" in refusal
+    assert (volume / "file").read_text() == "newer"
+    replaced = re.search("until you delete it: (.*)", await cluster.follow(refusal, "To go on without"))[1]
     assert metadata_of(volume) == before
     assert [(volume / name).read_text() for name in ("file", "sub/file")] == [SECRET, "inside"]
     assert (volume / "sparse").stat().st_blocks < 100
@@ -278,13 +288,13 @@ async def test_backups_survive_full_disks_and_bad_holders(lab: Lab) -> None:
 
     for path in held_files(master):  # it still lists the backups, and sends wrong bytes
         damage(path)
-    await cluster.restore("db", first["id"])
+    await cluster.roll_back("db", first["id"])
     assert (volume / "file").read_text() == SECRET
 
     (volume / "file").write_text("third")
     for path in held_files(other):
         damage(path)
-    assert re.search("is unchanged.* does not match", await cluster.restore("db", first["id"], code=1))
+    assert re.search("is unchanged.* does not match", await cluster.roll_back("db", first["id"], code=1))
     assert (volume / "file").read_text() == "third"
     assert not list(volume.parent.glob(".kairos-*"))
     await eventually(lambda: cluster.back_up("db"), TIMEOUT)  # it starts a new repository
@@ -325,7 +335,7 @@ async def test_a_single_machine_keeps_old_backups_through_a_prune_and_a_deleted_
     assert "from an earlier claim" in await cluster.restore("db", code=1)
     await node.machine.run("mount", "-t", "tmpfs", "disk", f"{DATA}/db")
     (volume / "file").write_text("on its own disk")
-    replaced = re.search("until you delete it: (.*)", await cluster.restore("db", first["id"]))[1]
+    replaced = re.search("until you delete it: (.*)", await cluster.roll_back("db", first["id"]))[1]
     assert (volume / "file").read_text() == SECRET
     assert node.machine.path(f"{replaced}/file").read_text() == "on its own disk"
 

@@ -118,11 +118,11 @@ async def test_sqlite_survives_a_move_and_a_dead_disk(forks):
 
         for backup in backups:
             began, old = time.monotonic(), pod["metadata"]["uid"]
-            printed = await kairos(cluster.laptop, "volume", "restore", "db", backup, "--yes")
+            printed = await kairos(cluster.laptop, "volume", "restore", "db", backup, "--replace-existing", "--yes")
             pod = await until_running(cluster, "db", unless=second.name)
             assert pod["metadata"]["uid"] != old
             print(f"{backup}: {await audit(cluster, pod)} transfers, after {time.monotonic() - began:.0f} s")
-            shutil.rmtree(agent_of(cluster, pod).machine.path(printed.split()[-1]))
+            shutil.rmtree(agent_of(cluster, pod).machine.path(re.search("until you delete it: (.*)", printed)[1]))
 
 
 async def is_offline(cluster, agent):

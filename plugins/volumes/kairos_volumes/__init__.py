@@ -33,4 +33,4 @@ def register_routes(register: Register[Sequence[object]]) -> None:
 def register_commands(register: Register[click.Command]) -> None:
     register("volume", lambda: import_module("kairos_volumes.cli.commands").group)
     register("before-loss.volumes", lambda: import_module("kairos_volumes.cli.handing_over").hand_over)
-    register("after-loss.volumes", lambda: import_module("kairos_volumes.cli.restoring").restore_stranded)
+    register("after-loss.volumes", lambda: import_module("kairos_volumes.cli.after_loss").restore_stranded)

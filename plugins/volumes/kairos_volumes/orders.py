@@ -1,7 +1,7 @@
 """The operator's orders. Each is a signed value, so it reaches machines that are offline when it is given. No I/O.
 
 volumes/CLUSTER/enable          true or false
-volumes/CLUSTER/backup/CLAIM    [random ID, peer ID]: that machine takes one backup
+volumes/CLUSTER/backup/CLAIM    [ID-UID-TIME or ID-UID-TIME-accept, peer ID]: that machine takes one backup
 volumes/CLUSTER/forget/CLAIM    a Unix time: holders delete the backups from before it
 volumes/CLUSTER/restore/CLAIM   the fields of `Restore`
 
@@ -11,12 +11,70 @@ CLUSTER and CLAIM are hashes of the network ID and of NAMESPACE/NAME, because a 
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from kairos_core import JobHost
+from kairos_volumes.topics import report_key
+
+VALID = 3600
+"""Seconds in which the work on an order must begin. An older order would surprise its operator."""
+
+# The values of `Restore.action`.
+REPLACE = "replace"
+CHECK = "check"
+KEEP = "keep"
+
+# The second word of `Volume.restore`. The last two say why the operator must decide.
+DONE = "done"
+FAILED = "failed"
+WOULD_REPLACE = "would-replace"
+WOULD_LEAVE = "would-leave"
+
+KEPT = "kept"
+"""Follows `DONE` if no backup was restored. Otherwise, the path of the replaced directory may follow."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupOrder:
+    """The order for the machine `owner` to take one backup. If it `accepts`, the present data ends a break.
+
+    `uid` is the `report_key` of the claim's UID. Version 0.3.0 takes all of the first value for an ID, and sends
+    neither `uid` nor `time`.
+    """
+
+    id: str
+    owner: str
+    uid: str = ""
+    time: int = 0
+    accepts: bool = False
+
+    def to_json(self) -> list[str]:
+        """Return the signed value."""
+        return [f"{self.id}-{self.uid}-{self.time}" + ("-accept" if self.accepts else ""), self.owner]
+
+    @staticmethod
+    def from_json(value: object) -> BackupOrder | None:
+        """Parse a signed value, or return None."""
+        match value:
+            case [str(text), str(owner)] if found := _BACKUP.fullmatch(text):
+                name, uid, time, accepts = found.groups("")
+                return BackupOrder(id=name, owner=owner, uid=uid, time=int(time or 0), accepts=bool(accepts))
+        return None
+
+    def is_for(self, owner: str, uid: str) -> bool:
+        """Return False if the order is for another machine, or for an earlier claim of the same name."""
+        return self.owner == owner and self.uid in ("", report_key(uid))
+
+    def has_expired(self, unix_now: float) -> bool:
+        """Return True if it is too late to begin."""
+        return 0 < self.time < unix_now - VALID
+
+
+_BACKUP = re.compile(r"([0-9a-z]{1,16})(?:-([-0-9a-z]{1,12})-([0-9]{1,11})(-accept)?)?")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +99,31 @@ class Restore:
     password: str = field(repr=False)
     is_move: bool = False
     generation: int | None = None
+    group: tuple[str, ...] = ()
+    """The IDs of all orders that are carried out together, if there are several."""
+    action: str = REPLACE
+    """What the target does.
+
+    REPLACE   restore the backup, and set aside what is there
+    CHECK     the same, but stop if that would set aside or leave behind data that the backup lacks
+    KEEP      use the directory that is there. If it has no files, restore the backup. `record` may be empty
+    """
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the signed value. Version 0.3.0 ignores an order with more keys, so new ones go into `record`."""
+        value = asdict(self)
+        value["record"] = {**self.record, "group": list(value.pop("group")), "action": value.pop("action")}
+        return value
+
+    @staticmethod
+    def from_json(value: Any) -> Restore:
+        """Parse a signed value. Raises TypeError, ValueError or LookupError."""
+        record = dict(value["record"])
+        group = tuple(record.pop("group", ()))
+        action = record.pop("action", REPLACE)
+        if action not in (REPLACE, CHECK, KEEP):
+            raise ValueError(action)
+        return Restore(**{**value, "record": record}, group=group, action=action)
 
 
 def key(network_id: str, kind: str, claim: str = "") -> str:
@@ -57,8 +140,8 @@ def restores(host: JobHost) -> dict[str, Restore]:
     """Return the latest restore order of each claim, by the order's ID. Orders in a newer format are ignored."""
     found = {}
     for value in host.signed_values(key(host.me.cluster, "restore/")).values():
-        with suppress(TypeError):
-            found[value["id"]] = Restore(**value)
+        with suppress(TypeError, ValueError, LookupError):
+            found[value["id"]] = Restore.from_json(value)
     return found
 
 

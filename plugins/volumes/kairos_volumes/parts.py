@@ -40,7 +40,7 @@ _HANDLERS = {
     "volumes": "master",
     **dict.fromkeys(("room", "take", "hold", "abandon", "backups", "copy"), "holder"),
     "hand_over": "handover",
-    **dict.fromkeys(("stage", "swap", "abort"), "target"),
+    **dict.fromkeys(("check", "stage", "swap", "abort"), "target"),
     "last_backup": "owner",
     **dict.fromkeys(("create_directory", "delete_directory"), "directories"),
     "restic": "supply",

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import re
+import stat
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path, PurePath, PurePosixPath
@@ -27,35 +28,49 @@ class Mount(NamedTuple):
     is_writable: bool
 
 
-def writers(directory: Path) -> set[Path]:
-    """Return the cgroups of the pods that mount a directory, or a part of it, for writing. Raises OSError."""
-    real = PurePosixPath(directory.resolve())
-    own = mount_of(real)
-    root = own.root / real.relative_to(own.point)
+def writers(*directories: Path) -> set[Path]:
+    """Return the cgroups of the pods that mount one of some directories, or a part, for writing. Raises OSError."""
+    places = []
+    for directory in directories:
+        real = PurePosixPath(directory.resolve())
+        own = mount_of(real)
+        places.append((own.device, own.root / real.relative_to(own.point)))
 
     def is_writer(pid: str) -> bool:
         with suppress(OSError):  # the process has exited
-            mounts = (each for each in mounts_of(pid) if each.is_writable and each.device == own.device)
-            mine = (str(each.point) for each in mounts if each.root.is_relative_to(root))
-            return any(not any(part in point for part in _OF_KUBELET) for point in mine)
+            mounts = [each for each in mounts_of(pid) if each.is_writable]
+            for device, root in places:
+                points = (
+                    str(each.point) for each in mounts if each.device == device and each.root.is_relative_to(root)
+                )
+                if any(not any(part in point for part in _OF_KUBELET) for point in points):
+                    return True
         return False
 
     return {pod for pod in _pods() if any(is_writer(pids[0]) for pids in _processes(pod))}
 
 
-def touch_mapped_files(pods: Iterable[Path], directory: Path) -> None:
-    """Update the ctime of the files that frozen pods map for writing, so that restic reads them again.
+def touch_mapped_files(pods: Iterable[Path], *directories: Path) -> None:
+    """Update the ctime of the files that pods map for writing, so that restic reads them again. Raises OSError.
 
     A write to a mapped page that is already dirty changes no timestamp.
     """
-    device = directory.stat().st_dev
+    devices = {directory.stat().st_dev for directory in directories}
     for pid in (pid for pod in pods for pids in _processes(pod) for pid in pids):
         with suppress(OSError), open(f"/proc/{pid}/maps", "rb") as maps:
             for start, end in re.findall(rb"(?m)^(\w+)-(\w+) rw.s ", maps.read()):
                 with suppress(OSError):
-                    found = os.stat(link := f"/proc/{pid}/map_files/{int(start, 16):x}-{int(end, 16):x}")
-                    if found.st_dev == device:
-                        os.utime(link, ns=(found.st_atime_ns, found.st_mtime_ns))
+                    _touch(f"/proc/{pid}/map_files/{int(start, 16):x}-{int(end, 16):x}", devices)
+
+
+def _touch(link: str, devices: set[int]) -> None:
+    handle = os.open(link, os.O_PATH)  # a pod that is not frozen may map another file there at any time
+    try:
+        found = os.fstat(handle)
+        if found.st_dev in devices:
+            os.chmod(f"/proc/self/fd/{handle}", stat.S_IMODE(found.st_mode))
+    finally:
+        os.close(handle)
 
 
 def mount_of(real: PurePath) -> Mount:

@@ -19,6 +19,7 @@ from kairos_core import Drop, Identity, PeerId, ProtocolError, is_signed_by
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.peers.messages import number
 from kairos_sdk.text import clean
+from kairos_volumes.volume import MISSING_FILES
 
 PASSWORD_CONTEXT = b"kairos volume password 1"
 """The context with which a repository's password is sealed."""
@@ -41,9 +42,6 @@ _CONTEXT = b"kairos volume backup 1"
 _TEXTS = ("claim", "uid", "repository", "order")
 _OPTIONAL_TOKENS = ("group", "directory", "last_good", "before_break")
 _OPTIONAL_TEXTS = ("missing", "break_reason")
-
-MISSING_FILES = "some files are missing: "
-"""The start of `live` in an incomplete backup. Version 0.3.0 has no other mark for that."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,6 +9,9 @@ from typing import Any, NamedTuple
 from kairos_core import Drop, ProtocolError
 from kairos_sdk.text import clean
 
+MISSING_FILES = "some files are missing: "
+"""The start of `live` in the report and the record of an incomplete backup. Version 0.3.0 has no other mark."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Volume:
@@ -17,7 +20,7 @@ class Volume:
     Kubernetes uses the directory `path` on `node`. `machines` are the peer IDs of the machines that have had the data,
     the current one first; it `is_stranded` if that machine is gone, or is no longer that node. `unsupported` says why
     Kairos cannot back up the volume. `mode` is the claim's annotation: "no", "live" or empty. `restore` is the outcome
-    of the last restore: its ID, "done" or "failed", and a message. While it `is_switching`, its pods cannot start.
+    of the last restore: its ID, a word such as "done", and a message. While it `is_switching`, its pods cannot start.
     """
 
     claim: str
@@ -61,8 +64,9 @@ class Volume:
 class Report(NamedTuple):
     """A node's report on one volume.
 
-    `time` is that of the newest backup, or 0. After `deadline`, the next backup is late. `holders` are short peer IDs,
-    separated by spaces. `error` is that of the last attempt, and `order` the last order that the node has handled.
+    `time` is that of the newest complete backup, or 0. After `deadline`, the next backup is late. `holders` are short
+    peer IDs, separated by spaces. `error` is that of the last attempt, and `order` the last order that the node has
+    handled. The other fields are those of the newest record, and version 0.3.0 lacks those after `order`.
     """
 
     time: int = 0
@@ -71,11 +75,27 @@ class Report(NamedTuple):
     live: str = ""
     error: str = ""
     order: str = ""
+    missing: str = ""
+    break_reason: str = ""
+    before_break: str = ""
+
+    def to_json(self, limit: int) -> list[object]:
+        """Return the report for the ledger, with at most `limit` characters in each sentence."""
+        texts: dict[str, Any] = {name: getattr(self, name)[:limit] for name in _SENTENCES}
+        values = list(self._replace(**texts))
+        return values if self.missing or self.break_reason else values[:6]
 
     @staticmethod
     def from_json(value: Any) -> Report | None:
         """Parse a node's report, or return None. Later versions may add fields."""
         match value:
             case [int(time), int(deadline), *texts] if len(texts) >= 4 and 0 <= time < 1 << 35:
-                return Report(time, deadline, *(clean(text, 400) for text in texts[:4]))
+                report = Report(time, deadline, *(clean(text, 400) for text in texts[:7]))
+                if report.live.startswith(MISSING_FILES) and not report.missing:  # from version 0.3.0
+                    report = report._replace(missing=report.live.removeprefix(MISSING_FILES))
+                # The ID goes into a command that the operator may copy.
+                return report if report.before_break.isalnum() else report._replace(before_break="")
         return None
+
+
+_SENTENCES = ("live", "error", "missing", "break_reason")

@@ -1,11 +1,13 @@
 """The choice of the holders of a backup, and of the backup and the node of a restore."""
 
 import random
+import re
 
 import pytest
 from kairos_volumes.backup.copies import rank_holders
 from kairos_volumes.cli.choices import choose_backup, choose_node
 from kairos_volumes.cli.client import Backup
+from kairos_volumes.record import Record
 
 from kairos_core import ControlError, Member, Role
 from plugins.volumes.tests.records import identity, signed_record
@@ -22,6 +24,9 @@ def volume(*owners, **fields):
 
 def backup(number, time, **fields):
     return Backup(signed_record(number, time=time, **fields), {})
+
+
+GOOD, EARLIER = backup(1, 10, size=5_000_000), backup(3, 10, uid="old")
 
 
 def node(number, **fields):
@@ -67,18 +72,42 @@ def test_after_a_move_the_earlier_node_counts_until_the_new_one_has_a_backup():
         ((2, 1), backup(2, 10), backup(1, 20), "an earlier node has a newer backup"),
         ((1,), backup(1, 10), backup(1, 20, live="of a timeout"), "inconsistent, because of a timeout"),
         ((1,), backup(1, 20, uid="old"), backup(2, 10), "an earlier claim"),
+        ((1,), GOOD, backup(1, 20, missing="a file"), "incomplete: a file"),
+        (
+            (1,),
+            GOOD,
+            backup(1, 20, break_reason="it has shrunk", before_break=GOOD.record.id),
+            "a break: it has shrunk",
+        ),
+        ((1,), EARLIER, backup(1, 20, break_reason="new claim", before_break=EARLIER.record.id), "a break: new claim"),
+        ((1,), GOOD, backup(1, 20, size=21), "a break: it has shrunk to less than half"),
     ],
-    ids=["stale", "live", "deleted"],
+    ids=["stale", "live", "deleted", "incomplete", "break", "new claim", "break on an old node"],
 )
 def test_a_doubtful_backup_must_be_named_and_the_advice_works(owners, right, other, words):
     with pytest.raises(ControlError, match=words) as refusal:
         choose_backup(volume(*owners), [right, other], None)
-    assert choose_backup(volume(*owners), [right, other], str(refusal.value).split()[-1]) is right
+    assert (
+        choose_backup(volume(*owners), [right, other], re.search(r"restore default/db (\w+)", str(refusal.value))[1])
+        is right
+    )
 
 
 def test_a_live_backup_is_chosen_if_the_claim_asks_for_those():
     live = backup(1, 20, live="of the annotation")
     assert choose_backup(volume(1, mode="live"), [backup(1, 10), live], None) is live
+
+
+@pytest.mark.parametrize("mode", ["", "live"])
+def test_an_incomplete_backup_is_not_the_default_even_if_it_is_the_only_one(mode):
+    old_format = Backup(Record.from_json(signed_record(live="some files are missing: bad message").to_json()), {})
+    with pytest.raises(ControlError, match="incomplete: bad message"):
+        choose_backup(volume(1, mode=mode), [old_format], None)
+
+
+def test_a_backup_with_a_dump_is_as_good_as_a_frozen_one():
+    dump = backup(1, 20, live="of the command", has_dump=True)
+    assert choose_backup(volume(1), [backup(1, 10), dump], None) is dump
 
 
 def test_a_name_must_match_exactly_one_backup():

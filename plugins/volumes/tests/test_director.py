@@ -1,31 +1,35 @@
-"""A master directs a real target through a move, and is interrupted at each step. Kubernetes and restic are fakes."""
+"""A master directs a real target through a move of two claims, and is interrupted. Kubernetes and restic are fakes."""
 
 import asyncio
 import itertools
+import os
 import time
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 from kairos_volumes import orders
-from kairos_volumes.cluster.claims import MACHINES
-from kairos_volumes.restore import director, steps
+from kairos_volumes.cluster.claims import MACHINES, RESTORE, annotations_of
+from kairos_volumes.restore import director, steps, switch
 from kairos_volumes.restore.director import Director
 from kairos_volumes.restore.directories import Replacement
-from kairos_volumes.restore.target import VALID, Target
+from kairos_volumes.restore.saved_volumes import is_current, saved_volume
+from kairos_volumes.restore.target import Target
 
 from kairos_core import EngineError, Member, TransportError
 from kairos_sdk.errors import OperationError
 from kairos_sdk.kubernetes.client import KubernetesClient
+from kairos_sdk.kubernetes.local_volumes import nodes_of
 from kairos_testing.k3s import objects
 from kairos_testing.k3s.api import ErrorAnswer
 from kairos_testing.k3s.store import Store
 from kairos_testing.volumes import claim_object, volume_object
-from plugins.volumes.tests.listed import find_volumes
 from plugins.volumes.tests.records import identity, signed_record
 
 OLD, NEW = (Member(identity(number).peer_id, f"node-{number}", node=f"node-{number}") for number in (1, 2))
-FIRST, LAST = signed_record(time=1), signed_record(time=2, order="order")
+NAMES = ("db", "wal")
+FIRST = signed_record(time=1)
+MOVED, UNCHANGED = (NEW.node, "done", "last"), (OLD.node, "failed", "stale")
 
 
 class PowerCut(BaseException):
@@ -33,11 +37,16 @@ class PowerCut(BaseException):
 
 
 class World(KubernetesClient):
-    """The API server and two machines. `fault` is raised before or after the request with the number `step`."""
+    """The API server and two machines. `fault` is raised before or after the request with the number `step`.
+
+    Each order has the name of its claim. `on_request` is awaited before each request to a machine.
+    """
 
     def __init__(self, directory, monkeypatch):
-        self.store, self.volume = Store(directory / "state.json", shared=False), directory / "volume"
-        self.step, self.fault, self.steps, self.failing = -1, PowerCut(), itertools.count(), ""
+        self.store, self.directory = Store(directory / "state.json", shared=False), directory
+        self.step, self.fault, self.steps, self.failing = -1, PowerCut(), itertools.count(), ()
+        self.orders, self.manifests, self.last_backups = {}, {}, []
+        self.on_request = lambda request: asyncio.sleep(0)
         host = SimpleNamespace(members=lambda: [OLD, NEW], cluster=SimpleNamespace(generation=2), identity=identity(2))
         host.is_alive = host.is_member = lambda peer: True
         self.parts = SimpleNamespace(
@@ -45,60 +54,93 @@ class World(KubernetesClient):
         )
         self.target = Target(self.parts)
         monkeypatch.setattr(self.target, "_restore_files", self._restore_files)
-        monkeypatch.setattr(orders, "restores", lambda host: {"order": self.order})
+        monkeypatch.setattr(orders, "restores", lambda host: self.orders)
         monkeypatch.setattr(steps, "writers", lambda directory: set())
         monkeypatch.setattr(director, "PAUSE", 0)
+        monkeypatch.setattr(switch, "BIND_TIME", 0)
 
     async def start(self):
-        self.volume.mkdir()
-        (self.volume / "data").write_text("stale")
-        uid = (await self.create(claim_object("db")))["metadata"]["uid"]
-        volume = volume_object("db", OLD.node, str(self.volume), uid=uid)
-        volume["metadata"] |= {"finalizers": ["kubernetes.io/pv-protection"], "annotations": {MACHINES: str(OLD.peer)}}
-        volume["spec"]["persistentVolumeReclaimPolicy"] = "Delete"
-        await self.create(volume)
-        spec = {"nodeName": OLD.node, "volumes": [{"persistentVolumeClaim": {"claimName": "db"}}]}
-        await self.create({"kind": "Pod", "metadata": {"namespace": "default", "name": "db"}, "spec": spec})
-        place = {"volume": "db", "path": str(self.volume), "target": str(NEW.peer), "node": NEW.node}
-        backup = {"record": FIRST.to_json(), "sources": [], "password": "", "is_move": True}
-        self.order = orders.Restore(id="order", time=int(time.time()), claim="default/db", uid=uid, **place, **backup)
+        for name in NAMES:
+            (path := self.directory / name).mkdir()
+            (path / "data").write_text("stale")
+            uid = (await self.create(claim_object(name)))["metadata"]["uid"]
+            volume = self.manifests[name] = volume_object(name, OLD.node, str(path), uid=uid)
+            volume["spec"]["persistentVolumeReclaimPolicy"] = "Delete"
+            added = {"finalizers": ["kubernetes.io/pv-protection"], "annotations": {MACHINES: str(OLD.peer)}}
+            await self.create(volume | {"metadata": volume["metadata"] | added})
+            place = {"volume": name, "path": str(path), "target": str(NEW.peer), "node": NEW.node, "uid": uid}
+            backup = {"record": FIRST.to_json(), "sources": [], "password": "", "is_move": True, "group": NAMES}
+            self.orders[name] = orders.Restore(
+                id=name, time=int(time.time()), claim=f"default/{name}", **place, **backup
+            )
+        await self.start_pod()
         self.steps = itertools.count()
         return self
 
-    async def direct(self):
-        await Director(self.parts, self.order, lambda: self, lambda: asyncio.sleep(0)).run()
+    async def start_pod(self, phase="Running"):
+        spec = {"nodeName": OLD.node, "volumes": [{"persistentVolumeClaim": {"claimName": name}} for name in NAMES]}
+        metadata = {"namespace": "default", "name": "db"}
+        await self.create({"kind": "Pod", "metadata": metadata, "spec": spec, "status": {"phase": phase}})
 
-    async def outcome(self):
+    def change(self, *names, **fields):
+        self.orders |= {name: replace(self.orders[name], **fields) for name in names or NAMES}
+
+    async def direct(self):
+        await Director(self.parts, list(self.orders.values()), lambda: self, lambda uid: None).run()
+
+    async def outcome(self, name):
         """Check that nothing is left over, and return the volume's node, the result, and the data on the target."""
         self.step = -1
-        [volume], [item] = await find_volumes(self, [OLD, NEW]), await self.list("PersistentVolume")
+        item = await self.get("PersistentVolume", "", name)
         assert (item["spec"]["persistentVolumeReclaimPolicy"], await self.list("ConfigMap")) == ("Delete", [])
         assert "deletionTimestamp" not in item["metadata"]
-        assert (volume.is_stranded, volume.is_switching) == (False, False)
-        assert not list(self.volume.parent.glob(".kairos-*"))
-        return volume.node, volume.restore.split()[1], (self.volume / "data").read_text()
+        assert not list(self.directory.glob(".kairos-*"))
+        [node] = nodes_of(item)
+        return node, annotations_of(item)[RESTORE].split()[1], (self.directory / name / "data").read_text()
+
+    async def outcomes(self):
+        return {await self.outcome(name) for name in NAMES}
+
+    async def owner(self):
+        return annotations_of(await self.get("PersistentVolume", "", "db"))[MACHINES].partition(",")[0]
+
+    async def known_volumes(self):
+        """Return the names of the volumes that a master finds."""
+        present = {each["metadata"]["name"]: each for each in await self.list("PersistentVolume")}
+        saved = map(saved_volume, await self.list("ConfigMap"))
+        return {*present, *(each["metadata"]["name"] for each in saved if is_current(each, None))}
+
+    def usable(self):
+        return [each for each in self._answer("GET", "/api/v1/persistentvolumes")["items"] if nodes_of(each)]
 
     async def ask(self, peer, request):
         self._count()
-        if (name := request["request"]) == self.failing:
+        name, order = request["request"], request["order"]
+        if name in self.failing or (name, order) in self.failing:
             raise OperationError("the disk is full")
-        if name in ("last_backup", "swap"):
-            assert self._answer("GET", "/api/v1/persistentvolumes")["items"] == [], "a pod could start"
-            assert self._answer("GET", "/api/v1/pods")["items"] == []
+        if name == "swap":
+            assert order not in [each["metadata"]["name"] for each in self.usable()], "a pod could start"
+            assert not [each for each in await self.list("Pod") if each["status"]["phase"] == "Running"]
+        await self.on_request(request)
         if name == "last_backup":
-            return {"state": "done", "record": LAST.to_json(), "sources": []}
+            self.last_backups.append(
+                signed_record(time=len(self.last_backups) + 2, order=order, group=request["group"])
+            )
+            return {"state": "done", "record": self.last_backups[-1].to_json(), "sources": []}
+        self.parts.me = peer
         reply = await getattr(self.target, f"on_{name}")(OLD.peer, request)
+        self.parts.me = NEW.peer
         self._count()
         return reply
 
     async def _restore_files(self, order, record, sources):
         data = Replacement(order.path, order.id).staging / "data"
         data.mkdir(parents=True, exist_ok=True)
-        (data / "data").write_text("last" if record == LAST else "first")
+        (data / "data").write_text("last" if record.order else "first")
 
     async def _request(self, method, path, body=None, accept=""):
         if path.startswith("/api/v1/nodes/"):
-            return {"metadata": {}}
+            return None if path.endswith("removed") else {"metadata": {"name": path.rpartition("/")[2], "uid": "uid"}}
         if method == "DELETE" and "/persistentvolumes/" in path:
             assert self._answer("GET", path)["spec"]["persistentVolumeReclaimPolicy"] == "Retain", "it loses its data"
         if method != "GET":
@@ -131,88 +173,172 @@ async def test_a_move_finishes_after_an_interruption_at_each_step(tmp_path, monk
         try:
             await world.direct()
         except PowerCut:
-            assert len(await find_volumes(world, [OLD, NEW])) == 1, "the next master must find the volume"
+            assert await world.known_volumes() == set(NAMES), "the next master must find the volumes"
             world.target._steps = steps.Steps()
             await world.direct()
         is_last = next(world.steps) <= step
-        assert await world.outcome() == (NEW.node, "done", "last"), step
-        assert (tmp_path / f"{step}/volume.replaced-order/data").read_text() == "stale"
+        assert await world.outcomes() == {MOVED}, step
+        assert (tmp_path / f"{step}/db.replaced-db/data").read_text() == "stale"
+        assert len({each.id for each in world.last_backups[-2:]}) == 1
         if is_last:
             break
-    assert step > 12
+    assert step > 40
 
 
-@pytest.mark.parametrize(("request_name", "pods"), [("stage", 1), ("last_backup", 0)])
-async def test_after_a_failure_the_volume_is_as_before(world, request_name, pods):
-    world.failing = request_name
+@pytest.mark.parametrize(("request_name", "pods"), [("check", 1), ("stage", 1), ("last_backup", 0)])
+@pytest.mark.parametrize("claim", NAMES)
+async def test_after_a_failure_of_one_claim_all_are_as_before(world, request_name, claim, pods):
+    world.failing = [(request_name, claim)]
     await world.direct()
-    assert await world.outcome() == (OLD.node, "failed", "stale")
+    assert await world.outcomes() == {UNCHANGED}
     assert len(await world.list("Pod")) == pods
 
 
-async def test_a_pod_that_still_writes_stops_the_swap(world, monkeypatch, tmp_path):
-    monkeypatch.setattr(steps, "writers", lambda directory: {tmp_path / "pod"})
+async def test_a_pod_that_still_writes_to_one_claim_stops_all_swaps(world, monkeypatch, tmp_path):
+    monkeypatch.setattr(steps, "writers", lambda directory: {tmp_path / "pod"} if directory.name == "wal" else set())
     monkeypatch.setattr(steps, "STOP_TIME", -1)
     await world.direct()
-    assert await world.outcome() == (OLD.node, "failed", "stale")
+    assert await world.outcomes() == {UNCHANGED}
 
 
 async def test_an_old_order_is_not_begun(world):
-    world.order = replace(world.order, time=world.order.time - 2 * VALID)
+    world.change(time=int(time.time()) - 2 * orders.VALID)
     await world.direct()
-    assert await world.outcome() == (OLD.node, "failed", "stale")
+    assert await world.outcomes() == {UNCHANGED}
+
+
+async def test_a_group_whose_other_order_never_arrives_is_not_begun(world, monkeypatch):
+    monkeypatch.setattr(director, "PATIENCE", 0)
+    del world.orders["wal"]
+    await world.direct()
+    assert await world.outcome("db") == UNCHANGED
 
 
 async def test_a_second_master_cannot_stage_the_first_backup_over_the_last(world):
-    for record in (FIRST, LAST, FIRST):
-        await world.target.on_stage(OLD.peer, {"order": "order", "record": record.to_json(), "sources": []})
-    await world.target.on_swap(OLD.peer, {"order": "order"})
-    assert (world.volume / "data").read_text() == "last"
+    for record in (FIRST, signed_record(time=2, order="db"), FIRST):
+        await world.target.on_stage(OLD.peer, {"order": "db", "record": record.to_json(), "sources": []})
+    await world.target.on_swap(OLD.peer, {"order": "db"})
+    assert (world.directory / "db/data").read_text() == "last"
 
 
 async def test_a_backup_that_the_operator_has_not_ordered_is_refused(world):
     with pytest.raises(OperationError, match="has not ordered"):
-        await world.target.on_stage(OLD.peer, {"order": "order", "record": signed_record(3, order="order").to_json()})
+        await world.target.on_stage(OLD.peer, {"order": "db", "record": signed_record(3, order="db").to_json()})
+
+
+async def test_the_last_backup_is_taken_again_if_gitops_has_let_a_pod_start(world):
+    async def heal(request):
+        if request["request"] == "last_backup" and not await world.get("PersistentVolume", "", "db"):
+            await world.create(world.manifests["db"])
+            await world.start_pod()
+
+    world.on_request = heal
+    await world.direct()
+    assert await world.outcomes() == {MOVED}
+    assert [each.order for each in world.last_backups] == [*NAMES, *NAMES]
+
+
+async def test_a_move_gives_up_if_gitops_keeps_replacing_the_volume(world):
+    async def force(request):
+        if request["request"] == "last_backup":
+            if present := await world.get("PersistentVolume", "", "db"):
+                await world.patch("PersistentVolume", "", "db", {"metadata": {"finalizers": None}})
+                world._answer("DELETE", f"/api/v1/persistentvolumes/{present['metadata']['name']}")
+            await world.create(world.manifests["db"])
+
+    world.on_request = force
+    await world.direct()
+    assert await world.outcomes() == {UNCHANGED}
+
+
+async def test_a_pod_whose_template_names_its_node_does_not_hold_up_a_restore(world, monkeypatch):
+    remove = world.remove
+
+    async def remove_and_replace(item, **options):
+        await remove(item, **options)
+        if item["kind"] == "Pod":
+            await world.start_pod("Pending")
+
+    monkeypatch.setattr(world, "remove", remove_and_replace)
+    await world.direct()
+    assert await world.outcomes() == {MOVED}
+
+
+async def test_a_claim_without_a_backup_is_created_empty_or_keeps_its_files(world):
+    world.change(action=orders.KEEP, record={}, is_move=False)
+    (world.directory / "wal/data").unlink()
+    (world.directory / "wal").rmdir()
+    await world.direct()
+    assert await world.outcome("db") == (NEW.node, "done", "stale")
+    assert ((world.directory / "wal").stat().st_mode & 0o777, os.listdir(world.directory / "wal")) == (0o777, [])
+    assert {node for each in world.usable() for node in nodes_of(each)} == {NEW.node}
+
+
+@pytest.mark.parametrize(("changed", "outcome"), [(FIRST.time, "done"), (FIRST.time + 1, orders.WOULD_LEAVE)])
+async def test_a_restore_elsewhere_stops_if_the_present_node_has_newer_data(world, changed, outcome):
+    world.change(action=orders.CHECK, is_move=False)
+    for name in NAMES:  # the target has had the volume before, and the test has one directory for both machines
+        os.utime(world.directory / name / "data", (FIRST.time, FIRST.time))
+        history = {"metadata": {"annotations": {MACHINES: f"{OLD.peer},{NEW.peer}"}}}
+        await world.patch("PersistentVolume", "", name, history)
+
+    async def write(request):
+        is_for_owner = request["request"] == "check" and "is_last" not in request
+        os.utime(world.directory / "wal/data", (0, changed if is_for_owner else FIRST.time))
+
+    world.on_request = write
+    await world.direct()
+    assert {word for _, word, _ in await world.outcomes()} == {outcome}
+
+
+async def test_a_target_of_the_last_release_restores_without_the_check(world):
+    async def refuse(request):
+        if request["request"] == "check":
+            raise OperationError("the Kairos version on this machine does not know the request. Upgrade Kairos")
+
+    world.change(action=orders.CHECK)
+    world.on_request = refuse
+    await world.direct()
+    assert await world.outcomes() == {MOVED}
 
 
 async def test_a_restore_of_the_cluster_does_not_repeat_a_move_over_newer_data(world):
     before = world.store.copy()["records"]
     await world.direct()
-    (world.volume / "data").write_text("newer")
+    (world.directory / "db/data").write_text("newer")
     with world.store.records() as records:
         records.update(before)
     await world.direct()
-    assert await world.outcome() == (NEW.node, "done", "newer")
+    assert await world.outcome("db") == (NEW.node, "done", "newer")
 
 
-async def test_after_a_restore_of_the_cluster_no_pod_runs_while_the_target_is_absent(world, monkeypatch):
-    world.order, ask, seen = replace(world.order, generation=1), world.ask, []
+async def test_after_a_restore_of_the_cluster_no_pod_runs_while_the_target_is_absent(world):
+    world.change(generation=1)
+    seen = []
 
-    async def ask_late(peer, request):
-        seen.append([*await world.list("Pod"), *await world.list("PersistentVolume")])
+    async def answer_late(request):
+        seen.append([*await world.list("Pod"), *world.usable()])
         if len(seen) < 3:
             raise TransportError("no answer")
-        return await ask(peer, request)
 
-    monkeypatch.setattr(world.parts, "ask", ask_late)
+    world.on_request = answer_late
     await world.direct()
     assert not any(seen)
-    assert await world.outcome() == (NEW.node, "done", "last")
+    assert await world.outcomes() == {MOVED}
 
 
-@pytest.mark.parametrize(("generation", "is_stranded"), [(1, True), (2, False)])
-async def test_a_lost_target_strands_the_volume_only_if_the_cluster_was_restored_since(world, generation, is_stranded):
-    world.order, world.failing = replace(world.order, generation=generation), "stage"
+@pytest.mark.parametrize(("generation", "owner"), [(1, NEW), (2, OLD)], ids=["restored", "not restored"])
+async def test_a_lost_target_strands_the_volume_only_if_the_cluster_was_restored_since(world, generation, owner):
+    world.change(generation=generation)
+    world.failing = ["stage"]
     world.parts.host.identity, world.parts.host.is_alive = identity(1), lambda peer: False
     await world.direct()
-    [volume] = await find_volumes(world, [OLD])
-    assert (volume.node, volume.is_stranded) == (OLD.node, is_stranded)
+    assert (await world.outcomes(), await world.owner()) == ({UNCHANGED}, str(owner.peer))
 
 
 async def test_a_repeated_move_does_not_wait_for_the_node_of_a_removed_machine(world):
-    world.order = replace(world.order, generation=1, node="removed")
+    world.change(generation=1, node="removed")
     world.parts.me, world.parts.host.identity = OLD.peer, identity(1)
     world.parts.host.is_member = lambda peer: peer == OLD.peer
     await asyncio.wait_for(world.direct(), director.PATIENCE / 2)
-    [volume] = await find_volumes(world, [OLD])
-    assert volume.is_stranded
+    assert (await world.outcomes(), await world.owner()) == ({UNCHANGED}, str(NEW.peer))

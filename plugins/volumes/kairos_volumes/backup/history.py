@@ -10,18 +10,17 @@ from typing import Any
 
 from kairos_core import KairosError, PeerId
 from kairos_sdk.host.files import write_file
+from kairos_volumes.backup.breaks import Contents
 from kairos_volumes.record import Record, read_peers
 
-_TEXTS = ("order", "mount", "restore")
+_TEXTS = ("order", "mount", "restore", "last_good", "break_reason", "before_break")
 
 
 @dataclass(slots=True, kw_only=True)
 class History:
     """The `last` backup and its `holders`, the repository's bytes after it was `pruned`, and the last `order`.
 
-    `mount` is the mount point of the volume's disk at that backup, and `restore` was its `Volume.restore`.
-    The other fields are not saved. `needed` is the size of the attempt that no holder had room for, `audited` the
-    monotonic time of the last check of the holders, and `avoided` are the machines that have failed a check.
+    `last_good`, `break_reason` and `before_break` go into the next record.
     """
 
     work: Path
@@ -30,25 +29,65 @@ class History:
     pruned: int = 0
     order: str = ""
     mount: str = ""
+    """The mount point of the volume's disk at the last backup."""
     restore: str = ""
+    """The last `Volume.restore` that this machine has seen."""
+    contents: Contents | None = None
+    """The data of the last complete backup, or of the one that was restored since."""
+    complete_time: int = 0
+    """The Unix time of this machine's last complete backup."""
+    last_good: str = ""
+    break_reason: str = ""
+    before_break: str = ""
+
+    # The other fields are not saved.
+    is_new: bool = True
+    """True while nothing says what the volume should contain."""
     error: str = ""
     failures: int = 0
     needed: int = 0
+    """The size of the attempt that no holder had room for."""
     audited: float | None = None
+    """The monotonic time of the last check of the holders."""
     avoided: set[PeerId] = field(default_factory=set)
+    """The machines that have failed a check."""
 
     @staticmethod
     def load(work: Path) -> History:
         """Read the history in a volume's work directory, or start a new one."""
-        with suppress(OSError, ValueError, LookupError, TypeError, KairosError):
+        with suppress(OSError, ValueError, LookupError, TypeError, AttributeError, KairosError):
             saved = json.loads((work / "history.json").read_bytes())
-            last, holders = Record.from_json(saved["last"]), read_peers(saved["holders"])
             texts: dict[str, Any] = {name: str(saved.get(name, "")) for name in _TEXTS}
-            return History(work=work, last=last, holders=holders, pruned=int(saved["pruned"]), **texts)
+            history = History(work=work, holders=read_peers(saved["holders"]), pruned=int(saved["pruned"]), **texts)
+            history.last = saved["last"] and Record.from_json(saved["last"])
+            if "contents" in saved:
+                history.contents = saved["contents"] and Contents(*saved["contents"])
+                history.complete_time = int(saved["complete_time"])
+            elif history.last and not history.last.missing:  # version 0.3.0 has saved it
+                history.contents = Contents.of(history.last)
+                history.complete_time = history.last.time
+            history.is_new = history.last is None and not history.restore
+            return history
         return History(work=work)
 
     def save(self) -> None:
         """Write the history durably. Raises OSError."""
         saved = {"last": self.last and self.last.to_json(), "holders": list(map(str, self.holders))}
-        saved |= {name: getattr(self, name) for name in ("pruned", *_TEXTS)}
+        saved |= {name: getattr(self, name) for name in ("pruned", "contents", "complete_time", *_TEXTS)}
         write_file(self.work / "history.json", json.dumps(saved).encode())
+
+    def start_from(self, contents: Contents | None) -> None:
+        """Take the volume's present data for the right one, because the operator has restored or accepted it."""
+        self.contents = contents
+        self.is_new = False
+        self.break_reason = ""
+        self.before_break = ""
+
+    def forget(self) -> None:
+        """Go on without the backups so far, which the holders delete."""
+        self.start_from(None)
+        self.last = None
+        self.holders = []
+        self.complete_time = 0
+        self.last_good = ""
+        self.needed = 0

@@ -11,16 +11,21 @@ import logging
 import shutil
 import time
 from collections import defaultdict
+from collections.abc import Sequence
 from contextlib import suppress
+from typing import NamedTuple
 
 from kairos_core import KairosError, PeerId
 from kairos_sdk.errors import OperationError
 from kairos_sdk.peers.messages import Message
 from kairos_volumes import orders
+from kairos_volumes.backup.earlier import note_restore
 from kairos_volumes.backup.freeze import thaw_leftovers
 from kairos_volumes.backup.history import History
-from kairos_volumes.backup.taking import take_backup
+from kairos_volumes.backup.queues import Queues, time_limits
+from kairos_volumes.backup.runs import Runs
 from kairos_volumes.cluster.listing import ask_master
+from kairos_volumes.orders import BackupOrder
 from kairos_volumes.parts import Parts
 from kairos_volumes.record import is_token
 from kairos_volumes.restore.steps import Steps, require_stopped
@@ -29,118 +34,149 @@ from kairos_volumes.volume import Report, Volume
 
 logger = logging.getLogger(__name__)
 
-FIRST_DELAY, DELAY_AFTER_MOVE = 300.0, 60.0
+FIRST_DELAY = 300.0
 """Seconds from the arrival of a volume to its first backup here, so that its application can start undisturbed."""
 
-FIRST_RETRY, ASK_AGAIN = 60.0, 2.0
-"""Seconds until a failed backup is repeated, which doubles up to the interval, and until the master is asked again."""
+DELAY_AFTER_RESTORE = 60.0
+"""The same after a restore or a move."""
+
+FIRST_RETRY = 60.0
+"""Seconds until a failed backup is repeated. It doubles up to the interval."""
+
+ASK_AGAIN = 2.0
+"""Seconds until a master that has not answered is asked again."""
 
 LATE = 900.0
 """Seconds by which a backup may miss its time, in addition to one interval, before it counts as late."""
 
-AT_ONCE = 2
-"""Scheduled backups that run at the same time, so that one large volume does not hold up all others."""
+_TOO_LONG = "its backup has not finished within p2p.volumes.interval, and goes on"
+
+
+class _Assignment(NamedTuple):
+    """The claims that one task backs up. A change of any field starts the task again, and cancels its backup."""
+
+    uids: tuple[str, ...]
+    places: tuple[tuple[str, str], ...]
+    is_scheduled: bool
 
 
 class Owner:
-    """Runs one task for each volume of this machine."""
+    """Runs one task for each group of claims on this machine."""
 
     def __init__(self, parts: Parts) -> None:
         self._parts, self._host, self._settings = parts, parts.host, parts.settings
         self._directory = parts.directory / "owner"
         self._volumes: dict[str, Volume] = {}
         self._histories: dict[str, History] = {}
-        self._since: dict[str, float] = {}
-        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        self._slots, self._steps = asyncio.Semaphore(AT_ONCE), Steps()
+        self._since: dict[str, float] = {}  # the Unix time of each volume's arrival or last restore
+        self._restored: set[str] = set()  # the volumes without a backup since their restore
+        self._runs = Runs(parts, self._volumes, self._histories, self._report)
+        self._queues = Queues(time_limits(parts.settings.interval))
+        self._steps = Steps()
         for work in self._directory.glob("*"):
             thaw_leftovers(work)
 
     async def run(self) -> None:
-        running: dict[tuple[Volume, bool], asyncio.Task[None]] = {}
+        running: dict[_Assignment, asyncio.Task[None]] = {}
         seen = None
         async with asyncio.TaskGroup() as tasks, self._steps:
             async for _ in self._host.changes():
-                while (version := of_master(self._host, VOLUMES)[1].get("version")) not in (seen, None):
+                while (version := self._version()) not in (seen, None):
                     try:
                         listing = await ask_master(self._parts, only_mine=True)
                     except KairosError as error:
                         logger.debug("cannot get the list of volumes: %s", error)
                         await asyncio.sleep(ASK_AGAIN)
                         continue
-                    seen, volumes = version, [Volume.from_json(each) for each in listing["volumes"]]
-                    await self._assign([each for each in volumes if is_token(each.uid)])
+                    seen = version
+                    volumes = [each for each in map(Volume.from_json, listing["volumes"]) if is_token(each.uid)]
                     is_on = listing["is_enabled"] is True and self._settings.enable is not False
-                    wanted = {(each, is_on) for each in self._volumes.values() if not each.is_switching}
-                    for key in running.keys() - wanted:
-                        running.pop(key).cancel()
-                    running |= {key: tasks.create_task(self._look_after(*key)) for key in wanted - running.keys()}
+                    wanted = _assignments(volumes, is_on=is_on)
+                    ended = [running.pop(key) for key in running.keys() - wanted]
+                    for task in ended:
+                        task.cancel()
+                    await asyncio.gather(*ended, return_exceptions=True)
+                    await self._assign(volumes)
+                    running |= {key: tasks.create_task(self._look_after(key)) for key in wanted - running.keys()}
+
+    def _version(self) -> object:
+        """Return a value that changes with this machine's volumes, or None if no master has published one."""
+        entry = of_master(self._host, VOLUMES)[1]
+        versions = entry.get("versions")
+        return versions.get(self._parts.me.short, "") if isinstance(versions, dict) else entry.get("version")
 
     async def _assign(self, volumes: list[Volume]) -> None:
-        self._volumes = {each.uid: each for each in volumes if not each.is_stranded}
-        self._since = {uid: self._since.get(uid, time.time()) for uid in self._volumes}
-        self._histories = {
-            uid: self._histories.get(uid) or History.load(self._directory / uid) for uid in self._volumes
-        }
+        mine = {each.uid: each for each in volumes if not each.is_stranded}
+        for uid in self._volumes.keys() - mine.keys():
+            del self._volumes[uid], self._histories[uid], self._since[uid]
+            self._restored.discard(uid)
+        self._volumes.update(mine)
+        for uid, volume in mine.items():
+            if uid not in self._histories:
+                self._histories[uid] = History.load(self._directory / uid)
+                self._since[uid] = time.time()
+            if note_restore(self._host, volume, self._histories[uid]):
+                self._since[uid] = time.time()
+                self._restored.add(uid)
         self._report()
         for work in self._directory.glob("*"):
-            if work.name not in self._volumes and not self._locks[work.name].locked():
+            if work.name not in mine and not self._runs.is_busy(work.name):
                 await asyncio.to_thread(shutil.rmtree, work, ignore_errors=True)
 
-    async def _look_after(self, volume: Volume, is_scheduled: bool) -> None:
-        history, interval = self._histories[volume.uid], self._settings.interval
-        if history.last is None:
-            delay = DELAY_AFTER_MOVE if volume.restore else FIRST_DELAY
-            pause = self._since[volume.uid] + min(delay, interval) - time.time()
-        else:
-            pause = min(history.last.time - time.time(), 0) + interval
+    async def _look_after(self, assignment: _Assignment) -> None:
+        uids, interval = assignment.uids, self._settings.interval
+        pause = min(map(self._first_pause, uids))
         while True:
-            order = await self._next_order(volume, history, pause if is_scheduled and volume.mode != "no" else None)
+            asked = await self._next_order(uids, pause if assignment.is_scheduled else None)
             began = time.monotonic()
-            with suppress(KairosError):
-                if order:
-                    await self._back_up(volume, order)
-                else:
-                    async with self._slots:
-                        await self._back_up(volume)
-            retry = min(FIRST_RETRY * 2 ** min(history.failures - 1, 16), interval)
-            pause = retry if history.failures else max(began + interval - time.monotonic(), interval / 10)
+            timer = asyncio.get_running_loop().call_later(max(interval, FIRST_RETRY), self._report_overdue, uids)
+            try:
+                await (self._obey(uids, *asked) if asked else self._queues.run(lambda: self._runs.back_up(uids)))
+            finally:
+                timer.cancel()
+            self._restored.difference_update(uids)
+            if failures := max(self._histories[uid].failures for uid in uids):
+                pause = min(FIRST_RETRY * 2 ** min(failures - 1, 16), interval)
+            else:
+                pause = max(began + interval - time.monotonic(), interval / 10)
 
-    async def _next_order(self, volume: Volume, history: History, timeout: float | None) -> str:
-        """Return the ID of a new order for a backup, or "" once the time is up."""
+    def _first_pause(self, uid: str) -> float:
+        last, interval = self._histories[uid].last, self._settings.interval
+        if last is not None and uid not in self._restored:
+            return min(last.time - time.time(), 0) + interval
+        delay = DELAY_AFTER_RESTORE if self._volumes[uid].restore else FIRST_DELAY
+        return min(self._since[uid] - time.time(), 0) + min(delay, interval)
+
+    async def _next_order(self, uids: Sequence[str], timeout: float | None) -> tuple[History, BackupOrder] | None:
+        """Return a new order for a backup, with the history of its claim, or None once the time is up."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout):
                 async for _ in self._host.changes():
-                    if history.last and history.last.time < (orders.read(self._host, "forget", volume.claim) or 0):
-                        history.last, history.holders, history.needed = None, [], 0  # the holders delete it
-                        self._since[volume.uid] = time.time()
-                        self._report()
-                    match orders.read(self._host, "backup", volume.claim):
-                        case [order, owner] if owner == volume.owner and order != history.order and is_token(order):
-                            return str(order)
-        return ""
+                    for uid in uids:
+                        self._follow_forget(uid)
+                    for uid in uids:
+                        volume, history = self._volumes[uid], self._histories[uid]
+                        order = BackupOrder.from_json(orders.read(self._host, "backup", volume.claim))
+                        if order and order.is_for(volume.owner, uid) and not history.order.startswith(order.id):
+                            return history, order
+        return None
 
-    async def _back_up(self, volume: Volume, order: str = "", *, is_for_move: bool = False) -> History:
-        history = self._histories[volume.uid]
-        async with self._locks[volume.uid]:
-            try:
-                record = await take_backup(self._parts, volume, history, order)
-                logger.info("backed up the volume %s as %s", volume.claim, record.id)
-                history.failures = 0
-            except Exception as error:  # the operator must learn of every failure, also of a bug
-                is_bug = not isinstance(error, KairosError)
-                reason = f"it has failed with {error!r}; see the agent's log" if is_bug else str(error)
-                if reason != history.error:
-                    logger.warning("cannot back up the volume %s: %s", volume.claim, reason, exc_info=is_bug)
-                history.error, history.failures = reason, history.failures + 1
-            if order and not is_for_move:
-                history.order = order
-                with suppress(OSError):
-                    await asyncio.to_thread(history.save)
+    def _follow_forget(self, uid: str) -> None:
+        history = self._histories[uid]
+        if history.last and history.last.time < (orders.read(self._host, "forget", self._volumes[uid].claim) or 0):
+            history.forget()
+            self._since[uid] = time.time()
+            self._report()
+
+    async def _obey(self, uids: Sequence[str], history: History, order: BackupOrder) -> None:
+        if not order.has_expired(time.time()):
+            for uid in uids if order.accepts else ():
+                self._histories[uid].start_from(None)
+            await self._runs.back_up(uids, order.id)
+        history.order = order.id
+        with suppress(OSError):
+            await asyncio.to_thread(history.save)
         self._report()
-        if history.failures:
-            raise OperationError(history.error)
-        return history
 
     async def on_last_backup(self, caller: PeerId, request: Message) -> Message:
         """Take the last backup of a volume that moves, after its pods have stopped."""
@@ -149,24 +185,28 @@ class Owner:
         volume = self._volumes.get(order.uid) if order and order.is_move else None
         if order is None or volume is None or not volume.is_switching:
             return {"state": "waiting"}
+        group_id = request["group"] if is_token(request.get("group")) else ""
 
         async def back_up() -> Message:
             await require_stopped(volume.path)
-            history = await self._back_up(volume, order.id, is_for_move=True)
+            history = await self._runs.back_up_stopped(volume, order.id, group_id)
             assert history.last is not None
             if history.last.live:
-                raise OperationError(f"the last backup is not consistent, because {history.last.live}")
+                raise OperationError(f"the last backup is not good enough, because {history.last.live}")
             return {"state": "done", "record": history.last.to_json(), "sources": list(map(str, history.holders))}
 
-        return await self._steps.poll(order.id, back_up)
+        return await self._steps.poll(f"{order.id} {group_id}", back_up)
+
+    def _report_overdue(self, uids: Sequence[str]) -> None:
+        for uid in uids:
+            self._histories[uid].error = self._histories[uid].error or _TOO_LONG
+        self._report()
 
     def _report(self) -> None:
         """Publish the state of each volume. Long texts are cut until the entry fits."""
         reports = {report_key(uid): self._report_on(uid, history) for uid, history in self._histories.items()}
         for limit in (400, 120, 40, 8):
-            entry = {
-                key: [*each[:3], each.live[:limit], each.error[:limit], each.order] for key, each in reports.items()
-            }
+            entry = {key: each.to_json(limit) for key, each in reports.items()}
             if len(json.dumps(entry)) <= MAX_ENTRY:
                 break
         with suppress(KairosError):  # the ledger is full, which the status shows
@@ -174,8 +214,31 @@ class Owner:
 
     def _report_on(self, uid: str, history: History) -> Report:
         last, interval = history.last, self._settings.interval
-        deadline = int((last.time + interval if last else self._since[uid]) + interval + LATE)
-        holders = " ".join(peer.short for peer in history.holders)
+        due = history.complete_time + interval if history.complete_time else self._since[uid]
         return Report(
-            last.time if last else 0, deadline, holders, last.live if last else "", history.error, history.order
+            time=history.complete_time,
+            deadline=int(due + interval + LATE),
+            holders=" ".join(peer.short for peer in history.holders),
+            live=last.live if last and not last.is_good else "",
+            error=history.error,
+            order=history.order,
+            missing=last.missing if last and uid not in self._restored else "",
+            break_reason=history.break_reason,
+            before_break=history.before_break,
         )
+
+
+def _assignments(volumes: Sequence[Volume], *, is_on: bool) -> set[_Assignment]:
+    groups = defaultdict(list)
+    for volume in sorted(volumes, key=lambda each: each.claim):
+        if not volume.is_stranded:
+            groups[volume.freeze_group or volume.claim].append(volume)
+    return {
+        _Assignment(
+            uids=tuple(each.uid for each in members),
+            places=tuple((each.path, each.restore) for each in members),
+            is_scheduled=is_on and members[0].mode != "no",
+        )
+        for members in groups.values()
+        if not any(each.is_switching for each in members)
+    }

@@ -5,24 +5,29 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
+import re
 import secrets
 import shutil
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from kairos_core import KairosError, Member, PeerId, seal_for
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError, disk_errors
+from kairos_volumes.backup.breaks import Contents, break_between
 from kairos_volumes.backup.copies import COPIES, Copies, rank_holders
-from kairos_volumes.backup.freeze import Freeze
+from kairos_volumes.backup.disks import directory_id, left_out_mounts, require_disk
+from kairos_volumes.backup.group import Group, Moment
 from kairos_volumes.backup.history import History
 from kairos_volumes.parts import Parts
-from kairos_volumes.pods import mount_of, mounts_of
+from kairos_volumes.pods import touch_mapped_files, writers
 from kairos_volumes.record import PASSWORD_CONTEXT, Record, format_files
 from kairos_volumes.restic.repository import Repository, open_repository
-from kairos_volumes.volume import Volume
+from kairos_volumes.restore.directories import OWN_NAMES
+from kairos_volumes.volume import MISSING_FILES, Volume
 
 logger = logging.getLogger(__name__)
 
@@ -39,38 +44,57 @@ BACKGROUND, URGENT = 10, -10
 """The nice values of restic while the pods run, and while they are frozen."""
 
 
-async def take_backup(parts: Parts, volume: Volume, history: History, order: str = "") -> Record:
-    """Back up a volume, wait until other machines hold the backup, and update `history`. Raises KairosError."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    """How the claims of a group are backed up."""
+
+    group: Group | None
+    """None if the pods have stopped for a move. Then there is one pass, which reads every file."""
+    group_id: str = ""
+    """The common ID of those last backups."""
+    order: str = ""
+    has_dump: bool = False
+    """True if the pods' backup commands have run, so there is no freeze."""
+    missing: str = ""
+    """Why the dump is missing, if a backup command has failed."""
+    was_good: bool = False
+    """True if the last backups of all claims are good, and from one moment."""
+    other_paths: Sequence[str] = ()
+    """The directories of this machine's volumes."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Reading:
+    """The result of restic's passes. `summary` is that of the last one, and the other fields are as in a `Record`."""
+
+    summary: Mapping[str, Any]
+    live: str = ""
+    frozen_ms: int = 0
+    group: str = ""
+    is_final: bool = True
+
+
+async def take_backup(parts: Parts, volume: Volume, history: History, plan: Plan) -> bool:
+    """Back up a volume, wait until other machines hold the backup, and update `history`. Raises KairosError.
+
+    Return False if another claim of the group was not ready, and needs one more backup of this one.
+    """
     if parts.host.operator is None:
         raise OperationError("backups are encrypted for the operator key, and this network has none")
     with disk_errors(f"read {volume.path}"):
-        mount = await asyncio.to_thread(_require_disk, volume, history, is_ordered=bool(order))
+        mount = await asyncio.to_thread(require_disk, volume, history.mount, is_ordered=bool(plan.order))
     async with open_repository(parts, history.work) as repository:
+        tasks = asyncio.TaskGroup()
+        copies = Copies(parts, repository, tasks, volume.uid)
         try:
-            async with asyncio.TaskGroup() as tasks:
-                backup = _Backup(parts, volume, history, repository, Copies(parts, repository, tasks))
-                return await backup.take(parts.host.operator, order, mount)
-        except ExceptionGroup as group:
-            raise group.exceptions[0] from None
-
-
-def _require_disk(volume: Volume, history: History, *, is_ordered: bool) -> str:
-    """Return the mount point of a volume's disk. Raises OperationError if the disk of its last backup is missing.
-
-    Backups of the bare mount point would displace the good ones, and a pod may already have put a new database there.
-    So another disk is accepted only after a restore or on order, and never while the directory is empty.
-    """
-    directory = Path(volume.path).resolve()
-    is_restored = volume.restore != history.restore and volume.restore.split()[1:2] == ["done"]
-    is_missing = history.mount and all(str(each.point) != history.mount for each in mounts_of("self"))
-    if is_missing and not ((is_restored or is_ordered) and any(directory.glob("*"))):
-        raise OperationError(
-            f"its disk is no longer mounted at {history.mount}. Mount it, or if it is lost, run: kairos volume restore "
-            f"{volume.claim}"
-        )
-    if not directory.is_dir():
-        raise OperationError(f"{volume.path} is missing, or is not a directory")
-    return str(mount_of(directory).point)
+            async with tasks:
+                backup = _Backup(parts, volume, history, repository, copies)
+                return await backup.take(parts.host.operator, plan, mount)
+        except BaseException as error:
+            await copies.abandon()
+            if isinstance(error, ExceptionGroup):
+                raise error.exceptions[0] from None
+            raise
 
 
 class _Backup:
@@ -79,42 +103,75 @@ class _Backup:
         self._repository, self._copies, self._directory = repository, copies, Path(volume.path).resolve()
         repository.on_saved = copies.send
 
-    async def take(self, operator: PeerId, order: str, mount: str) -> Record:
+    async def take(self, operator: PeerId, plan: Plan, mount: str) -> bool:
         history, copies, repository = self._history, self._copies, self._repository
-        previous = await self._continue(operator, may_audit=not order)
+        previous = await self._continue(operator, may_audit=not plan.order)
         name = previous.repository if previous else secrets.token_hex(8)
         repository.password = self._parts.host.identity.secret("volume password", name.encode()).hex()
         candidates = self._candidates()
-        await copies.choose(candidates, 0 if order else history.needed)
+        await copies.choose(candidates, 0 if plan.order else history.needed)
         repository.sources = [*copies.holders, *repository.sources]
         try:
             pruned = await (self._prune() if previous else self._create())
-            summary, live, frozen = await self._read_files(is_consistent=bool(previous and not previous.live))
-            record = Record(
-                claim=self._volume.claim,
-                uid=self._volume.uid,
-                repository=name,
-                order=order,
-                author=self._parts.me,
-                machine=self._parts.name_of(self._parts.me)[:63],
-                files=await self._save_list(),
-                time=max(int(time.time()), history.last.time + 1 if history.last else 0),
-                size=summary["total_bytes_processed"],
-                recipient=operator,
-                password=seal_for(operator, repository.password.encode(), PASSWORD_CONTEXT, secrets.token_bytes(32)),
-                live=live.encode("ascii", "replace").decode()[:200],
-                frozen_ms=round(frozen * 1000),
-            ).sign(self._parts.host.identity)
+            reading = await self._read_files(plan)
+            record = await self._record(reading, plan, operator, name)
             holders = await copies.finish(record, candidates)
         except KairosError:
             history.needed = 0 if copies.holders else copies.sent  # so that the next attempt fails early
             raise
-        history.last, history.holders, history.pruned, history.needed = record, holders, pruned or self._size(), 0
-        history.mount, history.restore = mount, self._volume.restore
-        is_complete = len(holders) >= min(len(self._others()), COPIES)
-        history.error = "" if is_complete else copies.explain() or "Only one other machine is online"
+        history.pruned = pruned or self._size()
+        history.mount = mount
+        await self._remember(record, holders)
+        return reading.is_final
+
+    async def _record(self, reading: _Reading, plan: Plan, operator: PeerId, repository: str) -> Record:
+        history = self._history
+        missing = reading.summary.get("unreadable") or plan.missing
+        if mounts := await asyncio.to_thread(left_out_mounts, self._directory, plan.other_paths):
+            missing = f"another file system is mounted at {mounts[0]}. Unmount it, or give it a claim of its own"
+        password = self._repository.password.encode()
+        record = Record(
+            claim=self._volume.claim,
+            uid=self._volume.uid,
+            repository=repository,
+            order=plan.order if reading.is_final else "",
+            author=self._parts.me,
+            machine=self._parts.name_of(self._parts.me)[:63],
+            files=await self._save_list(),
+            time=max(int(time.time()), history.last.time + 1 if history.last else 0),
+            size=reading.summary["total_bytes_processed"],
+            recipient=operator,
+            password=seal_for(operator, password, PASSWORD_CONTEXT, secrets.token_bytes(32)),
+            live=_plain(MISSING_FILES + missing if missing else reading.live),
+            frozen_ms=reading.frozen_ms,
+            group=reading.group,
+            missing=_plain(missing),
+            has_dump=plan.has_dump,
+            directory=await asyncio.to_thread(directory_id, self._directory),
+            last_good=history.last_good,
+            break_reason=history.break_reason,
+            before_break=history.before_break,
+        )
+        if history.contents and not missing and not history.break_reason:
+            reason = break_between(history.contents, Contents.of(record))
+            before = history.last_good or history.contents.id
+            record = replace(record, break_reason=reason, before_break=before if reason else "")
+        return record.sign(self._parts.host.identity)
+
+    async def _remember(self, record: Record, holders: list[PeerId]) -> None:
+        history = self._history
+        history.last = record
+        history.is_new = False
+        history.holders = holders
+        history.needed = 0
+        history.break_reason = record.break_reason
+        history.before_break = record.before_break
+        if not record.missing:
+            history.contents = Contents.of(record)
+            history.complete_time = int(time.time())
+        has_all_copies = len(holders) >= min(len(self._others()), COPIES)
+        history.error = "" if has_all_copies else self._copies.explain() or "Only one other machine is online"
         await asyncio.to_thread(history.save)
-        return record
 
     async def _continue(self, operator: PeerId, *, may_audit: bool) -> Record | None:
         """Load the last backup, unless it is lost or was made for another key. The holders repair their copies."""
@@ -174,32 +231,59 @@ class _Backup:
             self._repository.files = files
         return self._size()
 
-    async def _read_files(self, *, is_consistent: bool) -> tuple[Mapping[str, Any], str, float]:
-        """Return restic's summary, why the backup may be inconsistent, and the seconds of the freeze."""
+    async def _read_files(self, plan: Plan) -> _Reading:
+        if plan.group is None:  # a write through mmap may have changed no timestamp
+            summary = await self._snapshot("--force", nice=0)
+            has_pod = await asyncio.to_thread(writers, self._directory)
+            live = "a pod has started during the backup" if has_pod else ""
+            return _Reading(summary=summary, live=live, group=plan.group_id)
         summary = await self._snapshot(nice=BACKGROUND)
-        if is_consistent and _is_unchanged(summary):
-            return summary, "", 0.0
         await self._copies.flush()
-        async with Freeze(self._directory, self._history.work, self._parts.settings.freeze_limit) as freeze:
-            if self._volume.mode == "live":
-                freeze.live = "the claim has the annotation kairos.io/backup=live"
+        moment = await plan.group.meet(self._volume.uid, is_unchanged=plan.was_good and _is_unchanged(summary))
+        try:
+            if plan.has_dump:
+                reading = _Reading(summary=summary, live="its pod's backup command has run in place of the freeze")
+            elif moment.is_unchanged:
+                reading = _Reading(summary=summary)
             else:
-                self._repository.before = freeze.follow
-            self._repository.on_saved = lambda path, blob: self._copies.send(path, blob, is_deferred=freeze.is_active)
-            summary = await self._snapshot(nice=URGENT if self._volume.mode != "live" else BACKGROUND)
-        if "unreadable" in summary:
-            return summary, f"some files are missing: {summary['unreadable']}", freeze.seconds
-        return summary, "" if _is_unchanged(summary) else freeze.live, freeze.seconds
+                reading = await self._read_again(moment)
+        finally:
+            await moment.leave(self._volume.uid)
+        await self._touch_mapped_files()  # so that the next backup reads them, even if their pod has stopped by then
+        return replace(reading, group=moment.id, is_final=moment.is_final)
 
-    async def _snapshot(self, *, nice: int) -> Mapping[str, Any]:
+    async def _read_again(self, moment: Moment) -> _Reading:
+        """Read the files that have changed since the first pass."""
+        uid, freeze = self._volume.uid, moment.freeze
+        live = "the claim has the annotation kairos.io/backup=live"
+
+        async def follow(method: str, path: str) -> None:
+            """Handle a request of restic. It lists the index before it reads any file, and saves the snapshot last."""
+            nonlocal live
+            if (method, path) == ("GET", "index/"):
+                await moment.begin_reading(uid)
+            elif method == "POST" and path.startswith("snapshots/"):
+                live = await freeze.check()
+                await moment.end_reading(uid)
+
+        if self._volume.mode == "live":
+            await self._touch_mapped_files()
+            summary = await self._snapshot(nice=BACKGROUND)
+        else:
+            self._repository.before = follow
+            self._repository.on_saved = lambda path, blob: self._copies.send(path, blob, is_deferred=freeze.is_active)
+            summary = await self._snapshot(nice=URGENT)
+        was_quiet = await moment.was_quiet(uid, is_unchanged=_is_unchanged(summary))
+        return _Reading(summary=summary, live="" if was_quiet else live, frozen_ms=round(freeze.seconds * 1000))
+
+    async def _touch_mapped_files(self) -> None:
+        await asyncio.to_thread(lambda: touch_mapped_files(writers(self._directory), self._directory))
+
+    async def _snapshot(self, *more: str, nice: int) -> Mapping[str, Any]:
         """Take a snapshot, which replaces the previous one in the list."""
         earlier = [path for path in self._repository.files if path.startswith("snapshots/")]
-        options = (
-            "--host=kairos",
-            "--no-scan",
-            "--exclude=/data/.kairos-*",
-            *(f"--parent={path[-64:]}" for path in earlier),
-        )
+        options = ["--host=kairos", "--no-scan", *(f"--exclude=/data/{prefix}*" for prefix in OWN_NAMES)]
+        options += more or [f"--parent={path[-64:]}" for path in earlier]
         summary = await self._repository.restic(self._directory, "backup", "/data", *options, nice=nice)
         for path in earlier:
             del self._repository.files[path]
@@ -219,3 +303,8 @@ def _is_unchanged(summary: Mapping[str, Any]) -> bool:
     return not any(
         summary.get(name) for name in ("files_new", "files_changed", "dirs_new", "dirs_changed", "unreadable")
     )
+
+
+def _plain(text: str) -> str:
+    """Cut a text, so that it has at most 200 bytes in a record. A pod chooses the names of the files in it."""
+    return re.sub(r'[^ -~]|["\\]', "?", text)[:200]

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import secrets
 import time
+from collections.abc import Sequence
 
 import click
 
 from kairos_app.cli.options import api_option
 from kairos_app.cli.progress import duration_option, wait_option
 from kairos_core import ControlError
+from kairos_volumes.cli.choices import owner_of
 from kairos_volumes.cli.client import Backup, Document, VolumeClient, confirm, format_time, parse_claim, say
+from kairos_volumes.orders import BackupOrder
+from kairos_volumes.topics import report_key
 
 claim_argument = click.argument("claim", callback=parse_claim)
 yes_option = click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
@@ -18,17 +22,61 @@ yes_option = click.option("--yes", "-y", is_flag=True, help="Do not ask for conf
 
 @click.command()
 @claim_argument
+@click.option("--accept", is_flag=True, help="After a break in the data, take the present data for the right one.")
 @wait_option("6h", "How long to wait. The backup continues afterwards.")
 @api_option
-def backup(claim: str, wait: float, api: str | None) -> None:
-    """Back up a volume now. Its pods pause briefly."""
+def backup(claim: str, wait: float, api: str | None, accept: bool = False) -> None:
+    """Back up a volume now, with the other claims of its pods. The pods pause briefly."""
     client = VolumeClient(api)
-    take_backup(client, client.find(claim)[0], wait)
+    application = client.application(claim)
+    take_backups(client, application.frozen_with(application.volume), wait, accepts=accept)
 
 
-def take_backup(client: VolumeClient, volume: Document, wait: float) -> Backup:
-    """Order a backup, wait for it, and print the result. Raises KairosError."""
-    claim, owner, order = volume["claim"], volume["machines"].partition(",")[0], secrets.token_hex(4)
+def take_backups(
+    client: VolumeClient, volumes: Sequence[Document], wait: float, *, accepts: bool = False
+) -> dict[str, Backup]:
+    """Order a complete backup of each volume, wait for them, and print the results. Raises KairosError."""
+    names: list[str] = []
+    taken: dict[str, Backup] = {}
+    failures = []
+    for volume in volumes:
+        claim = volume["claim"]
+        if found := _taken_for(client, volume, names):  # one order covers all claims that are frozen together
+            report = _report_on(client, claim)
+        else:
+            names.append(secrets.token_hex(4))
+            report = _order_backup(client, volume, names[-1], wait, accepts=accepts)
+            found = _taken_for(client, volume, names[-1:])
+        if found is None:
+            failures.append(f"cannot back up {claim}: {report['error'] or _NOT_LISTED}")
+            continue
+        _say_result(found, report)
+        taken[claim] = found
+        if found.record.missing:
+            failures.append(f"the backup of {claim} is incomplete: {found.record.missing}")
+    if failures:
+        raise ControlError("; ".join(failures))
+    return taken
+
+
+_NOT_LISTED = "no holder lists the backup. Check that the clocks of this machine and the node agree"
+
+
+def _report_on(client: VolumeClient, claim: str) -> Document:
+    volumes = client.listing(claim, is_fresh=False)["volumes"]
+    return dict(volumes[0]["report"] or {}) if volumes else {}
+
+
+def _taken_for(client: VolumeClient, volume: Document, names: Sequence[str]) -> Backup | None:
+    """Return the backup that a volume's machine has taken for one of these orders."""
+    backups = client.backups(volume["claim"]) if names else []
+    mine = (each for each in backups if str(each.record.author) == owner_of(volume))
+    return next((each for each in mine if each.record.order.startswith(tuple(names))), None)
+
+
+def _order_backup(client: VolumeClient, volume: Document, name: str, wait: float, *, accepts: bool) -> Document:
+    """Send an order, and return the node's report once it has handled it."""
+    claim, owner = volume["claim"], owner_of(volume)
     if volume["is_switching"]:
         raise ControlError(f"{claim} is being restored. See: kairos volume list")
     if not owner and not volume["node"]:
@@ -37,25 +85,31 @@ def take_backup(client: VolumeClient, volume: Document, wait: float) -> Backup:
         raise ControlError(
             f"the machine with the data of {claim} is not online. If it is lost: kairos volume restore {claim}"
         )
-    client.orders("back up a volume")("backup", claim, [order, owner])
+    order = BackupOrder(id=name, owner=owner, uid=report_key(volume["uid"]), time=int(time.time()), accepts=accepts)
+    client.orders("back up a volume")("backup", claim, order.to_json())
 
     def is_done(latest: Document) -> bool:
         if not latest["is_online"] or (latest["report"] is None and (latest["problem"] or {}).get("is_wrong")):
             raise ControlError(f"{volume['node']} is offline, or does not run the plugin volumes. See: kairos status")
-        return bool(latest["report"] and latest["report"]["order"] == order)
+        return bool(latest["report"] and latest["report"]["order"].startswith(name))
 
-    report = client.wait(claim, is_done, "backing up", wait)["report"]
-    mine = (each for each in client.backups(claim) if (str(each.record.author), each.record.order) == (owner, order))
-    if (taken := next(mine, None)) is None:
-        raise ControlError(f"cannot back up {claim}: {report['error'] or 'no holder lists the backup'}")
-    record = taken.record
+    return dict(client.wait(claim, is_done, "backing up", wait)["report"])
+
+
+def _say_result(backup: Backup, report: Document) -> None:
+    record = backup.record
     pause = f" Its pods paused for {record.frozen_ms / 1000:.2f} s." if record.frozen_ms else ""
-    say(f"Backup {taken} of {claim} is stored on {', '.join(sorted(taken.holders.values()))}.{pause}")
-    if report["error"]:
+    say(f"Backup {backup} of {record.claim} is stored on {', '.join(sorted(backup.holders.values()))}.{pause}")
+    if report.get("error"):
         say(f"A copy is missing. {report['error']}")
-    if record.live:
+    if record.has_dump:
+        say("Its pod's backup command has run in place of the freeze.")
+    elif record.live and not record.missing:
         say(f"It may be inconsistent, because {record.live}.")
-    return taken
+    if record.break_reason:
+        say(f"Its data has a break: {record.break_reason}.")
+        say(f"  To get the earlier data back: kairos volume restore {record.claim} {record.before_break}")
+        say(f"  If the present data is right: kairos volume backup {record.claim} --accept")
 
 
 @click.command()

@@ -1,54 +1,152 @@
-"""Chooses the backup and the node of a restore. No I/O. These functions raise ControlError."""
+"""Chooses the backups and the node of a restore. No I/O. These functions raise ControlError."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from kairos_core import ControlError, unknown_name_message
 from kairos_volumes.cli.client import Backup, Document
+from kairos_volumes.record import has_shrunk
+
+
+class Doubt(ControlError):
+    """The newest backup is not a safe choice. The operator must choose one of `candidates`; the first is the safer."""
+
+    def __init__(self, claim: str, reason: str, candidates: Mapping[str, Backup]) -> None:
+        self.claim = claim
+        self.reason = reason
+        self.candidates = candidates
+        lines = (
+            f"\n  {label}, {each}: kairos volume restore {claim} {each.record.id}" for label, each in candidates.items()
+        )
+        super().__init__(f"{reason}. Name the backup to restore.{''.join(lines)}")
+
+
+def choose_backups(
+    volumes: Sequence[Document], backups: Mapping[str, Sequence[Backup]], name: str | None
+) -> dict[str, Backup]:
+    """Return a backup for each of the claims that are frozen together. `name` is a backup of the first one."""
+    claims = [each["claim"] for each in volumes]
+    for volume in volumes[1:]:
+        if backups[claims[0]] and not backups[volume["claim"]]:
+            raise ControlError(_without_backup(volume["claim"], claims[0]))
+    if name is not None:
+        first = choose_backup(volumes[0], backups[claims[0]], name)
+        others = {each["claim"]: _partner_of(first, each, backups[each["claim"]]) for each in volumes[1:]}
+        return {claims[0]: first, **others}
+    chosen = {each["claim"]: choose_backup(each, backups[each["claim"]], None) for each in volumes}
+    if len({each.record.id for each in chosen.values()}) > 1:
+        good = [[it for it in _by_owners(each, backups[each["claim"]]) if it.record.is_good] for each in volumes]
+        shared = set.intersection(*({it.record.id for it in each} for each in good))
+        if whole := next((each for each in good[0] if each.record.id in shared), None):
+            reason = (
+                f"the newest backups of {' and '.join(claims)} are from different moments, and may not fit together"
+            )
+            raise Doubt(claims[0], reason, {"The newest of all claims": whole})
+    return chosen
+
+
+def _without_backup(claim: str, other: str) -> str:
+    namespace, _, name = claim.partition("/")
+    return (
+        f"a pod uses {other} together with {claim}, of which no backup was found. If its holders are offline, start "
+        f"them. To go on without a backup of it: kubectl -n {namespace} annotate pvc {name} kairos.io/backup=no"
+    )
+
+
+def _partner_of(backup: Backup, volume: Document, backups: Sequence[Backup]) -> Backup:
+    """Return another claim's backup from the same moment, or else its complete one that is nearest in time."""
+    record = backup.record
+    same_author = [each for each in backups if each.record.author == record.author]
+    together = [each for each in same_author if record.group and each.record.group == record.group]
+    complete = [each for each in (*same_author, *_by_owners(volume, backups)) if not each.record.missing]
+    if not (together or complete):
+        raise ControlError(_without_backup(volume["claim"], record.claim))
+    return min(together or complete, key=lambda each: abs(each.record.time - record.time))
 
 
 def choose_backup(volume: Document, backups: Sequence[Backup], name: str | None) -> Backup:
-    """Return the named backup, or else the newest one if that is a safe choice.
-
-    Any node can sign a backup with any claim's name, and a node that has returned may have a stale copy. So only the
-    machines that Kubernetes names as the volume's owners count, and the latest owner with a backup wins.
-    """
+    """Return the named backup, or else the newest one if that is a safe choice. Raises Doubt if it is not."""
     claim, backups = volume["claim"], sorted(backups, key=lambda each: -each.record.time)
-    see = f"kairos volume list {claim}"
     if not backups:
-        raise ControlError(f"no backup of {claim} was found. If its holders are offline, start them. See: {see}")
+        raise ControlError(
+            f"no backup of {claim} was found. If its holders are offline, start them. See: kairos volume list {claim}"
+        )
     if name is not None:
-        named = [each for each in backups if name and each.record.digest.startswith(name.lower())]
-        if not named:
-            raise ControlError(f"no backup of {claim} named {name!a}. Newest: {', '.join(map(str, backups[:3]))}")
-        if len(named) > 1:
-            found = ", ".join(f"{each.record.digest[:24]} for {each}" for each in named[-3:])
-            raise ControlError(f"several backups of {claim} are named {name!a}. Use a longer name: {found}")
-        return named[0]
-    owners, ours = volume["machines"].split(","), [each for each in backups if each.record.uid == volume["uid"]]
-    trusted = [each for owner in owners for each in ours if str(each.record.author) == owner]
-    if not trusted:
+        return _named(claim, backups, name)
+    if not (trusted := _by_owners(volume, backups)):
         raise ControlError(
             f"the backups of {claim} are from an earlier claim of that name, or from another machine. Name one, for "
             f"example {backups[0]}: kairos volume restore {claim} {backups[0].record.id}"
         )
     if (newest := max(trusted, key=lambda each: each.record.time)) is not trusted[0]:
-        raise ControlError(
-            f"{claim} has moved, and an earlier node has a newer backup, {newest}, than its last one, {trusted[0]}. "
-            f"Name the right one, for example: kairos volume restore {claim} {trusted[0].record.id}"
-        )
-    consistent = next((each for each in trusted if not each.record.live), trusted[0])
-    if consistent is not trusted[0] and volume["mode"] != "live":
-        raise ControlError(
-            f"the newest backup {trusted[0]} may be inconsistent, because {trusted[0].record.live}. Name it, or the "
-            f"newest consistent one {consistent}: kairos volume restore {claim} {consistent.record.id}"
-        )
-    return trusted[0]
+        reason = f"{claim} has moved, and an earlier node has a newer backup than its last one"
+        raise Doubt(claim, reason, {"From its last node": trusted[0], "From the earlier node": newest})
+    _require_no_break(claim, trusted, backups)
+    _require_best_kind(volume, trusted)
+    return newest
 
 
-def choose_node(volume: Document, nodes: Sequence[Document], name: str | None, holders: Collection[str]) -> Document:
-    """Return the named node. Otherwise, prefer the volume's own node, then one that suits its pods, then a holder."""
+def _named(claim: str, backups: Sequence[Backup], name: str) -> Backup:
+    start = name.lower()
+    named = [
+        each for each in backups if name and any(it.startswith(start) for it in (each.record.id, each.record.digest))
+    ]
+    if not named:
+        raise ControlError(f"no backup of {claim} named {name!a}. Newest: {', '.join(map(str, backups[:3]))}")
+    if len(named) > 1:
+        found = ", ".join(f"{each.record.digest[:24]} for {each}" for each in named[-3:])
+        raise ControlError(f"several backups of {claim} are named {name!a}. Use a longer name: {found}")
+    return named[0]
+
+
+def _by_owners(volume: Document, backups: Sequence[Backup]) -> list[Backup]:
+    """Return the backups by the machines that Kubernetes names as a volume's owners: the latest owner's newest first.
+
+    Any node can sign a backup with any claim's name, and a node that has returned may have a stale copy.
+    """
+    ours = sorted((each for each in backups if each.record.uid == volume["uid"]), key=lambda each: -each.record.time)
+    return [each for owner in volume["machines"].split(",") for each in ours if str(each.record.author) == owner]
+
+
+def _require_no_break(claim: str, trusted: Sequence[Backup], backups: Sequence[Backup]) -> None:
+    newest, *older = trusted
+    reason = newest.record.break_reason
+    before = next((each for each in (*older, *backups) if each.record.id == newest.record.before_break), None)
+    if not (reason or newest.record.directory or newest.record.missing):  # a node of version 0.3.0 marks no break
+        before = next((each for each in older if has_shrunk(each.record.size, newest.record.size)), None)
+        reason = "it has shrunk to less than half" if before else ""
+    if reason:
+        candidates = {"Before that": before} if before else {}
+        raise Doubt(claim, f"the data of {claim} has a break: {reason}", {**candidates, "The newest": newest})
+
+
+def _require_best_kind(volume: Document, trusted: Sequence[Backup]) -> None:
+    claim, newest = volume["claim"], trusted[0]
+    complete = [each for each in trusted if not each.record.missing]
+    good = complete if volume["mode"] == "live" else [each for each in complete if each.record.is_good]
+    good.sort(key=lambda each: each.record.id != newest.record.last_good)  # that one is good for the whole group
+    if newest.record.missing:
+        candidates = {"Complete": (good or complete)[0]} if complete else {}
+        reason = f"the newest backup of {claim} is incomplete: {newest.record.missing}"
+        raise Doubt(claim, reason, {**candidates, "Incomplete": newest})
+    if good and newest not in good:
+        reason = f"the newest backup of {claim} may be inconsistent, because {newest.record.live}"
+        raise Doubt(claim, reason, {"Consistent": good[0], "The newest": newest})
+
+
+def choose_node(
+    volume: Document,
+    nodes: Sequence[Document],
+    name: str | None,
+    holders: Collection[str],
+    others: Sequence[Document] = (),
+) -> Document:
+    """Return the named node.
+
+    Otherwise, prefer the volume's own node, then that of the `others` of its group, then one that suits its pods. Of
+    several, prefer a holder.
+    """
     if name is not None:
         named = [each for each in nodes if name in (each["name"], each["node"], each["peer"], each["peer"][-8:])]
         if not named:
@@ -60,10 +158,20 @@ def choose_node(volume: Document, nodes: Sequence[Document], name: str | None, h
         return named[0]
     usable = (
         [each for each in nodes if each["node"] == volume["node"]]
+        or [each for each in nodes if any(is_on(other, each) for other in others)]
         or [each for each in nodes if each["suits_pods"]]
         or [each for each in nodes if each["takes_pods"]]
     )
     if not usable:
         raise ControlError("every online node is cordoned or tainted. Choose one with --to NODE")
-    owner = volume["machines"].partition(",")[0]  # any machine can report the name of the owner's Node
-    return min(usable, key=lambda each: (each["peer"] != owner, each["peer"] not in holders, each["name"]))
+    return min(usable, key=lambda each: (each["peer"] != owner_of(volume), each["peer"] not in holders, each["name"]))
+
+
+def owner_of(volume: Document) -> str:
+    """Return the peer ID of the machine that has a volume's data, or ""."""
+    return str(volume["machines"].partition(",")[0])
+
+
+def is_on(volume: Document, node: Document) -> bool:
+    """Return True if a volume is in use on a node."""
+    return bool(owner_of(volume) == node["peer"] and not volume["is_stranded"])

@@ -6,6 +6,7 @@ import json
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, NamedTuple, TypeAlias
 
@@ -33,6 +34,36 @@ class Backup(NamedTuple):
     def __str__(self) -> str:
         record = self.record
         return f"{record.id} ({format_time(record.time)}, {format_size(record.size)}, from {record.machine})"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Application:
+    """A claim's `volume`, the `others` that its pods use, the `workloads` of those pods, and the online `nodes`."""
+
+    volume: Document
+    nodes: Sequence[Document]
+    others: Sequence[Document] = ()
+    workloads: Sequence[Document] = ()
+    has_current_master: bool = True
+    """False for a master of version 0.3.0, which knows neither groups nor workloads."""
+
+    @property
+    def volumes(self) -> list[Document]:
+        """All its volumes."""
+        return [self.volume, *self.others]
+
+    @property
+    def expects_pods(self) -> bool:
+        """True if a controller starts pods with these claims."""
+        return any(each["expects_pod"] for each in self.workloads)
+
+    def frozen_with(self, volume: Document) -> list[Document]:
+        """Return one of its volumes, and then those that are backed up at the same moment."""
+        group = volume.get("freeze_group")
+        return [
+            volume,
+            *(each for each in self.volumes if group and each is not volume and each["freeze_group"] == group),
+        ]
 
 
 def format_time(unix_time: float) -> str:
@@ -95,16 +126,33 @@ class VolumeClient:
             json.loads(self.api.text("volumes", query={"claim": claim} | ({} if is_fresh else {"cached": "1"})))
         )
 
-    def find(self, claim: str) -> tuple[Document, Sequence[Document]]:
-        """Return a claim's volume, which Kairos can back up, and the nodes."""
+    def application(self, claim: str) -> Application:
+        """Return the application of a claim whose volume Kairos can back up."""
         listing = self.listing(claim)
         if not listing["volumes"]:
             raise ControlError(
                 f"there is no bound claim {claim}. If it was deleted, create it again. See: kairos volume list"
             )
-        if reason := listing["volumes"][0]["unsupported"]:
+        volume = listing["volumes"][0]
+        if volume.get("is_lost"):
+            raise ControlError(f"the volume {claim} {volume['problem']['reason']}. {volume['problem']['remedy']}")
+        if reason := volume["unsupported"]:
             raise ControlError(f"Kairos does not handle the volume {claim}, because {reason}")
-        return listing["volumes"][0], listing["nodes"]
+        return Application(
+            volume=volume,
+            nodes=listing["nodes"],
+            others=listing.get("group", ()),
+            workloads=listing.get("workloads", ()),
+            has_current_master="group" in listing,
+        )
+
+    def pods(self, claim: str) -> Document:
+        """Return the state of the pods that use a claim, or another claim of its group."""
+        try:
+            listing = json.loads(self.api.text("volumes", query={"claim": claim, "cached": "1", "pods": "1"}))
+        except ControlError as error:
+            return {"reason": str(error)}
+        return dict(listing.get("pods") or {})
 
     def backups(self, claim: str = "") -> list[Backup]:
         """Return the backups of a claim, or the latest ones of all claims. The newest comes first."""

@@ -2,35 +2,40 @@
 
 from __future__ import annotations
 
-import secrets
-import time
-from collections.abc import Sequence
-from contextlib import ExitStack
-from dataclasses import asdict
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import replace
 from pathlib import Path
 
 import click
 
-from kairos_app.api.client import NotFoundError
 from kairos_app.cli.options import api_option, complete_nodes
+from kairos_app.cli.output import printable
 from kairos_app.cli.progress import wait_option
-from kairos_core import ControlError, KairosError, PeerId, seal_for
-from kairos_volumes.cli.backing_up import claim_argument, take_backup, yes_option
-from kairos_volumes.cli.choices import choose_backup, choose_node
-from kairos_volumes.cli.client import Backup, Document, VolumeClient, confirm, password_of, say
+from kairos_core import ControlError
+from kairos_volumes import orders
+from kairos_volumes.cli.backing_up import claim_argument, take_backups, yes_option
+from kairos_volumes.cli.choices import Doubt, choose_backup, choose_backups, choose_node, is_on
+from kairos_volumes.cli.client import Application, Backup, VolumeClient, confirm, parse_claim, password_of, say
+from kairos_volumes.cli.directing import can_ask, carry_out, wait_for_pods
 from kairos_volumes.cli.export import exported_backups, uploaded
-from kairos_volumes.orders import Restore
-from kairos_volumes.record import PASSWORD_CONTEXT
+from kairos_volumes.cli.new_claims import provide_claim
+from kairos_volumes.cli.plans import Item, Plan, describe_excluded, describe_pods, describe_restore, plan_restore
+from kairos_volumes.record import Record
 
-WAIT = 6 * 3600
 _wait_option = wait_option("6h", "How long to wait. The work continues afterwards.")
+_replace_option = click.option(
+    "--replace-existing",
+    is_flag=True,
+    help="Go on even if a node has data that the backup lacks. It stays on the disk.",
+)
 
 
 @click.command()
 @claim_argument
 @click.argument("backup", required=False)
 @click.option(
-    "--to", "node", metavar="NODE", shell_complete=complete_nodes, help="Default: its node, or else a holder."
+    "--to", "node", metavar="NODE", shell_complete=complete_nodes, help="Default: its node, or one that suits its pods."
 )
 @click.option(
     "--from",
@@ -38,153 +43,181 @@ _wait_option = wait_option("6h", "How long to wait. The work continues afterward
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     help="Use a backup in a directory that `kairos volume export` has written.",
 )
+@click.option("--into", metavar="CLAIM", callback=parse_claim, help="Restore into this claim, and create it if needed.")
+@click.option("--only", is_flag=True, help="Do not take the other claims of its pods back too.")
+@click.option("--keep-existing", is_flag=True, help="Use the files that are on the node, and not the backup.")
+@_replace_option
 @yes_option
 @_wait_option
 @api_option
 def restore(  # noqa: PLR0913 - one parameter for each option
-    claim: str, backup: str | None, *, node: str | None, directory: Path | None, yes: bool, wait: float, api: str | None
+    claim: str,
+    backup: str | None,
+    *,
+    node: str | None,
+    directory: Path | None,
+    yes: bool,
+    wait: float,
+    api: str | None,
+    into: str | None = None,
+    only: bool = False,
+    keep_existing: bool = False,
+    replace_existing: bool = False,
 ) -> None:
-    """Restore a volume, also if its node is lost. The replaced directory is kept.
+    """Restore a volume with the other claims of its pods, and wait until the pods are ready.
 
-    BACKUP is an ID from `kairos volume list CLAIM`. Without it, the newest backup is used.
+    BACKUP is an ID from `kairos volume list CLAIM`. Without it, the newest backup is used, unless that is doubtful. The
+    volume's node may be lost. If a node has data that the backup lacks, the command stops, also with --yes.
     """
+    if keep_existing and replace_existing:
+        raise click.UsageError("use either --keep-existing or --replace-existing")
     client = VolumeClient(api)
-    (volume, nodes), send = client.find(claim), client.orders("restore a volume")
-    exported = exported_backups(directory, claim) if directory else {}
-    backups = [Backup(record, {}) for record in exported] if directory else client.backups(claim)
-    chosen = choose_backup(volume, backups, backup)
-    target = choose_node(volume, nodes, node, chosen.holders)
-    password_of(chosen.record)
-    _explain(volume, chosen, target)
-    confirm(f"Restore {claim}?", yes=yes)
+    client.orders("restore a volume")  # a missing key is the first error
+    source = Source(client, directory)
+    if into in (None, claim):
+        plan = choose_plan(client.application(claim), source, backup, node, yes=yes, only=only)
+    else:
+        chosen = _backup_for_a_copy(client, claim, source.backups(claim), backup)
+        application = _destination(client, str(into), chosen, node, yes=yes)
+        plan = plan_restore(application, {str(into): chosen}, source.of(application), node)
+    plan = replace(plan, options=[*(["--from", str(directory)] if directory else ()), *(["--only"] if only else ())])
+    if keep_existing or replace_existing:
+        plan = plan.decided(orders.KEEP if keep_existing else orders.REPLACE)
+    explain(plan)
+    confirm(f"Restore {plan.claims}?", yes=yes)
     with ExitStack() as stack:
-        if directory:
-            stack.enter_context(uploaded(client, chosen.record, exported[chosen.record]))
-            chosen = Backup(chosen.record, {client.status["me"]["peer"]: ""})
-        order = _order(client, volume, chosen, target)
-        send("restore", claim, asdict(order))
-        _finish(client, order, wait)
+        carry_out(client, source.serve(plan, stack), wait, yes=yes)
+    wait_for_pods(client, plan, wait)
+
+
+class Source:
+    """The backups on the holders, or those in an export."""
+
+    def __init__(self, client: VolumeClient, directory: Path | None = None) -> None:
+        self._client = client
+        self._directory = directory
+        self._repositories: dict[Record, Path] = {}
+
+    def backups(self, claim: str) -> list[Backup]:
+        """Return the backups of a claim."""
+        if self._directory is None:
+            return self._client.backups(claim)
+        found = exported_backups(self._directory, claim)
+        self._repositories |= found
+        return [Backup(record, {}) for record in found]
+
+    def of(self, application: Application) -> dict[str, list[Backup]]:
+        """Return the backups of each claim of an application."""
+        found: dict[str, list[Backup]] = {each["claim"]: [] for each in application.volumes}
+        for claim in found:
+            with suppress(*((ControlError,) if self._directory else ())):
+                found[claim] = self.backups(claim)
+        return found
+
+    def serve(self, plan: Plan, stack: ExitStack) -> Plan:
+        """Upload the exported backups of a plan, and return a plan whose target fetches them from there."""
+        if self._directory is None:
+            return plan
+        items = []
+        for item in plan.items:
+            if item.backup is None:
+                items.append(item)
+            else:
+                record = item.backup.record
+                stack.enter_context(uploaded(self._client, record, self._repositories[record]))
+                items.append(item._replace(backup=Backup(record, {self._client.status["me"]["peer"]: ""})))
+        return replace(plan, items=items)
+
+
+def choose_plan(  # noqa: PLR0913 - the options of the command
+    application: Application, source: Source, name: str | None, node: str | None, *, yes: bool, only: bool = False
+) -> Plan:
+    """Plan the restore of an application. Ask which backup is meant, if that is doubtful. Raises ControlError."""
+    volume, backups = application.volume, source.of(application)
+    if not backups[volume["claim"]]:
+        if volume["mode"] == "no" and name is None:
+            return plan_restore(application, {}, backups, node)
+        source.backups(volume["claim"])  # an export says what it lacks
+    together = [volume] if only else application.frozen_with(volume)
+    try:
+        chosen = choose_backups(together, backups, name)
+    except Doubt as doubt:
+        if not can_ask(yes=yes):
+            raise
+        doubtful = doubt.claim
+        together.sort(key=lambda each: each["claim"] != doubtful)
+        chosen = choose_backups(together, backups, _ask_which(doubt))
+    return plan_restore(application, chosen, backups, node)
+
+
+def _ask_which(doubt: Doubt) -> str:
+    click.echo(printable(f"{doubt.reason[0].upper()}{doubt.reason[1:]}."), err=True)
+    for label, each in doubt.candidates.items():
+        click.echo(printable(f"  {label}: {each}"), err=True)
+    names = [each.record.id for each in doubt.candidates.values()]
+    return str(click.prompt("Which backup", type=click.Choice(names), err=True))
+
+
+def explain(plan: Plan) -> None:
+    """Print a plan. Raises ControlError if the operator key cannot open one of its backups."""
+    for item in plan.items:
+        if item.backup is not None:
+            password_of(item.backup.record)
+    for line in describe_restore(plan):
+        say(line)
+
+
+def _backup_for_a_copy(client: VolumeClient, claim: str, backups: Sequence[Backup], name: str | None) -> Backup:
+    deleted = {"claim": claim, "uid": "", "machines": "", "mode": ""}
+    volumes = client.listing(claim, is_fresh=False)["volumes"]
+    return choose_backup(volumes[0] if volumes else deleted, backups, name)
+
+
+def _destination(client: VolumeClient, claim: str, backup: Backup, node: str | None, *, yes: bool) -> Application:
+    """Return the application of the claim that gets a copy. The claim gets a volume first, if it has none."""
+    if not client.listing(claim, is_fresh=False)["volumes"]:
+        password_of(backup.record)
+        confirm(f"Create a volume for the claim {claim}?", yes=yes)
+        provide_claim(client, claim, node, backup.record.size)
+    return client.application(claim)
 
 
 @click.command()
 @claim_argument
 @click.argument("node", shell_complete=complete_nodes)
+@click.option("--force", is_flag=True, help="Move it even if its pods cannot run on NODE.")
+@_replace_option
 @yes_option
 @_wait_option
 @api_option
-def move(claim: str, node: str, yes: bool, wait: float, api: str | None) -> None:
-    """Move a volume to another node. No write is lost: its pods stop while the last changes are copied."""
+def move(  # noqa: PLR0913, PLR0917 - one parameter for each option
+    claim: str, node: str, yes: bool, wait: float, api: str | None, force: bool = False, replace_existing: bool = False
+) -> None:
+    """Move a volume and the other claims of its pods to another node, and wait until the pods are ready.
+
+    No write is lost: the pods stop while the last changes are copied.
+    """
     client = VolumeClient(api)
-    (volume, nodes), send = client.find(claim), client.orders("move a volume")
-    target = choose_node(volume, nodes, node, ())
-    if volume["machines"].partition(",")[0] == target["peer"] and not volume["is_stranded"]:
+    application = client.application(claim)
+    client.orders("move a volume")  # a missing key is the first error
+    target = choose_node(application.volume, application.nodes, node, ())
+    if not (volumes := [each for each in application.volumes if not is_on(each, target)]):
         raise ControlError(f"{claim} is already on {target['name']}")
-    say(f"This moves {claim} from {volume['node']} to {target['name']}, through a backup.")
-    _explain_pods(target)
-    confirm(f"Move {claim}?", yes=yes)
-    order = _order(client, volume, take_backup(client, volume, wait), target, is_move=True)
-    send("restore", claim, asdict(order))
-    _finish(client, order, wait)
-    say(f"The old directory stays on {volume['node']} until you delete it: {volume['path']}")
-
-
-@click.command()
-@yes_option
-@api_option
-def restore_stranded(yes: bool, api: str | None) -> None:
-    """Offer to restore the volumes of lost machines."""
-    client, failed = VolumeClient(api), []
-    try:
-        volumes = client.listing()["volumes"]
-        if any(each["progress"] for each in volumes):  # a restore that waits for the lost machine ends now
-            time.sleep(2)
-            volumes = client.listing()["volumes"]
-    except NotFoundError:  # the agent lacks the plugin
-        return
-    except ControlError as error:
-        click.echo(f"The volumes were not checked: {error} See: kairos volume list", err=True)
-        return
-    for each in volumes:
-        claim, is_stranded = each["claim"], each["is_stranded"]
-        if not _announce(each, yes=yes):
-            continue
-        if not (backups := client.backups(claim)):
-            say("No online machine has a backup of it.")
-            continue
-        try:
-            volume, nodes = client.find(claim)
-            chosen = choose_backup(volume, backups, None)
-            _explain(volume, chosen, target := choose_node(volume, nodes, None, chosen.holders))
-            if not (yes or click.confirm(f"Restore {claim}?", default=is_stranded, err=True)):
-                say(f"To restore it later: kairos volume restore {claim}")
-                continue
-            client.orders("restore a volume")("restore", claim, asdict(order := _order(client, volume, chosen, target)))
-            _finish(client, order, WAIT)
-        except KairosError as error:
-            say(str(error))
-            failed.append(claim)
-    if failed:
-        raise ControlError(f"not restored: {', '.join(failed)}. To try again: kairos volume restore {failed[0]}")
-
-
-def _announce(volume: Document, *, yes: bool) -> bool:
-    """Say what has happened to a volume, if anything. Return True if a restore should be offered."""
-    claim = volume["claim"]
-    if volume["progress"]:
-        say(f"The volume {claim} is being restored: {volume['progress']}. See: kairos volume list")
-    if volume["is_stranded"]:
-        say(f"The volume {claim} is stranded: the machine with its data is gone.")
-        return True
-    if volume["progress"] or volume["is_online"] or not volume["machines"]:
-        return False
-    say(f"The volume {claim} is on {volume['node']}, which is offline.")  # such as the master before a restore
-    if yes:  # it may return with newer data, so only a person decides
-        say(f"If that machine is lost: kairos volume restore {claim}")
-    return not yes
-
-
-def _explain(volume: Document, backup: Backup, target: Document) -> None:
-    say(f"This restores {volume['claim']} on {target['name']} from the backup {backup}.")
-    say(f"- Later changes are not in it. No data is deleted: an existing {volume['path']} is renamed.")
-    _explain_pods(target)
-    if backup.record.live:
-        say(f"- The backup may be inconsistent, because {backup.record.live}.")
-
-
-def _explain_pods(target: Document) -> None:
-    say("- Its pods are deleted. A Deployment or StatefulSet starts new ones; a standalone pod does not return.")
-    if not target["suits_pods"]:
-        say(f"- The pods stay Pending until their node selector, node affinity and tolerations allow {target['name']}.")
-
-
-def _order(
-    client: VolumeClient, volume: Document, backup: Backup, target: Document, *, is_move: bool = False
-) -> Restore:
-    peer, holders = PeerId.parse(target["peer"]), backup.holders
-    return Restore(
-        id=secrets.token_hex(4),
-        time=int(time.time()),
-        claim=volume["claim"],
-        uid=volume["uid"],
-        volume=volume["name"],
-        path=volume["path"],
-        target=target["peer"],
-        node=target["node"],
-        record=backup.record.to_json(),
-        sources=list(holders)[:16],
-        password=seal_for(peer, password_of(backup.record), PASSWORD_CONTEXT, secrets.token_bytes(32)).hex(),
-        is_move=is_move,
-        generation=client.status["generation"],
-    )
-
-
-def _finish(client: VolumeClient, order: Restore, wait: float) -> None:
-    def is_done(volume: Document) -> bool:
-        return bool(volume["restore"].startswith(order.id) and not volume["is_switching"])
-
-    words: Sequence[str] = client.wait(order.claim, is_done, "waiting for a master", wait)["restore"].split(" ", 2)
-    if words[1] != "done":
-        raise ControlError(f"{order.claim} is unchanged, because a step has failed. {words[-1]}")
-    say(f"{order.claim} is {'moved to' if order.is_move else 'restored on'} {order.node}. Its pods start now.")
-    if words[2:]:
-        say(f"The replaced directory stays on {order.node} until you delete it: {words[2]}")
+    if application.expects_pods and not (target["suits_pods"] or force):
+        why = target["why"].rstrip(".")
+        raise ControlError(f"the pods of {claim} cannot run on {target['name']}: {why}. To move it anyway, use --force")
+    copied = [each for each in volumes if each["mode"] != "no" or each["claim"] == claim]
+    for volume in volumes:
+        way = f"This moves {volume['claim']} from {volume['node']} to {target['name']}, through a backup."
+        say(way if volume in copied else describe_excluded(volume, target))
+    for line in describe_pods(application, target):
+        say(line)
+    confirm(f"Move {', '.join(each['claim'] for each in volumes)}?", yes=yes)
+    backups: Mapping[str, Backup] = take_backups(client, copied, wait)
+    action = orders.REPLACE if replace_existing else orders.CHECK
+    items = [Item(each, backups.get(each["claim"]), action if each in copied else orders.KEEP) for each in volumes]
+    plan = Plan(application=application, target=target, items=items, is_move=True)
+    carry_out(client, plan, wait, yes=yes)
+    for volume in volumes:
+        say(f"The old directory stays on {volume['node']} until you delete it: {volume['path']}")
+    wait_for_pods(client, plan, wait)

@@ -16,6 +16,8 @@ from kairos_volumes.volume import Report, Volume
 FIRST_REPORT = 120.0
 """Seconds in which a node reports on a new volume."""
 
+_AGAIN = "fix the cause, then run: kairos volume backup"
+
 
 class Problem(NamedTuple):
     """`reason` continues the words "the volume NAME". If it `is_wrong`, the status of the cluster fails."""
@@ -46,8 +48,10 @@ class Facts:
 
     @property
     def is_recent(self) -> bool:
-        """True if the volume has a backup that is not late."""
-        return bool(self.report and self.report.time and self.unix_now <= self.report.deadline and self.copies)
+        """True if the volume's newest backup is complete, and is not late."""
+        if self.report is None or self.report.missing:
+            return False
+        return bool(self.report.time and self.unix_now <= self.report.deadline and self.copies)
 
 
 def facts_of(volume: Volume, owner: Member | None, report: object, **cluster: Any) -> Facts:
@@ -60,9 +64,8 @@ def problem_of(it: Facts) -> Problem | None:
     """Return the most important problem of a volume."""
     volume, (namespace, _, name) = it.volume, it.volume.claim.partition("/")
     hide = f"to hide this note: kubectl -n {namespace} annotate pvc {name} {BACKUP}=no"
-    if volume.mode == "no" or volume.is_switching:
-        stopped = Problem(False, "is being restored or moved, so its pods are stopped", "kairos volume list")
-        return stopped if volume.is_switching else None
+    if volume.is_switching or volume.is_lost or volume.mode == "no":
+        return _of_claim(volume)
     if volume.unsupported:
         return Problem(False, f"has no backup, because {volume.unsupported}", f"use the tools of its storage; {hide}")
     if not it.has_key:
@@ -75,7 +78,38 @@ def problem_of(it: Facts) -> Problem | None:
         return Problem(it.is_enabled, f"is stranded: its data was on a machine that is no longer {volume.node}", remedy)
     if not it.is_enabled:
         return Problem(False, "has no backup, because backups of volumes are off", "kairos volume enable")
-    return _of_backups(it) if volume.owner else _without_owner(volume)
+    return (_of_data(it) or _of_backups(it)) if volume.owner else _without_owner(volume)
+
+
+def _of_claim(volume: Volume) -> Problem | None:
+    """Return a problem that keeps the pods from starting, whether the volume has backups or not."""
+    if volume.is_switching:
+        return Problem(False, "is being restored or moved, so its pods are stopped", "kairos volume list")
+    if volume.is_lost:
+        remedy = (
+            "Create that again. Or delete the claim and create it again, start its pod, and then run: "
+            f"kairos volume restore {volume.claim}"
+        )
+        return Problem(True, f"is Lost: its PersistentVolume {volume.name} was deleted", remedy)
+    if volume.is_stranded:
+        reason = f"is stranded, and is excluded from backups: its data was on a machine that is no longer {volume.node}"
+        return Problem(False, reason, f"to go on with an empty directory: kairos volume restore {volume.claim}")
+    return None
+
+
+def _of_data(it: Facts) -> Problem | None:
+    """Return why a restore of the newest backup may not bring the application's data back."""
+    report, claim = it.report or Report(), it.volume.claim
+    if report.break_reason:
+        remedy = (
+            f"if the present data is right: kairos volume backup {claim} --accept "
+            f"Otherwise, to get the earlier data back: kairos volume restore {claim} {report.before_break}"
+        )
+        return Problem(True, f"has a break in its data: {report.break_reason}", remedy.strip())
+    if report.missing:
+        remedy = f"if its disk is failing: kairos volume restore {claim} Otherwise, {_AGAIN} {claim}"
+        return Problem(True, f"has an incomplete backup: {report.missing}", remedy)
+    return None
 
 
 def _without_owner(volume: Volume) -> Problem | None:
@@ -86,7 +120,7 @@ def _without_owner(volume: Volume) -> Problem | None:
 
 def _of_backups(it: Facts) -> Problem | None:
     report, claim = it.report or Report(), it.volume.claim
-    again = f"fix the cause, then run: kairos volume backup {claim}"
+    again = f"{_AGAIN} {claim}"
     since = "since it has moved" if "," in it.volume.machines else "yet"
     if report.time:
         since = time.strftime("since %Y-%m-%d %H:%M UTC", time.gmtime(report.time))
@@ -115,7 +149,7 @@ def _of_backups(it: Facts) -> Problem | None:
 def summarize(facts: Sequence[Facts]) -> Mapping[str, Any] | None:
     """Return the master's ledger entry on the health of the volumes. The worst problems come first."""
     wanted = [it for it in facts if it.volume.mode != "no"]
-    found = [(it.volume.claim, problem) for it in wanted if (problem := problem_of(it))]
+    found = [(it.volume.claim, problem) for it in facts if (problem := problem_of(it))]
     rows: list[list[object]] = []
     room = MAX_ENTRY
     for claim, (is_wrong, reason, remedy) in sorted(found, key=lambda each: (not each[1].is_wrong, each[0])):
@@ -123,6 +157,6 @@ def summarize(facts: Sequence[Facts]) -> Mapping[str, Any] | None:
         if (room := room - len(json.dumps(row))) > 0:
             rows.append(row)
     recent = sum(it.is_recent for it in wanted)
-    return (
-        {"count": len(wanted), "recent": recent, "problems": rows, "more": len(found) - len(rows)} if wanted else None
-    )
+    if not (wanted or found):
+        return None
+    return {"count": len(wanted), "recent": recent, "problems": rows, "more": len(found) - len(rows)}

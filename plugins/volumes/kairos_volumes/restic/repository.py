@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import json
 import os
 import shutil
 import sys
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -20,17 +19,15 @@ from kairos_sdk.blobs.transfer import Blobs
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.files import make_directory, private
 from kairos_sdk.host.processes import child_process
-from kairos_sdk.text import clean
 from kairos_volumes.parts import Parts
 from kairos_volumes.record import Record, parse_files
 from kairos_volumes.restic import sandbox
+from kairos_volumes.restic.output import summary_of, touched_paths
 from kairos_volumes.restic.program import restic_program
 from kairos_volumes.restic.rest_server import serving
 
 KEPT_PACKS = 8
 """Fetched files that stay on the disk, because restic may read another part of them. Each has about 16 MB."""
-
-_INCOMPLETE = 3  # restic's exit code for a snapshot that lacks unreadable files
 
 
 async def _nothing(*_: object) -> None:
@@ -96,6 +93,23 @@ class Repository:
 
         The summary has the key "unreadable" if a backup lacks some files.
         """
+        log, code = await self._run(directory, *arguments, "--quiet", nice=nice)
+        return await asyncio.to_thread(summary_of, log, arguments[0], code)
+
+    async def compare(self, directory: Path, describe: Callable[[Iterator[str]], str]) -> str:
+        """Describe the paths in a directory that a restore over it would touch. Raises KairosError or OSError.
+
+        restic compares the content of each file with the backup's hashes, so it fetches no file data.
+        """
+        options = ("--target=/data", "--dry-run", "--delete", "--no-lock", "--verbose=2")
+        log, code = await self._run(directory, "restore", "latest:/data", *options, nice=0)
+        found = await asyncio.to_thread(describe, touched_paths(log))
+        if not found:  # restic also fails for a file in the place of a directory, which is a difference
+            await asyncio.to_thread(summary_of, log, "restore", code)
+        return found
+
+    async def _run(self, directory: Path, *arguments: str, nice: int) -> tuple[Path, int]:
+        """Return the file with restic's output, and its exit code."""
         environment = {
             "RESTIC_REPOSITORY": "rest:http+unix:///state/socket:/",
             "RESTIC_PASSWORD": self.password,
@@ -109,7 +123,7 @@ class Repository:
             pipes: dict[str, Any] = {"stdin": asyncio.subprocess.DEVNULL, "stdout": output, "stderr": output}
             async with (
                 serving(self, self._work) as failure,
-                child_process(*command, "--json", "--quiet", group=True, env=environment, **pipes) as process,
+                child_process(*command, "--json", group=True, env=environment, **pipes) as process,
             ):
                 with suppress(OSError):
                     os.setpriority(os.PRIO_PROCESS, process.pid, nice)
@@ -117,32 +131,7 @@ class Repository:
                 await asyncio.wait((exited, failure), return_when=asyncio.FIRST_COMPLETED)
                 if failure.done():
                     raise failure.result()
-        return _summary(log, arguments[0], exited.result())
-
-
-def _summary(log: Path, command: str, code: int) -> Mapping[str, Any]:
-    """Read the end of restic's output. Source: restic's manual, "Scripting"."""
-    with log.open("rb") as file:
-        file.seek(max(0, log.stat().st_size - 8192))
-        lines = file.read().decode(errors="replace").splitlines()
-    summary, errors = {}, []
-    for line in lines:
-        try:
-            message = json.loads(line)
-            if message.get("message_type") == "summary":
-                summary = message
-            elif message.get("message_type") == "error":
-                errors.append(str(message["error"]["message"]))
-            elif message.get("message_type") == "exit_error" and not errors:
-                errors.append(str(message["message"]))
-        except (ValueError, AttributeError, LookupError, TypeError):
-            errors.append(line)
-    error = clean(errors[-1], 200) if errors else f"exit code {code}"
-    if code == _INCOMPLETE and summary and command == "backup":
-        return {**summary, "unreadable": error}
-    if code:
-        raise OperationError(f"restic {command} failed: {error}")
-    return summary
+        return log, exited.result()
 
 
 @asynccontextmanager

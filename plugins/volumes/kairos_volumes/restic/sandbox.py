@@ -37,6 +37,9 @@ def main(program: str, work: str, volume: str, *arguments: str) -> None:
     for source, name in ((work, "state"), (f"/proc/self/fd/{handle}", "data")):
         os.makedirs(f"{root}/{name}", exist_ok=True)
         mount(source, f"{root}/{name}", _MS_BIND)
+    if "--dry-run" in arguments:  # VOLUME is in use, so nothing may change it
+        kept = os.statvfs(f"{root}/data").f_flag & (os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC)
+        mount("", f"{root}/data", _MS_BIND | _MS_REMOUNT | _MS_RDONLY | kept)
     for name in filter(os.path.isdir, _LIBRARIES):  # a distribution's restic needs the C library
         os.makedirs(root + name, exist_ok=True)
         mount(name, root + name, _MS_BIND)

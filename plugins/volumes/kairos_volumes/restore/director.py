@@ -1,177 +1,294 @@
-"""Directs one restore from a master. Each step can be repeated, so another master continues after a power cut.
+"""Directs the restore of a group of claims. Each step can be repeated, so another master continues after a power cut.
 
-1. The target restores the files beside the volume. A failure up to here has not touched the pods.
-2. The PersistentVolume is saved in a ConfigMap and deleted, so no pod with its claim can start. The pods are deleted.
-3. For a move, the old machine takes a last backup, and the target catches up.
-4. The target puts the files in place.
-5. The PersistentVolume is created again for the target's node. Kubernetes binds the claim, and starts the pods.
+1. The machines check that no data would be set aside or left behind that the backup lacks.
+2. The target restores the files beside the volumes. A failure up to here has not touched the pods.
+3. The PersistentVolumes are saved in ConfigMaps and deleted, so no new pod can start. The pods are deleted.
+4. For a move, the old machine takes a last backup, and the target catches up. The machines check again.
+5. The target puts the files in place.
+6. The PersistentVolumes are created again for the target's node. Kubernetes binds the claims, and starts the pods.
 
-After a failure in steps 2 to 4, the original PersistentVolume comes back.
+After a failure in steps 3 to 5, the original PersistentVolumes come back.
 
-A restore of the cluster can bring back a PersistentVolume from before the order. The order then runs again, with step 2
+A restore of the cluster can bring back a PersistentVolume from before the order. The order then runs again, with step 3
 first, and points it at the target. If the target is gone, the volume is stranded: its old node's directory is stale.
-Source: kubernetes.io, concepts/storage/persistent-volumes; `syncBoundClaim` in Kubernetes' pv_controller.go.
 """
 
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
+import secrets
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 
 from kairos_core import EngineError, KairosError, PeerId, TransportError
 from kairos_sdk.errors import OperationError
 from kairos_sdk.kubernetes.client import KubernetesClient
+from kairos_sdk.kubernetes.machines import read_machine
 from kairos_sdk.peers.messages import Message
 from kairos_sdk.text import clean
-from kairos_volumes.cluster.claims import (
-    MACHINES,
-    RESTORE,
-    Object,
-    annotations_of,
-    path_of,
-    successor_of,
-    users_of,
-    with_owner,
-)
+from kairos_volumes import orders
+from kairos_volumes.cluster.claims import MACHINES, Object, path_of, successor_of, users_of, with_owner
 from kairos_volumes.orders import Restore
 from kairos_volumes.parts import Parts
 from kairos_volumes.record import Record
-from kairos_volumes.restore.saved_volumes import NAMESPACE, SAVED, is_current, saved_volume
+from kairos_volumes.restore.switch import Switch
 from kairos_volumes.topics import is_online
+from kairos_volumes.volume import Volume
 
 logger = logging.getLogger(__name__)
 
-PATIENCE, STOP_TIME, PAUSE = 120.0, 900.0, 0.5
-"""Seconds that a machine may be unreachable, that pods may take to stop, and between two checks."""
+PATIENCE = 120.0
+"""Seconds that a machine may be unreachable, and that the orders of one group may take to arrive."""
 
-_VOLUME, _HOST_NAME = "PersistentVolume", "kubernetes.io/hostname"
+STOP_TIME = 900.0
+"""Seconds that pods may take to stop."""
+
+PAUSE = 0.5
+"""Seconds between two checks."""
+
+ROUNDS = 3
+"""Attempts to keep the pods stopped while another program creates their PersistentVolume again."""
+
+_HOST_NAME = "kubernetes.io/hostname"
+_UNKNOWN_REQUEST = "does not know the request"
 
 
 class Refused(OperationError):
-    """A machine has not carried out a step, and has changed nothing."""
+    """A machine has not carried out a step, and has changed nothing. `outcome` is recorded on the volume."""
+
+    def __init__(self, message: str, outcome: str = orders.FAILED) -> None:
+        super().__init__(message)
+        self.outcome = outcome
 
 
 class Director:
-    """`progress` describes the current step. `changed` is awaited after each change that the nodes must know."""
+    """`group` has the orders that have arrived, all for one target. `progress` describes the current step."""
 
     def __init__(
         self,
         parts: Parts,
-        order: Restore,
+        group: Sequence[Restore],
         connect: Callable[[], KubernetesClient],
-        changed: Callable[[], Awaitable[object]],
+        volume_of: Callable[[str], Volume | None],
     ) -> None:
-        self.order, self.progress = order, "starting"
-        self._parts, self._connect, self._changed = parts, connect, changed
-        self._target, self._saved_as = PeerId.parse(order.target), f"kairos-volume-{order.uid}"
-        self._must_finish = False  # the target may have begun to replace the directory
+        self.group = group
+        self.progress = "starting"
+        self._parts = parts
+        self._connect = connect
+        self._volume_of = volume_of
+        self._first = group[0]
+        self._claims = ", ".join(each.claim for each in group)
+        self._target = PeerId.parse(self._first.target)
+        self._must_finish = False  # the target may have begun to replace a directory
+        self._swapped: dict[str, str] = {}  # by order, what the target has set aside
 
     async def run(self) -> None:
-        """Carry out the order, and record the outcome on the PersistentVolume."""
+        """Carry out the orders, and record the outcome on each PersistentVolume."""
         while True:
             try:
-                await self._attempt(self._connect())
-                await self._changed()
-                return
+                return await self._attempt(self._connect())
             except Exception as error:  # the pods may be stopped, so this must never give up
                 if self.progress != (progress := f"waiting for Kubernetes: {error}"):
-                    logger.warning(
-                        "restore of %s: %s", self.order.claim, error, exc_info=not isinstance(error, KairosError)
-                    )
+                    is_bug = not isinstance(error, KairosError)
+                    logger.warning("restore of %s: %s", self._claims, error, exc_info=is_bug)
                 self.progress = progress
             await asyncio.sleep(4 * PAUSE)
 
     async def _attempt(self, api: KubernetesClient) -> None:
-        order, present = self.order, await api.get(_VOLUME, "", self.order.volume)
-        config_map = await api.get("ConfigMap", NAMESPACE, self._saved_as)
-        if config_map and not ((saved := saved_volume(config_map)) and is_current(saved, present)):
-            await api.remove(config_map)
-            config_map = None
-        original = saved_volume(config_map) or present
-        if original is None or (not config_map and annotations_of(original).get(RESTORE, "").startswith(order.id)):
+        loaded = [await Switch.load(api, order, partial(self._volume_of, order.uid)) for order in self.group]
+        switches = [each for each in loaded if each and not each.outcome]
+        if not switches:
             return
-        self._must_finish = config_map is not None and config_map["data"].get("swapping") == order.id
+        self._must_finish = any(each.is_swapping for each in switches)
         try:
-            wanted = await self._restore(api, original)
+            await self._require_whole_group([each for each in loaded if each])
+            node = await self._restore(api, switches)
+            successors = [self._restored(each, node) for each in switches]
+            logger.info("restored %s on %s", self._claims, self._parts.name_of(self._target))
         except OperationError as error:
-            logger.warning("the restore of the volume %s has failed: %s", order.claim, error)
-            with suppress(KairosError):
-                await self._parts.ask(self._target, {"request": "abort", "order": order.id})
-            wanted = successor_of(original, f"{order.id} failed {error}")
-            if self._is_repeated() and not is_online(self._parts.host, self._target):
-                wanted["metadata"]["annotations"][MACHINES] = with_owner(original, order.target)
-        if config_map := await api.get("ConfigMap", NAMESPACE, self._saved_as):
-            await self._delete_volume(api, original)
-            await api.create(wanted)
-            await api.remove(config_map)
-            await self._wake_claim(api, wanted)
-        else:
-            await api.patch(_VOLUME, "", order.volume, {"metadata": {"annotations": wanted["metadata"]["annotations"]}})
+            logger.warning("the restore of %s has failed: %s", self._claims, error)
+            for each in switches:
+                with suppress(KairosError):
+                    await self._parts.ask(self._target, {"request": "abort", "order": each.order.id})
+            successors = [self._unchanged(each, error) for each in switches]
+        for switch, wanted in zip(switches, successors, strict=True):
+            await switch.finish(wanted)
 
-    async def _restore(self, api: KubernetesClient, original: Object) -> Object:
-        """Run the steps 1 to 4, and return the new PersistentVolume. Raises OperationError or EngineError."""
-        order, target = self.order, self._parts.name_of(self._target)
-        if (original["spec"].get("claimRef", {}).get("uid"), path_of(original)) != (order.uid, order.path):
-            raise OperationError("its PersistentVolume has changed since the order")
+    async def _require_whole_group(self, switches: Sequence[Switch]) -> None:
+        """Raise OperationError unless all claims can be restored. Some of them alone would not fit the others."""
+        if self._must_finish or self._is_repeated():
+            return
+        for each in switches:
+            word, _, reason = each.outcome.partition(" ")
+            if word not in ("", orders.DONE):
+                raise Refused(reason, word)
+        if len(self.group) < len(self._first.group):
+            self.progress = "waiting for the orders for the other claims"
+            await asyncio.sleep(PATIENCE)  # another director takes over when one arrives
+            raise OperationError("the orders for the other claims are missing. Run the command again")
+
+    async def _restore(self, api: KubernetesClient, switches: Sequence[Switch]) -> Object:
+        """Run the steps 1 to 5, and return the target's Node. Raises OperationError or EngineError."""
+        for each in switches:
+            uid = each.original["spec"].get("claimRef", {}).get("uid")
+            if (uid, path_of(each.original)) != (each.order.uid, each.order.path):
+                raise OperationError(f"the PersistentVolume of {each.order.claim} has changed since the order")
         if self._is_repeated():  # until the target answers, pods would start on a directory that may be stale
-            await self._withdraw(api, original)
+            await self._withdraw(api, switches)
         node = await self._find_node(api)
-        if node is None and not self._must_finish:
-            is_coming = self._is_repeated() and is_online(self._parts.host, self._target)  # it registers again
-            raise (EngineError if is_coming else OperationError)(f"Kubernetes has no Node {order.node}")
-        self.progress = f"restoring the files on {target}"
-        first = {"record": order.record, "sources": order.sources}
-        is_swapped = self._must_finish or (await self._call(self._target, "stage", **first)).get("is_swapped")
-        await self._withdraw(api, original)
-        if order.is_move and not is_swapped:
-            self.progress = "copying the last changes"
-            last = await self._call(Record.from_json(order.record).author, "last_backup")
-            await self._call(self._target, "stage", record=last.get("record"), sources=last.get("sources"))
-        await api.patch("ConfigMap", NAMESPACE, self._saved_as, {"data": {"swapping": order.id}})
-        self.progress, self._must_finish = f"replacing the directory on {target}", True
-        replaced = clean((await self._call(self._target, "swap")).get("replaced"), 400)
+        if self._must_finish:
+            switches = [each for each in switches if each.is_saved]
+        else:
+            switches, staged = await self._stage(switches)
+            await self._stop_and_catch_up(api, switches, staged)
+        for each in switches:
+            await each.mark_swapping()
+        self._must_finish = True
+        self.progress = f"replacing the directory on {self._parts.name_of(self._target)}"
+        for each in switches:
+            self._swapped[each.order.id] = _result_of(await self._call(self._target, "swap", each.order))
         with suppress(OperationError):  # the scheduler may have placed a pod just before the volume went
-            await self._stop_pods(api)
-        host_name = (node or {}).get("metadata", {}).get("labels", {}).get(_HOST_NAME, order.node)
-        logger.info("restored the volume %s on %s", order.claim, target)
-        return successor_of(original, f"{order.id} done {replaced}", place=(order.target, order.node, host_name))
+            await self._withdraw(api, switches)
+        return node
 
-    async def _withdraw(self, api: KubernetesClient, original: Object) -> None:
-        self.progress = "stopping the pods"
-        await self._save(api, original)
-        await self._delete_volume(api, original)
-        await self._changed()
-        await self._stop_pods(api)
+    async def _stage(self, switches: Sequence[Switch]) -> tuple[list[Switch], list[Switch]]:
+        """Run the steps 1 and 2. Return the claims whose pods must stop, and those of them that are not yet swapped."""
+        self.progress = "comparing the backup with the present files"
+        is_new = [await self._check(each, is_last=False) for each in switches]
+        self.progress = f"restoring the files on {self._parts.name_of(self._target)}"
+        changing, staged = [], []
+        for each, knows_actions in zip(switches, is_new, strict=True):
+            order = each.order
+            if knows_actions or order.action != orders.KEEP:
+                reply = await self._call(self._target, "stage", order, record=order.record, sources=order.sources)
+            elif self._is_in_place(each):
+                reply = {"is_kept": True}
+            else:
+                raise OperationError(f"{order.node} runs an older Kairos, which cannot do that. Upgrade it first")
+            if reply.get("is_kept") and self._is_in_place(each) and not each.is_saved:
+                self._swapped[order.id] = orders.KEPT
+                continue
+            changing.append(each)
+            if not reply.get("is_swapped"):
+                staged.append(each)
+        return changing, staged
+
+    async def _stop_and_catch_up(
+        self, api: KubernetesClient, switches: Sequence[Switch], staged: Sequence[Switch]
+    ) -> None:
+        """Run the steps 3 and 4. They are repeated if pods may have run meanwhile."""
+        for _ in range(ROUNDS):
+            await self._withdraw(api, switches)
+            try:
+                await self._copy_last_changes([each.order for each in staged if each.order.is_move])
+                for each in staged:
+                    await self._check(each, is_last=True)
+            except OperationError:
+                if not any([await each.withdraw() for each in switches]):
+                    raise
+            else:
+                if not any([await each.reserve_name() for each in switches]):
+                    return
+            logger.warning("restore of %s: another program has created a PersistentVolume again", self._claims)
+        raise OperationError("another program, such as a GitOps tool, keeps replacing the PersistentVolume. Pause it")
+
+    async def _copy_last_changes(self, moves: Sequence[Restore]) -> None:
+        group_id = secrets.token_hex(4) if len(moves) > 1 else ""
+        for order in moves:
+            self.progress = "copying the last changes"
+            last = await self._call(Record.from_json(order.record).author, "last_backup", order, group=group_id)
+            await self._call(self._target, "stage", order, record=last.get("record"), sources=last.get("sources"))
+
+    async def _check(self, switch: Switch, *, is_last: bool) -> bool:
+        """Raise OperationError if the machines object. Return False if the target is too old to check anything."""
+        order = switch.order
+        arguments = {
+            "is_last": is_last,
+            "is_owner": self._is_in_place(switch),
+            "was_owner": order.target in switch.owners,
+        }
+        try:
+            reply = await self._call(self._target, "check", order, **arguments)
+        except OperationError as error:
+            if _UNKNOWN_REQUEST not in str(error):
+                raise
+            return False
+        if reply.get("is_swapped"):
+            return True
+        if found := clean(reply.get("found"), 200):
+            message = f"{order.path} on {order.node} has data that the backup lacks: {found}"
+            raise Refused(message, orders.WOULD_REPLACE)
+        if order.record and order.action != orders.REPLACE and not order.is_move and not self._is_in_place(switch):
+            await self._check_owner(switch)
+        return True
+
+    async def _check_owner(self, switch: Switch) -> None:
+        """Raise Refused if the machine that has the volume now reports newer data."""
+        found = ""
+        with suppress(KairosError, ValueError, TimeoutError):  # its disk may be dead, which is why it is restored
+            owner = PeerId.parse(switch.owners[0])
+            if is_online(self._parts.host, owner):
+                async with asyncio.timeout(PATIENCE):
+                    found = clean((await self._call(owner, "check", switch.order)).get("found"), 200)
+        if found:
+            place = f"{switch.order.path} on {self._parts.name_of(owner)}"
+            raise Refused(f"{place} has data that is newer than the backup: {found}", orders.WOULD_LEAVE)
+
+    def _restored(self, switch: Switch, node: Object) -> Object:
+        order = switch.order
+        host_name = (node.get("metadata", {}).get("labels") or {}).get(_HOST_NAME, order.node)
+        outcome = f"{order.id} {orders.DONE} {self._swapped.get(order.id, orders.KEPT)}"
+        return successor_of(switch.original, outcome, place=(order.target, order.node, host_name))
+
+    def _unchanged(self, switch: Switch, error: OperationError) -> Object:
+        order = switch.order
+        replaced = self._swapped.get(order.id, orders.KEPT)
+        if replaced != orders.KEPT and self._is_in_place(switch):  # a later claim of the group has failed
+            return successor_of(switch.original, f"{order.id} {orders.DONE} {replaced}")
+        word = error.outcome if isinstance(error, Refused) else orders.FAILED
+        wanted = successor_of(switch.original, f"{order.id} {word} {error}")
+        if self._is_repeated() and not is_online(self._parts.host, self._target):
+            wanted["metadata"]["annotations"][MACHINES] = with_owner(switch.original, order.target)
+        return wanted
+
+    def _is_in_place(self, switch: Switch) -> bool:
+        volume = self._volume_of(switch.order.uid)
+        return switch.owners[0] == switch.order.target and not (volume and volume.is_stranded)
 
     def _is_repeated(self) -> bool:
         """Return True if the cluster was restored after the order."""
         cluster = self._parts.host.cluster
-        return cluster is not None and self.order.generation not in (None, cluster.generation)
+        return cluster is not None and self._first.generation not in (None, cluster.generation)
 
     def _is_gone(self, peer: PeerId) -> bool:
         return peer != self._parts.me and not self._parts.host.is_member(peer)
 
-    async def _find_node(self, api: KubernetesClient) -> Object | None:
+    async def _find_node(self, api: KubernetesClient) -> Object:
         """Wait for the target's Node. After a restore of the cluster, a new machine registers it again."""
+        name = self._first.node
         deadline = time.monotonic() + PATIENCE
-        while (node := await api.get("Node", "", self.order.node)) is None:
+        while (node := await api.get("Node", "", name)) is None:
             if self._is_gone(self._target) or time.monotonic() >= deadline:
                 break
-            self.progress = f"waiting for the Node {self.order.node}"
+            self.progress = f"waiting for the Node {name}"
             await asyncio.sleep(PAUSE)
-        return node
+        if node is not None or self._must_finish:
+            return node or {}
+        if self._is_repeated() and is_online(self._parts.host, self._target):  # it registers again
+            raise EngineError(f"Kubernetes has no Node {name}")
+        raise OperationError(f"Kubernetes has no Node {name}")
 
-    async def _call(self, peer: PeerId, step: str, **arguments: object) -> Message:
+    async def _call(self, peer: PeerId, step: str, order: Restore, **arguments: object) -> Message:
         """Ask a machine for a step until it is done. Raises OperationError."""
         heard, name, doing = time.monotonic(), self._parts.name_of(peer), self.progress
         while True:
             try:
-                reply = await self._parts.ask(peer, {"request": step, "order": self.order.id, **arguments})
+                reply = await self._parts.ask(peer, {"request": step, "order": order.id, **arguments})
                 if reply.get("state") == "done":
+                    self.progress = doing
                     return reply
                 if reply.get("state") == "refused":
                     raise Refused(clean(reply.get("message"), 400))
@@ -187,42 +304,45 @@ class Director:
             self.progress = f"{doing} ({name}: {why})" if why else doing
             await asyncio.sleep(PAUSE)
 
-    async def _save(self, api: KubernetesClient, original: Object) -> None:
-        if await api.get("ConfigMap", NAMESPACE, self._saved_as) is None:
-            metadata = {"name": self._saved_as, "namespace": NAMESPACE, "labels": {SAVED: "true"}}
-            data = {"volume": json.dumps(original)}
-            await api.create({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data})
-
-    async def _delete_volume(self, api: KubernetesClient, original: Object) -> None:
-        """Delete only the object. Its provisioner must not delete the data."""
-        while (present := await api.get(_VOLUME, "", self.order.volume)) is not None:
-            if not is_current(original, present):
-                raise EngineError("another master has replaced the PersistentVolume")
-            if present["spec"].get("persistentVolumeReclaimPolicy") != "Retain":
-                await api.amend(present, {"spec": {"persistentVolumeReclaimPolicy": "Retain"}})
-            elif "deletionTimestamp" not in present["metadata"]:
-                await api.remove(present)
-            elif present["metadata"].get("finalizers"):
-                await api.amend(present, {"metadata": {"finalizers": None}})
-            else:
-                await asyncio.sleep(PAUSE)
-
-    async def _wake_claim(self, api: KubernetesClient, volume: Object) -> None:
-        """Change the claim, so that Kubernetes binds it again now, and not at its next round in 15 seconds."""
-        await asyncio.sleep(PAUSE)  # the controller must see the volume first
-        namespace, _, name = self.order.claim.partition("/")
-        annotations = {RESTORE: annotations_of(volume)[RESTORE]}
-        with suppress(EngineError):
-            await api.patch("PersistentVolumeClaim", namespace, name, {"metadata": {"annotations": annotations}})
-
-    async def _stop_pods(self, api: KubernetesClient) -> None:
-        deadline, host, claim = time.monotonic() + STOP_TIME, self._parts.host, self.order.claim
-        while pods := users_of(claim, await api.list("Pod", namespace=claim.partition("/")[0])):
+    async def _withdraw(self, api: KubernetesClient, switches: Sequence[Switch]) -> None:
+        """Delete the PersistentVolumes and the pods, and wait until those have stopped."""
+        self.progress = "stopping the pods"
+        deadline = time.monotonic() + STOP_TIME
+        doomed: set[str] = set()
+        is_first = True
+        while switches:
+            is_disturbed = any([await each.withdraw() for each in switches])
+            listed = await api.list("Pod", namespace=self._first.claim.partition("/")[0])
+            users = {pod["metadata"]["uid"]: pod for each in switches for pod in users_of(each.order.claim, listed)}
+            # A controller replaces a pod at once if its template names a node. That one cannot mount the volume.
+            doomed |= {uid for uid, pod in users.items() if is_first or is_disturbed or _is_running(pod)}
+            is_first = False
+            if not (pods := [pod for uid, pod in users.items() if uid in doomed]):
+                return
             if time.monotonic() > deadline:
                 raise OperationError(f"the pod {pods[0]['metadata']['name']} does not stop")
-            online = {each.node for each in host.members() if is_online(host, each.peer)}
-            for pod in pods:
-                is_lost = pod["spec"]["nodeName"] not in online  # so no kubelet will confirm that the pod has stopped
-                if is_lost or "deletionTimestamp" not in pod["metadata"]:
-                    await api.remove(pod, at_once=is_lost)
+            await self._delete_pods(api, pods)
             await asyncio.sleep(PAUSE)
+
+    async def _delete_pods(self, api: KubernetesClient, pods: Sequence[Object]) -> None:
+        for pod in pods:
+            is_lost = await self._is_lost(api, pod["spec"]["nodeName"])
+            if is_lost or "deletionTimestamp" not in pod["metadata"]:
+                await api.remove(pod, at_once=is_lost)
+
+    async def _is_lost(self, api: KubernetesClient, name: str) -> bool:
+        """Return True if no kubelet will confirm that the pods of a Node have stopped."""
+        if (node := await api.get("Node", "", name)) is None:
+            return True
+        if machine := await read_machine(api, node, self._parts.host.members()):
+            return not is_online(self._parts.host, machine.peer)
+        conditions = node.get("status", {}).get("conditions", ())
+        return not any((each["type"], each["status"]) == ("Ready", "True") for each in conditions)
+
+
+def _is_running(pod: Object) -> bool:
+    return bool(pod.get("status", {}).get("phase") == "Running")
+
+
+def _result_of(reply: Mapping[str, object]) -> str:
+    return orders.KEPT if reply.get("is_kept") else clean(reply.get("replaced"), 400)

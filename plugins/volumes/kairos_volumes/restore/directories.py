@@ -11,8 +11,13 @@ from pathlib import Path
 from kairos_core import sync_to_disk
 from kairos_sdk.host.files import make_directory
 from kairos_volumes.pods import mounts_of
+from kairos_volumes.trees import delete_tree
 
-_OURS = ".kairos-"
+_STAGING = ".kairos-restore-"
+_REPLACED = ".kairos-replaced-"
+
+OWN_NAMES = (_STAGING, _REPLACED)
+"""The starts of the names that a restore creates inside a volume that is a mount point."""
 
 
 class Replacement:
@@ -25,10 +30,8 @@ class Replacement:
         self.volume = Path(path).resolve()
         self._is_mount = any(str(each.point) == str(self.volume) for each in mounts_of("self"))
         home = self.volume if self._is_mount else self.volume.parent
-        self.staging = home / f"{_OURS}restore-{order}"
-        self.replaced = home / (
-            f"{_OURS}replaced-{order}" if self._is_mount else f"{self.volume.name}.replaced-{order}"
-        )
+        self.staging = home / f"{_STAGING}{order}"
+        self.replaced = home / (f"{_REPLACED}{order}" if self._is_mount else f"{self.volume.name}.replaced-{order}")
 
     def prepare(self) -> None:
         """Create the staging directory. New parents are private too, because everyone may write to many volumes."""
@@ -74,11 +77,20 @@ class Replacement:
 
     def discard(self) -> None:
         """Delete the staging directory."""
-        shutil.rmtree(self.staging, ignore_errors=True)
+        with suppress(OSError):
+            delete_tree(self.staging)
+
+
+def provide_directory(path: Path) -> None:
+    """Create an empty volume, unless it is there. A pod may write to it as any user, and new parents are private."""
+    if not path.is_dir():
+        make_directory(path)
+        path.chmod(0o777)
+        sync_to_disk(path)
 
 
 def _move_entries(source: Path, target: Path) -> None:
     for name in os.listdir(source):
-        if not name.startswith(_OURS):
+        if not name.startswith(OWN_NAMES):
             (source / name).rename(target / name)
     sync_to_disk(source, target)

@@ -1,5 +1,6 @@
 """The steps of a restore on the machine that gets the volume. The master asks for each, and the operator has signed.
 
+{"request": "check", "order", …}                    {"found"}: the data here that the backup lacks
 {"request": "stage", "order", "record", "sources"}  restore the files beside the volume, while its pods may run
 {"request": "swap", "order"}                        put them in place, after the pods have stopped
 {"request": "abort", "order"}                       delete them
@@ -16,7 +17,10 @@ import json
 import shutil
 import time
 from collections import defaultdict
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from pathlib import Path
 from typing import Any
 
 from kairos_core import PeerId, ProtocolError, unseal
@@ -30,14 +34,16 @@ from kairos_volumes import orders
 from kairos_volumes.orders import Restore
 from kairos_volumes.parts import Parts
 from kairos_volumes.record import PASSWORD_CONTEXT, Record, read_peers
-from kairos_volumes.restic.repository import open_repository
-from kairos_volumes.restore.directories import Replacement
+from kairos_volumes.restic.repository import Repository, open_repository
+from kairos_volumes.restore.comparison import describe_files, has_files, newer_files
+from kairos_volumes.restore.directories import Replacement, provide_directory
 from kairos_volumes.restore.steps import Steps, require_stopped
 
-VALID = 3600
-"""Seconds in which a restore must begin. An older order would surprise its operator."""
+SELINUX = Path("/sys/fs/selinux/enforce")
 
 STAGING, STAGED, SWAPPING, DONE, FAILED = "staging", "staged", "swapping", "done", "failed"
+KEPT = "kept"
+_KEPT = {"state": "done", "is_kept": True}
 _GONE = {"state": "refused", "message": "the restored files are gone. Run the command again"}
 
 
@@ -58,20 +64,36 @@ class Target:
                     for name in {file.stem for file in self._directory.glob("*.json")} - current:
                         await self._abort(name)
 
+    async def on_check(self, caller: PeerId, request: Message) -> Message:
+        """Compare this machine's directory with the backup. It may be the target, or have the volume now.
+
+        The request says whether the target `is_owner` or `was_owner` of the volume, and if it `is_last`, because the
+        pods have stopped.
+        """
+        if (order := self._order(caller, request, is_for_target=False)) is None:
+            return {"state": "waiting"}
+        if order.target != str(self._parts.me):
+            return await self._steps.poll(f"{order.id} check", lambda: _find_newer(order))
+        if settled := self._settled(order):
+            return settled
+        return await self._steps.poll(f"{order.id} check {request.get('is_last')}", lambda: self._check(order, request))
+
     async def on_stage(self, caller: PeerId, request: Message) -> Message:
         if (order := self._order(caller, request)) is None:
             return {"state": "waiting"}
-        state = self._saved(order.id).get("state")
-        if state in (SWAPPING, DONE):
-            return {"state": "done", "is_swapped": True}
-        if state == FAILED or (state is None and time.time() - order.time > VALID):
-            return {"state": "refused", "message": "the order has expired, or has failed. Run the command again"}
+        if settled := self._settled(order):
+            return settled
+        if order.action == orders.KEEP and not self._saved(order.id) and await _keep_directory(order):
+            await self._save(order.id, state=KEPT)
+            return _KEPT
         record, ordered = Record.from_json(request.get("record")), Record.from_json(order.record)
         is_last = order.is_move and (record.author, record.order) == (ordered.author, order.id)
         if record != ordered and not is_last:
             raise OperationError("the operator has not ordered this backup")
         sources = read_peers(request.get("sources"))
-        return await self._steps.poll(f"{order.id} {record.id}", lambda: self._stage(order, record, sources))
+        return await self._steps.poll(
+            f"{order.id} {record.id} {record.time}", lambda: self._stage(order, record, sources)
+        )
 
     async def on_swap(self, caller: PeerId, request: Message) -> Message:
         if (order := self._order(caller, request)) is None:
@@ -83,12 +105,45 @@ class Target:
             await self._abort(order.id)
         return {"state": "done"}
 
-    def _order(self, caller: PeerId, request: Message) -> Restore | None:
+    def _order(self, caller: PeerId, request: Message, *, is_for_target: bool = True) -> Restore | None:
         if self._parts.host.cluster is None:  # the agent has just started
             return None
         self._parts.require_master(caller)
         order = orders.restores(self._parts.host).get(str(request.get("order")))
-        return order if order and order.target == str(self._parts.me) else None
+        return order if order and (order.target == str(self._parts.me) or not is_for_target) else None
+
+    def _settled(self, order: Restore) -> Message | None:
+        """Return the answer for an order that needs no more files, or must not begin."""
+        state = self._saved(order.id).get("state")
+        if state in (SWAPPING, DONE):
+            return {"state": "done", "is_swapped": True}
+        if state == KEPT:
+            return {**_KEPT, "is_swapped": True}
+        if state == FAILED or (state is None and time.time() - order.time > orders.VALID):
+            return {"state": "refused", "message": "the order has expired, or has failed. Run the command again"}
+        return None
+
+    async def _check(self, order: Restore, request: Message) -> Message:
+        is_last, is_owner = request.get("is_last") is True, request.get("is_owner") is True
+        if is_last:  # a refusal at the swap could leave some claims of a group replaced, and others not
+            await require_stopped(order.path)
+            with disk_errors(f"read {order.path}"):
+                if not Replacement(order.path, order.id).is_ready():
+                    return _GONE
+        if order.action != orders.CHECK or (is_last and not is_owner):
+            return {"state": "done"}
+        if request.get("was_owner") and not is_owner:  # its older files were given up when the volume left
+            return await _find_newer(order)
+        directory = await asyncio.to_thread(Path(order.path).resolve)
+        if not await asyncio.to_thread(has_files, directory):
+            return {"state": "done"}
+        async with self._locks[order.id]:
+            if not self._saved(order.id):
+                await self._save(order.id, state=STAGING, path=order.path)
+            record, sources = Record.from_json(order.record), read_peers(order.sources)
+            async with self._opened(order, record, sources) as repository:
+                found = await repository.compare(directory, partial(describe_files, directory))
+        return {"state": "done", "found": found}
 
     async def _stage(self, order: Restore, record: Record, sources: list[PeerId]) -> Message:
         async with self._locks[order.id]:
@@ -102,7 +157,8 @@ class Target:
                 await self._save(order.id, state=STAGED, path=order.path, rank=rank)
         return {"state": "done"}
 
-    async def _restore_files(self, order: Restore, record: Record, sources: list[PeerId]) -> None:
+    @asynccontextmanager
+    async def _opened(self, order: Restore, record: Record, sources: list[PeerId]) -> AsyncIterator[Repository]:
         async with open_repository(self._parts, self._directory / order.id) as repository:
             try:
                 password = unseal(self._parts.host.identity, bytes.fromhex(order.password), PASSWORD_CONTEXT)
@@ -110,6 +166,10 @@ class Target:
                 raise OperationError("this machine cannot decrypt the password in the order") from None
             repository.password, repository.sources = password.decode(), sources
             await repository.load(record)
+            yield repository
+
+    async def _restore_files(self, order: Restore, record: Record, sources: list[PeerId]) -> None:
+        async with self._opened(order, record, sources) as repository:
             with disk_errors(f"restore {order.path}"):
                 place = Replacement(order.path, order.id)
                 place.prepare()
@@ -122,8 +182,7 @@ class Target:
                         )
 
                 repository.before = require_space
-                options = ("--target=/data", "--sparse", "--delete", "--no-lock")
-                await repository.restic(place.staging, "restore", "latest", *options)
+                await _restore_latest(repository, place.staging)
                 await asyncio.to_thread(place.sync)
 
     async def _swap(self, order: Restore) -> Message:
@@ -132,6 +191,8 @@ class Target:
 
     async def _swap_directories(self, order: Restore) -> Message:
         state = self._saved(order.id).get("state")
+        if state == KEPT:
+            return _KEPT
         with disk_errors(f"replace {order.path}"):
             place = Replacement(order.path, order.id)
             if state == STAGED:
@@ -168,3 +229,35 @@ class Target:
             await uninterrupted(
                 asyncio.to_thread(write_file, self._directory / f"{order}.json", json.dumps(state).encode())
             )
+
+
+async def _keep_directory(order: Restore) -> bool:
+    """Return False if the backup is needed. Without one, create the directory if it is missing."""
+    if order.record:
+        return await asyncio.to_thread(has_files, Path(order.path))
+    with disk_errors(f"create {order.path}"):
+        await asyncio.to_thread(provide_directory, Path(order.path))
+    return True
+
+
+async def _find_newer(order: Restore) -> Message:
+    found = await asyncio.to_thread(newer_files, Path(order.path), Record.from_json(order.record).time)
+    return {"state": "done", "found": found}
+
+
+async def _restore_latest(repository: Repository, staging: Path) -> None:
+    """Restore a repository's snapshot to `staging/data`.
+
+    restic removes each attribute that the backup lacks, and SELinux lets nobody remove a label. So labels get a run of
+    their own, which may fail. Source: restic's internal/fs/node_xattr.go.
+    """
+    restore = ("restore", "latest", "--target=/data", "--sparse", "--no-lock")
+    try:
+        await repository.restic(staging, *restore, "--delete", "--exclude-xattr=security.selinux")
+    except OperationError as error:
+        if "unknown flag: --exclude-xattr" not in str(error):
+            raise
+        await repository.restic(staging, *restore, "--delete")  # restic 0.17
+    if await asyncio.to_thread(SELINUX.exists):
+        with suppress(OperationError):
+            await repository.restic(staging, *restore, "--overwrite=if-changed", "--include-xattr=security.selinux")

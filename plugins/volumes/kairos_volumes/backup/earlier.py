@@ -1,0 +1,61 @@
+"""Finds what a volume should contain when this machine has taken no backup of it since it was created or restored."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from kairos_core import JobHost, KairosError, PeerId
+from kairos_volumes import orders
+from kairos_volumes.backup.breaks import Contents
+from kairos_volumes.backup.history import History
+from kairos_volumes.parts import Parts
+from kairos_volumes.record import Record
+from kairos_volumes.volume import Volume
+
+
+def note_restore(host: JobHost, volume: Volume, history: History) -> bool:
+    """If the volume was restored or moved since `history` has seen it, go on from that backup, and return True."""
+    name, _, outcome = volume.restore.partition(" ")
+    if volume.restore == history.restore or not outcome.startswith(orders.DONE):
+        return False
+    restored = None
+    order = orders.restores(host).get(name)
+    if outcome == f"{orders.DONE} {orders.KEPT}" and not history.is_new:  # it has stayed here, with its data
+        history.restore = volume.restore
+        return False
+    if order is not None and not outcome.endswith(f" {orders.KEPT}"):
+        with suppress(KairosError):
+            restored = Record.from_json(order.record)
+    history.start_from(None)
+    if order is not None and restored is not None and restored.claim == volume.claim:
+        history.contents = Contents(restored.id, volume.uid, "", restored.size)
+        history.last_good = restored.id if restored.is_good else restored.last_good
+        if order.is_move:  # it decides nothing about a break
+            history.break_reason = restored.break_reason
+            history.before_break = restored.before_break
+    history.restore = volume.restore
+    history.mount = ""
+    return True
+
+
+async def find_earlier_backups(parts: Parts, volume: Volume, history: History) -> None:
+    """Go on from the last backup of an earlier claim of this name, or of a history that was lost."""
+    forgotten = orders.read(parts.host, "forget", volume.claim) or 0
+    records = []
+    for found in await parts.start("transfers").backups(volume.claim):
+        record = Record.from_json(found["record"])
+        if record.time > forgotten and not record.missing and any(_is_node(parts, each) for each in found["holders"]):
+            records.append(record)
+    if not records:
+        return
+    newest = max(records, key=lambda each: each.time)
+    history.contents = Contents.of(newest)
+    history.last_good = newest.id if newest.is_good else newest.last_good
+    history.break_reason = newest.break_reason
+    history.before_break = newest.before_break
+
+
+def _is_node(parts: Parts, holder: str) -> bool:
+    """Return False for a member that only has the cluster's file. It can invent backups."""
+    peer, cluster = PeerId.parse(holder), parts.host.cluster
+    return peer == parts.me or (cluster is not None and peer in cluster.masters) or parts.host.has_join_token(peer)

@@ -1,0 +1,131 @@
+"""Backs up the claims of one group together, and keeps the outcome in the history of each."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+from kairos_core import KairosError
+from kairos_sdk.errors import OperationError
+from kairos_volumes.backup.earlier import find_earlier_backups
+from kairos_volumes.backup.freeze import Freeze, freeze_limit
+from kairos_volumes.backup.group import Group
+from kairos_volumes.backup.history import History
+from kairos_volumes.backup.taking import Plan, take_backup
+from kairos_volumes.parts import Parts
+from kairos_volumes.volume import Volume
+
+logger = logging.getLogger(__name__)
+
+SHORTEST_WAIT = 30.0
+"""Seconds that a claim waits for the others of its group, even if half of the interval is less."""
+
+
+class Runs:
+    """`volumes` and `histories` are those of this machine, by UID. `report` is called when a history has changed."""
+
+    def __init__(
+        self, parts: Parts, volumes: Mapping[str, Volume], histories: Mapping[str, History], report: Callable[[], None]
+    ) -> None:
+        self._parts = parts
+        self._volumes = volumes
+        self._histories = histories
+        self._report = report
+        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._freezing = asyncio.Lock()
+
+    def is_busy(self, uid: str) -> bool:
+        """Return True while a backup uses a volume's work directory."""
+        return uid in self._locks and self._locks[uid].locked()
+
+    async def back_up(self, uids: Sequence[str], order: str = "") -> None:
+        """Back up a group. The failure of one claim does not stop the others."""
+        volumes = [self._volumes[uid] for uid in uids]
+        has_dump, missing = await self._run_commands(volumes)
+        patience = max(self._parts.settings.interval / 2, SHORTEST_WAIT)
+        plan = Plan(
+            group=Group(uids, patience, self._new_freeze),
+            order=order,
+            has_dump=has_dump,
+            missing=missing,
+            was_good=self._note_last_good(volumes),
+            other_paths=self._paths(),
+        )
+        async with asyncio.TaskGroup() as tasks:
+            for volume in volumes:
+                tasks.create_task(self._back_up(volume, plan))
+        self._note_last_good(volumes)
+
+    async def back_up_stopped(self, volume: Volume, order: str, group_id: str) -> History:
+        """Take the last backup of a volume that moves. Raises OperationError."""
+        history = self._histories[volume.uid]
+        await self._back_up(volume, Plan(group=None, group_id=group_id, order=order, other_paths=self._paths()))
+        if history.failures:
+            raise OperationError(history.error)
+        return history
+
+    async def _run_commands(self, volumes: Sequence[Volume]) -> tuple[bool, str]:
+        """Return whether the pods' backup commands take the place of the freeze, and why one has failed."""
+        if not any(each.has_command for each in volumes):
+            return False, ""
+        from kairos_volumes.backup.commands import run_backup_commands  # noqa: PLC0415 - most nodes never need it
+
+        try:
+            return await run_backup_commands(self._parts, volumes), ""
+        except KairosError as error:
+            return False, str(error)
+
+    def _note_last_good(self, volumes: Sequence[Volume]) -> bool:
+        """Remember a group's last backups if all are good, and from one moment. Return True if all are consistent."""
+        histories = [self._histories[each.uid] for each in volumes]
+        records = [each.last for each in histories if each.last and not each.last.missing]
+        if len(records) < len(volumes) or len({each.id for each in records}) > 1:
+            return False
+        if volumes[0].mode == "live" or all(each.is_good for each in records):
+            for history in histories:
+                history.last_good = records[0].id
+        return not any(each.live for each in records)
+
+    def _new_freeze(self, uids: Collection[str]) -> Freeze:
+        volumes = [self._volumes[uid] for uid in uids]
+        directories = [Path(each.path).resolve() for each in volumes]
+        limit = freeze_limit(self._parts.settings.freeze_limit, volumes)
+        return Freeze(directories, self._histories[volumes[0].uid].work, limit, self._freezing)
+
+    def _paths(self) -> list[str]:
+        return [each.path for each in self._volumes.values()]
+
+    async def _back_up(self, volume: Volume, plan: Plan) -> None:
+        history = self._histories[volume.uid]
+        try:
+            async with self._locks[volume.uid]:
+                await self._take(volume, history, plan)
+        except Exception as error:  # the operator must learn of every failure, also of a bug
+            is_bug = not isinstance(error, KairosError)
+            reason = f"it has failed with {error!r}; see the agent's log" if is_bug else str(error)
+            if reason != history.error:
+                logger.warning("cannot back up the volume %s: %s", volume.claim, reason, exc_info=is_bug)
+            history.error = reason
+            history.failures += 1
+        finally:
+            if plan.group is not None:
+                plan.group.leave(volume.uid)
+        self._report()
+
+    async def _take(self, volume: Volume, history: History, plan: Plan) -> None:
+        if history.is_new:
+            with suppress(KairosError):
+                await find_earlier_backups(self._parts, volume, history)
+        is_final = False
+        while not is_final:
+            is_final = await take_backup(self._parts, volume, history, plan)
+            assert history.last is not None
+            logger.info("backed up the volume %s as %s", volume.claim, history.last.id)
+            history.failures = 0
+            self._report()
+            plan = replace(plan, was_good=False)

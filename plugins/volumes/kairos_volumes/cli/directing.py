@@ -1,0 +1,169 @@
+"""Sends the orders of a restore or a move, and follows them until the pods run. These functions raise KairosError."""
+
+from __future__ import annotations
+
+import secrets
+import shlex
+import sys
+import time
+from collections.abc import Sequence
+
+import click
+
+from kairos_app.cli.output import printable
+from kairos_app.cli.progress import Progress
+from kairos_core import ControlError, PeerId, seal_for
+from kairos_volumes import orders
+from kairos_volumes.cli.choices import is_on
+from kairos_volumes.cli.client import Document, VolumeClient, password_of, say
+from kairos_volumes.cli.plans import Item, Plan
+from kairos_volumes.orders import Restore
+from kairos_volumes.record import PASSWORD_CONTEXT
+
+START_TIME = 600.0
+"""Seconds that pods may take to become ready. A database first replays its log, and an image may have to be pulled."""
+
+STUCK_TIME = 45.0
+"""Seconds for which Kubernetes may report an obstacle. The scheduler and the kubelet try again within that time."""
+
+SCHEDULING_TIME = 20.0
+"""Seconds to wait until pods have a node."""
+
+PAUSE = 1.0
+"""Seconds between two questions about the pods."""
+
+
+def can_ask(*, yes: bool) -> bool:
+    """Return True if a person can answer a question that has no default."""
+    return not yes and sys.stdin.isatty()
+
+
+def carry_out(client: VolumeClient, plan: Plan, wait: float, *, yes: bool) -> None:
+    """Return when all volumes are on the target. If data is in the way, ask the operator, or fail."""
+    outcomes = _run(client, plan, wait)
+    if obstacle := next((each for each in outcomes if each[0] in (orders.WOULD_REPLACE, orders.WOULD_LEAVE)), None):
+        plan = plan.decided(_decide(plan, *obstacle, yes=yes))
+        outcomes = _run(client, plan, wait)
+    failed = {}
+    for item, (word, message) in zip(plan.items, outcomes, strict=True):
+        if word == orders.DONE:
+            _report(plan, item, message)
+        else:
+            failed[item.claim] = message
+    if failed:
+        verb = "is" if len(failed) == 1 else "are"
+        raise ControlError(f"{', '.join(failed)} {verb} unchanged, because a step has failed. {max(failed.values())}")
+
+
+def _run(client: VolumeClient, plan: Plan, wait: float) -> list[tuple[str, str]]:
+    """Send an order for each claim, and return the outcome of each: a word and a message."""
+    names = [secrets.token_hex(4) for _ in plan.items]
+    group = [_order(client, plan, item, name, names) for item, name in zip(plan.items, names, strict=True)]
+    send = client.orders("restore a volume")
+    for order in group:
+        send("restore", order.claim, order.to_json())
+    return [_outcome(client, order, wait) for order in group]
+
+
+def _order(client: VolumeClient, plan: Plan, item: Item, name: str, names: Sequence[str]) -> Restore:
+    volume, backup, target = item.volume, item.backup, plan.target
+    password = b""
+    if backup is not None:
+        peer = PeerId.parse(target["peer"])
+        password = seal_for(peer, password_of(backup.record), PASSWORD_CONTEXT, secrets.token_bytes(32))
+    return Restore(
+        id=name,
+        time=int(time.time()),
+        claim=item.claim,
+        uid=volume["uid"],
+        volume=volume["name"],
+        path=volume["path"],
+        target=target["peer"],
+        node=target["node"],
+        record=backup.record.to_json() if backup else {},
+        sources=list(backup.holders)[:16] if backup else [],
+        password=password.hex(),
+        is_move=plan.is_move and backup is not None,
+        generation=client.status["generation"],
+        group=tuple(names) if len(names) > 1 else (),
+        action=item.action,
+    )
+
+
+def _outcome(client: VolumeClient, order: Restore, wait: float) -> tuple[str, str]:
+    def is_done(volume: Document) -> bool:
+        return bool(volume["restore"].startswith(order.id) and not volume["is_switching"])
+
+    outcome = client.wait(order.claim, is_done, "waiting for a master", wait)["restore"].partition(" ")[2]
+    word, _, message = outcome.partition(" ")
+    return word, message
+
+
+def _decide(plan: Plan, word: str, message: str, *, yes: bool) -> str:
+    """Return the action that the operator chooses for data that the backup lacks."""
+    claim, target = plan.application.volume["claim"], plan.target["name"]
+    may_keep = word == orders.WOULD_REPLACE and not plan.is_move and not is_on(plan.application.volume, plan.target)
+    if can_ask(yes=yes):
+        click.echo(printable(f"{message}."), err=True)
+        if may_keep and click.confirm("Use these files, and not the backup?", default=True, err=True):
+            return orders.KEEP
+        if click.confirm("Go on without them? They stay on the disk.", default=False, err=True):
+            return orders.REPLACE
+        raise ControlError("nothing was changed")
+    command = f"kairos volume move {claim} {target}" if plan.is_move else _restore_command(plan)
+    advice = [f"To go on without that data, which stays on the disk: {command} --replace-existing"]
+    if may_keep:
+        advice.insert(0, f"To use that data, and not the backup: {command} --keep-existing")
+    if word == orders.WOULD_LEAVE:
+        advice.insert(0, f"To take that data along: kairos volume move {claim} {target}")
+    raise ControlError("\n  ".join([f"nothing was changed, because {message}.", *advice]))
+
+
+def _restore_command(plan: Plan) -> str:
+    first = plan.items[0]
+    words = [first.claim]
+    if first.backup is not None:
+        record = first.backup.record
+        words = [record.claim, record.id, *(("--into", first.claim) if record.claim != first.claim else ())]
+    return shlex.join(["kairos", "volume", "restore", *words, *plan.options, "--to", plan.target["name"]])
+
+
+def _report(plan: Plan, item: Item, message: str) -> None:
+    node = plan.target["node"]
+    if message != orders.KEPT:
+        say(f"{item.claim} is {'moved to' if plan.is_move else 'restored on'} {node}.")
+        if message:
+            say(f"The replaced directory stays on {node} until you delete it: {message}")
+    elif not plan.stays(item):
+        say(f"{item.claim} is on {node}, with {'the files that were there' if item.backup else 'no restored files'}.")
+
+
+def wait_until_scheduled(client: VolumeClient, plan: Plan) -> None:
+    """Wait briefly until the pods have a node, so that the next choice of a node takes them into account."""
+    progress = Progress(SCHEDULING_TIME)
+    while plan.application.expects_pods and not progress.is_over:
+        if client.pods(plan.items[0].claim).get("is_scheduled"):
+            return
+        time.sleep(PAUSE)
+
+
+def wait_for_pods(client: VolumeClient, plan: Plan, wait: float) -> None:
+    """Return when the application's pods are ready. Raises ControlError with Kubernetes' reason."""
+    application = plan.application
+    if not application.expects_pods:
+        return
+    names = ", ".join(each["name"] for each in application.workloads if each["expects_pod"])
+    progress = Progress(min(wait, START_TIME))
+    stuck = 0.0
+    while not (pods := client.pods(plan.items[0].claim)).get("is_ready"):
+        reason = pods.get("reason") or "no pod has started yet"
+        stuck += PAUSE if pods.get("is_stuck") else 0
+        if stuck > STUCK_TIME or progress.is_over:
+            namespace = plan.items[0].claim.partition("/")[0]
+            raise ControlError(
+                f"the data of {plan.claims} is in place, but {names} is not ready: {reason.rstrip('.')}. Kubernetes "
+                f"keeps trying. See: kubectl -n {namespace} describe pods"
+            )
+        progress.report(f"{names}: {reason}")
+        time.sleep(PAUSE)
+    say(f"The pods of {names} are ready.")

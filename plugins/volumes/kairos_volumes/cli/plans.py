@@ -1,0 +1,143 @@
+"""Decides what a restore or a move does with each claim of an application, and describes that. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+from kairos_core import ControlError
+from kairos_volumes import orders
+from kairos_volumes.cli.choices import choose_backup, choose_backups, choose_node, is_on
+from kairos_volumes.cli.client import Application, Backup, Document
+
+
+class Item(NamedTuple):
+    """One claim of a plan. `action` is as in `orders.Restore`."""
+
+    volume: Document
+    backup: Backup | None
+    action: str
+
+    @property
+    def claim(self) -> str:
+        """The claim as NAMESPACE/NAME."""
+        return str(self.volume["claim"])
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    """The claims that go to the node `target` together."""
+
+    application: Application
+    target: Document
+    items: Sequence[Item]
+    is_move: bool = False
+    options: Sequence[str] = ()
+    """The options of the command that advice must repeat."""
+
+    @property
+    def claims(self) -> str:
+        """The claims whose files change, for a message."""
+        changing = [each for each in self.items if not self.stays(each)] or self.items
+        return ", ".join(each.claim for each in changing)
+
+    def stays(self, item: Item) -> bool:
+        """Return True if a claim is on the target, and keeps its files."""
+        return item.action == orders.KEEP and is_on(item.volume, self.target)
+
+    def decided(self, action: str) -> Plan:
+        """Return this plan with the operator's decision about the files that are on the target."""
+        if action == orders.KEEP and not self.application.has_current_master:
+            raise ControlError("the master runs an older Kairos, which cannot keep existing files. Upgrade it first")
+        items = [each._replace(action=action) if each.action == orders.CHECK else each for each in self.items]
+        return replace(self, items=items)
+
+
+def plan_restore(
+    application: Application,
+    chosen: Mapping[str, Backup],
+    backups: Mapping[str, Sequence[Backup]],
+    node: str | None,
+) -> Plan:
+    """Complete the `chosen` backups with the other claims of the application, which must be on the same node.
+
+    Raises ControlError.
+    """
+    holders = {peer for each in chosen.values() for peer in each.holders}
+    target = choose_node(application.volume, application.nodes, node, holders, application.others)
+    chosen = dict(chosen)
+    items = []
+    for volume in application.volumes:
+        claim = volume["claim"]
+        if claim not in chosen and volume["mode"] != "no" and not is_on(volume, target):
+            chosen |= choose_backups(application.frozen_with(volume), backups, None)
+        if claim in chosen:
+            items.append(Item(volume, chosen[claim], orders.CHECK))
+        elif volume["mode"] == "no":
+            items.append(Item(volume, None, orders.KEEP))
+        else:
+            with suppress(ControlError):  # the backup is needed only if its directory has gone with the same disk
+                items.append(Item(volume, choose_backup(volume, backups[claim], None), orders.KEEP))
+    return Plan(application=application, target=target, items=items)
+
+
+def describe_restore(plan: Plan) -> Iterator[str]:
+    """Yield the lines that tell the operator what a restore will do."""
+    target = f"{plan.target['name']} ({plan.target['peer'][-8:]})"
+    restored = [(each, each.backup) for each in plan.items if each.backup and not plan.stays(each)]
+    for item, backup in restored:
+        if item.action == orders.KEEP:
+            yield f"This puts {item.claim} on {target}, with the files that are there, or else the backup {backup}."
+        else:
+            yield f"This restores {item.claim} on {target} from the backup {backup}."
+        yield from _warnings(item, backup)
+    for item in plan.items:
+        if item.backup is None and not plan.stays(item):
+            yield describe_excluded(item.volume, plan.target)
+    moments: dict[str, set[str]] = {}
+    for item, backup in restored:
+        moments.setdefault(item.volume.get("freeze_group") or item.claim, set()).add(backup.record.id)
+    if any(len(each) > 1 for each in moments.values()):
+        yield "- These backups are from different moments. A database that spans the claims may not start."
+    if restored:
+        yield "- Later changes are not in a backup. No data is deleted: a directory that is replaced is renamed."
+    yield from describe_pods(plan.application, plan.target)
+
+
+def _warnings(item: Item, backup: Backup) -> Iterator[str]:
+    record = backup.record
+    if record.claim == item.claim and str(record.author) not in item.volume["machines"].split(","):
+        yield f"- Its author, {record.author}, has never had this volume. Any member can invent a backup."
+    if record.missing:
+        yield f"- The backup is incomplete: {record.missing}."
+    elif record.has_dump:
+        yield "- Its pods were not paused. If the application does not start, load the dump of its backup command."
+    elif record.live:
+        yield f"- The backup may be inconsistent, because {record.live}."
+    if record.break_reason:
+        yield f"- The backup is from after a break: {record.break_reason}."
+
+
+def describe_excluded(volume: Document, target: Document) -> str:
+    """Describe what happens to a claim without backups."""
+    return (
+        f"{volume['claim']} is excluded from backups. It starts empty on {target['name']}, unless "
+        f"{volume['path']} is there."
+    )
+
+
+def describe_pods(application: Application, target: Document) -> Iterator[str]:
+    """Yield the lines about the application's pods."""
+    returning = [each["name"] for each in application.workloads if each["returns"]]
+    if returning:
+        yield f"- The pods of {', '.join(returning)} are deleted, and start again."
+    for each in application.workloads:
+        if not each["returns"]:
+            yield f"- {each['name']} is deleted. It has no controller, so it does not return."
+    if not application.has_current_master:
+        yield "- Its pods are deleted. A Deployment or StatefulSet starts new ones; a standalone pod does not return."
+    if not target["suits_pods"]:
+        why = target.get("why") or "their node selector, node affinity or tolerations do not allow it"
+        yield f"- The pods stay Pending on {target['name']}: {why}."

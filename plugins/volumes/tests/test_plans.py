@@ -1,0 +1,95 @@
+"""What a restore does with each claim of an application, and how the command waits for its pods."""
+
+from types import SimpleNamespace
+
+import pytest
+from kairos_volumes import orders
+from kairos_volumes.cli import directing
+from kairos_volumes.cli.choices import Doubt, choose_backups
+from kairos_volumes.cli.client import Application
+from kairos_volumes.cli.plans import describe_restore, plan_restore
+
+from kairos_core import ControlError
+from plugins.volumes.tests.test_choices import backup, node, volume
+
+WORKLOAD = {"name": "Deployment default/db", "returns": True, "expects_pod": True}
+
+
+def claim(name, **fields):
+    known = {"claim": f"default/{name}", "path": f"/{name}", "is_stranded": False, "freeze_group": ""}
+    return volume(1, **known | fields)
+
+
+DB, WAL = (claim(name, freeze_group="default/db") for name in ("db", "wal"))
+CACHE, MEDIA = claim("cache", mode="no"), claim("media", mode="live")
+
+
+def backups_of(**moments):
+    """Each moment is a time, or a time and the ID of a group."""
+
+    def one(name, moment):
+        time, group = moment if isinstance(moment, tuple) else (moment, "")
+        return backup(1, time, claim=f"default/{name}", group=group)
+
+    return {f"default/{name}": [one(name, each) for each in found] for name, found in moments.items()}
+
+
+def times(chosen):
+    return [each.record.time for each in chosen.values()]
+
+
+def plan_of(backups, *volumes, nodes=(2,)):
+    application = Application(volume=volumes[0], others=volumes[1:], nodes=list(map(node, nodes)), workloads=[WORKLOAD])
+    chosen = choose_backups(application.frozen_with(volumes[0]), backups, None)
+    return plan_restore(application, chosen, backups, None)
+
+
+def test_a_name_selects_the_backups_of_one_moment():
+    backups = backups_of(db=[(10, "old"), (20, "new")], wal=[(19, "old"), (21, "new")])
+    assert times(choose_backups([DB, WAL], backups, None)) == [20, 21]
+    assert times(choose_backups([DB, WAL], backups, "old")) == [10, 19]
+
+
+def test_a_newer_backup_of_only_one_claim_is_never_the_default():
+    backups = backups_of(db=[(10, "both"), 20], wal=[(10, "both")])
+    with pytest.raises(Doubt, match=r"different moments(?s:.*)kairos volume restore default/db both"):
+        choose_backups([DB, WAL], backups, None)
+
+
+def test_backups_of_single_claims_restore_with_a_warning():
+    backups = backups_of(db=[10, 20], wal=[12, 25])
+    assert "from different moments" in "".join(describe_restore(plan_of(backups, DB, WAL)))
+    assert times(choose_backups([DB, WAL], backups, backups["default/db"][0].record.id)) == [10, 12]
+
+
+def test_a_claim_whose_holders_are_offline_is_not_created_empty():
+    with pytest.raises(ControlError, match="together with default/wal, of which no backup was found"):
+        choose_backups([DB, WAL], backups_of(db=[10], wal=[]), None)
+
+
+@pytest.mark.parametrize(("target", "action"), [(1, orders.KEEP), (2, orders.CHECK)])
+def test_a_claim_that_is_not_frozen_with_the_others_is_restored_only_if_it_must_follow_them(target, action):
+    backups = backups_of(db=[(10, "both")], wal=[(10, "both")], media=[5], cache=[])
+    plan = plan_of(backups, DB, WAL, MEDIA, CACHE, nodes=[target])
+    assert [each.action for each in plan.items] == [orders.CHECK, orders.CHECK, action, orders.KEEP]
+    assert plan.items[-1].backup is None
+    text = "\n".join(describe_restore(plan))
+    assert ("default/cache is excluded from backups. It starts empty" in text) is (target == 2)
+    assert "different moments" not in text
+
+
+def wait(monkeypatch, *states):
+    monkeypatch.setattr(directing.time, "sleep", lambda seconds: None)
+    answers = iter(states)
+    client = SimpleNamespace(pods=lambda claim: next(answers, states[-1]))
+    directing.wait_for_pods(client, plan_of(backups_of(db=[1]), DB), 600)
+
+
+def test_the_command_outlasts_an_obstacle_that_passes(monkeypatch, capsys):
+    wait(monkeypatch, {"is_stuck": True}, *[{"reason": "pulling"}] * 200, {"is_ready": True})
+    assert capsys.readouterr().out == "The pods of Deployment default/db are ready.\n"
+
+
+def test_the_command_fails_with_the_reason_of_kubernetes(monkeypatch):
+    with pytest.raises(ControlError, match=r"is not ready: db-1: 0/2 nodes are available\. Kubernetes keeps trying"):
+        wait(monkeypatch, {"is_stuck": True, "reason": "db-1: 0/2 nodes are available."})
