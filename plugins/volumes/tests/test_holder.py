@@ -246,7 +246,9 @@ async def test_the_list_of_one_claim_reads_no_record_of_another(node, holder, mo
 
 
 async def test_a_search_returns_what_it_has_found_and_names_who_is_missing(site, node, holder, monkeypatch):
-    slow, endless, offline = site.add(), site.add(), site.add()
+    slow = site.add()
+    endless = site.add()
+    offline = site.add()
     await node.back_up([holder])
     offline.set_online(False)
     record = signed_record(2)

@@ -44,6 +44,10 @@ async def test_a_holder_with_all_its_copies_asks_one_machine_once_an_hour(site, 
     await site.settle(HOUR)
     asked = sorted(each for each in site.requests if each[1] != "volumes")
     assert asked == [(each.number, "backups") for each in holders]
+    site.requests.clear()
+    site.add()
+    await site.settle()
+    assert not site.requests
 
 
 @pytest.mark.parametrize("is_deleted", [False, True], ids=["claim exists", "claim is deleted"])
@@ -63,7 +67,9 @@ async def test_a_removed_holder_is_replaced_by_exactly_one_machine(site, node, i
 
 
 async def test_an_offline_holder_is_replaced_only_after_a_long_time(site, node):
-    first, second, spare = site.add(), site.add(), site.add()
+    first = site.add()
+    second = site.add()
+    spare = site.add()
     digests = await history(site, node, [first, second])
     second.set_online(False)
     await site.settle()
@@ -98,7 +104,8 @@ async def test_a_move_onto_the_only_holder_is_reported_until_another_machine_has
 
 
 async def test_a_lasting_lack_of_a_second_copy_is_reported_with_its_reason(site, node):
-    holder, full = site.add(), site.add(quota_mb=1)
+    holder = site.add()
+    full = site.add(quota_mb=1)
     await node.back_up([holder], os.urandom(900_000))
     await site.settle(HOUR)
     assert not node.findings()
@@ -124,7 +131,8 @@ async def test_old_backups_that_arrive_late_do_not_count_as_the_newest(site, nod
 
 async def test_a_former_holder_spreads_no_expired_backups_and_thins_out_its_own(site, node, monkeypatch):
     monkeypatch.setattr(expiry, "RETIRE_AFTER", DAY)
-    former, first = site.add(), site.add()
+    former = site.add()
+    first = site.add()
     old = await history(site, node, [former, first], 10)
     second = site.add()
     site.add()
@@ -160,7 +168,8 @@ async def test_a_deleted_claim_is_thinned_out_only_by_observed_time_and_keeps_it
 
 async def test_a_former_owners_history_stays_until_the_new_owner_has_its_own(site, node, monkeypatch):
     monkeypatch.setattr(expiry, "RETIRE_AFTER", 5 * HOUR)
-    holder, successor = site.add(), site.add()
+    holder = site.add()
+    successor = site.add()
     digests = await history(site, node, [holder])
     site.assign(successor)
     for _ in range(10):
@@ -174,7 +183,8 @@ async def test_a_former_owners_history_stays_until_the_new_owner_has_its_own(sit
 
 @pytest.mark.parametrize("part", ["data", "list", "record"])
 async def test_a_damaged_file_is_fetched_again_without_a_new_backup(site, node, part):
-    first, second = site.add(), site.add()
+    first = site.add()
+    second = site.add()
     digest = await node.back_up([first, second], b"data")
     site.delete()
     site.remove(node)
@@ -200,7 +210,8 @@ async def test_a_backup_that_is_damaged_everywhere_is_reported(site, node):
 
 
 async def test_a_holder_that_has_missed_an_order_to_forget_brings_nothing_back(site, node):
-    first, ignorant = site.add(), site.add()
+    first = site.add()
+    ignorant = site.add()
     await history(site, node, [first, ignorant])
     ignorant.signed_values = lambda prefix: {}
     site.forget(site.now)
@@ -213,7 +224,8 @@ async def test_a_holder_that_has_missed_an_order_to_forget_brings_nothing_back(s
 
 
 async def test_a_later_backup_gets_its_copies_although_the_order_to_forget_is_from_the_future(site, node):
-    first, second = site.add(), site.add()
+    first = site.add()
+    second = site.add()
     site.forget(site.now + 100 * WEEK)
     digests = await history(site, node, [first])
     assert first.held() == second.held() == digests
@@ -223,7 +235,8 @@ async def test_a_holder_of_the_last_release_counts_as_a_copy_and_serves_as_a_sou
     old = site.add()
     old.is_old = True
     digests = await history(site, node, [old])
-    new, spare = site.add(), site.add()
+    new = site.add()
+    spare = site.add()
     digests.append(await node.back_up([old, new]))
     await site.settle()
     await site.settle(HOUR)
@@ -232,7 +245,8 @@ async def test_a_holder_of_the_last_release_counts_as_a_copy_and_serves_as_a_sou
 
 @pytest.mark.parametrize("role", [None, Role.NONE])
 async def test_a_member_that_is_no_node_cannot_plant_backups(site, node, role):
-    holder, visitor = site.add(), site.add(role)
+    holder = site.add()
+    visitor = site.add(role)
     await node.back_up([holder])
     site.assign(visitor, "invented")
     planted = await visitor.back_up([visitor], name="invented")
@@ -281,7 +295,8 @@ async def test_the_volumes_own_machine_is_the_last_resort_and_otherwise_the_loss
 
 
 async def test_the_claims_that_only_an_offline_machine_holds_are_known(site, node):
-    lost, other = site.add(), site.add(hold=False)
+    lost = site.add()
+    other = site.add(hold=False)
     site.assign(other, "shared")
     site.assign(other, "deleted")
     await other.back_up([lost, node], name="shared")

@@ -103,6 +103,12 @@ def test_the_backups_that_the_newest_one_names_stay_also_with_another_author():
     assert kept.keys() == {old[1].digest, old[2].digest, new.digest}
 
 
+def test_the_last_good_backup_stays_if_only_its_arrival_shows_that_it_is_the_last():
+    last = entry(START + WEEK, time=0)
+    history = [last, *hourly(START, 2)]
+    assert last.digest in retained({DB: history}, retired=[DB])
+
+
 def test_a_damaged_backup_does_not_replace_the_last_good_one():
     history = [*hourly(START, 2), entry(START + 2 * HOUR, is_damaged=True)]
     assert retained({DB: history}, retired=[DB]).keys() == {each.digest for each in history[1:]}

@@ -1,6 +1,6 @@
 """Brings each backup of this holder back to two copies on machines that do not have its volume.
 
-A holder checks a claim when its machine or the cluster's machines change, and otherwise once an hour. That costs one
+A holder checks a claim when its volume moves or its holders change, and otherwise once an hour. That costs one
 request, to the claim's other holder, as long as nothing is missing.
 """
 
@@ -47,8 +47,8 @@ ABSENCE = 1800.0
 LASTING = 600.0
 """Seconds after which a missing second copy is reported."""
 
-REST = 1.0
-"""Seconds between two rounds, so that a burst of changes needs only one more."""
+MIN_REST = 1.0
+"""Seconds between two rounds, so that a burst of changes needs only one more. After a long round, it is longer."""
 
 
 @dataclass(slots=True)
@@ -64,6 +64,8 @@ class _State:
     short_since: float | None = None
     shortage: tuple[str, str] | None = None
     is_only_holder: bool = False
+    is_settled: bool = False
+    """True if each backup has two copies. Then only a change of its `partners` matters."""
 
 
 class Repair:
@@ -91,9 +93,13 @@ class Repair:
     def check_all(self) -> None:
         """Check all claims soon."""
         for state in self._states.values():
-            state.due = 0
-            state.pause = FIRST_RETRY
-            state.expired = set()
+            self._check_soon(state)
+        self._is_due.set()
+
+    def _check_soon(self, state: _State) -> None:
+        state.due = 0
+        state.pause = FIRST_RETRY
+        state.expired = set()
         self._is_due.set()
 
     async def run(self) -> None:
@@ -103,6 +109,7 @@ class Repair:
             retry = FIRST_RETRY
             while True:
                 self._is_due.clear()
+                began = time.monotonic()
                 try:
                     await self.check()
                     retry = FIRST_RETRY
@@ -110,7 +117,7 @@ class Repair:
                 except KairosError as error:  # without a master, nobody knows where the volumes are
                     logger.debug("cannot check the copies of backups: %s", error)
                     retry = pause = min(2 * retry, MAX_RETRY)
-                await asyncio.sleep(REST)
+                await asyncio.sleep(min(max(MIN_REST, time.monotonic() - began), MAX_POLL))
                 with suppress(TimeoutError):
                     await asyncio.wait_for(self._is_due.wait(), pause)
 
@@ -126,10 +133,12 @@ class Repair:
         """Note which of the possible holders are online."""
         members = (each for each in self._host.members() if each.role and each.cluster == self._host.me.cluster)
         machines = {each.peer: each.alive for each in members}
-        if machines != self._machines:
+        if changed := {peer for peer, _ in machines.items() ^ self._machines.items()}:
             self._machines = machines
             self._absent_since = {peer: since for peer, since in self._absent_since.items() if not machines.get(peer)}
-            self.check_all()
+            for state in self._states.values():
+                if not state.is_settled or not changed.isdisjoint(state.partners or ()):
+                    self._check_soon(state)
 
     async def check(self) -> None:
         """Check each claim that is due, or has moved. Raises KairosError if no master answers."""
@@ -155,16 +164,13 @@ class Repair:
         if state.owner != (owner := volume.owner if volume else ""):
             state.owner = owner
             state.pause = FIRST_RETRY
-        state.due = time.monotonic() + INTERVAL  # a change during this check makes it due again
+        # All claims share one round, and so one list from the master. A change during this check makes it due again.
+        state.due = (time.monotonic() // INTERVAL + 1) * INTERVAL
+        state.is_settled = False
         async with self._shelf.changing:
             await self._expiry.forget(claim)
-        peers = candidates(self._parts, claim, volume, state.partners or ())
         is_whole = await self._mend(spreader, claim)
-        digests = [each.digest for it in self._shelf.of_claim(claim).values() for each in it if not each.is_damaged]
-        spread = Spread(claim=claim, source=self._parts.me, digests=digests, candidates=peers)
-        spread.expired = state.expired.intersection(digests)
-        if self._parts.me in peers:
-            spread.copies[self._parts.me] = set(digests)
+        spread = self._own_backups(claim, state, volume)
         await spreader.find(spread)
         is_waiting = bool(spread.lacking()) and self._awaits_holder(spread, state)
         if is_waiting:
@@ -172,23 +178,38 @@ class Repair:
         if spread.lacking():
             await spreader.fill(spread, await self._vital(claim))
         await self._adopt(spread, volume)
-        if not is_waiting:
-            state.partners = {peer for peer, copies in spread.copies.items() if copies}
-        state.expired = spread.expired
-        state.is_only_holder = not any(copies for peer, copies in spread.copies.items() if peer != self._parts.me)
         if spread.has_copied:
             self._offer_again(claim)
+        self._remember(state, spread, is_waiting=is_waiting)
         is_short = self._judge(state, spread, spreader.explain(spread))
-        if is_waiting and state.partners:  # the copies are on a machine that is only restarting
+        if is_waiting and state.partners:  # the copies may be on a machine that is only restarting
             state.shortage = None
         if not is_whole and not state.shortage:
             state.shortage = DAMAGED, ""
         self._schedule(state, is_copying=bool(spread.promised), is_done=is_whole and not (is_short or is_waiting))
 
+    def _own_backups(self, claim: str, state: _State, volume: Owned | None) -> Spread:
+        peers = candidates(self._parts, claim, volume, state.partners or ())
+        digests = [each.digest for it in self._shelf.of_claim(claim).values() for each in it if not each.is_damaged]
+        spread = Spread(claim=claim, source=self._parts.me, digests=digests, candidates=peers)
+        spread.expired = state.expired.intersection(digests)
+        if self._parts.me in peers:
+            spread.copies[self._parts.me] = set(digests)
+        return spread
+
+    def _remember(self, state: _State, spread: Spread, *, is_waiting: bool) -> None:
+        holders = {peer for peer, copies in spread.copies.items() if copies}
+        if not is_waiting:
+            state.partners = holders
+        state.expired = spread.expired
+        state.is_only_holder = holders <= {self._parts.me}
+        state.is_settled = bool(spread.digests) and not (is_waiting or spread.lacking() or spread.promised)
+
     def _schedule(self, state: _State, *, is_copying: bool, is_done: bool) -> None:
         if is_done and not is_copying:
             state.pause = FIRST_RETRY
             return
+        state.is_settled = False
         limit = MAX_POLL if is_copying else MAX_RETRY
         state.due = min(state.due, time.monotonic() + min(state.pause, limit))
         state.pause = min(2 * state.pause, limit)
@@ -209,9 +230,8 @@ class Repair:
     def _offer_again(self, claim: str) -> None:
         """A holder may now want backups that it has called expired, because they belong to the group of a new one."""
         for series in self._shelf.related(claim):
-            if (state := self._states.get(series.claim)) and state.expired:
-                state.expired = set()
-                state.due = 0
+            if series.claim != claim and (state := self._states.get(series.claim)) and state.expired:
+                self._check_soon(state)
 
     async def _vital(self, claim: str) -> dict[str, Record]:
         worth = self._expiry.worth(claim)

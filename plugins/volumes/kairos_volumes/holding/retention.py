@@ -182,6 +182,8 @@ def _by_count(history: Sequence[Entry]) -> Iterator[tuple[Entry, float]]:
 
 def _protected(history: Sequence[Entry]) -> Iterator[Entry]:
     yield from _last_usable(history)
+    # If the node's clock went back while it changed its holders, their places do not fit together.
+    yield from _last_usable(sorted(history, key=lambda each: each.arrival))
     breaks = [position for position, pair in enumerate(pairwise(history), 1) if _is_break(*pair)]
     for position in breaks[-BREAKS:]:
         yield from _last_usable(history[:position])
