@@ -5,16 +5,23 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
+from itertools import islice
 from typing import Any
 
 from kairos_sdk.kubernetes.cache import Cache, Query
 from kairos_sdk.kubernetes.client import Object
-from kairos_sdk.kubernetes.pods import Pod, Template, claim_sources, owner_of, read_pod
+from kairos_sdk.kubernetes.pods import Pod, Template, claim_sources, owner_of, read_pod, require_at_most
 from kairos_sdk.kubernetes.references import full_image_name, repository_of, services_behind
 from kairos_sdk.kubernetes.tables import Table, key_of
 from kairos_sdk.kubernetes.workloads import KINDS, Use, Workload, pod_as_workload, read_workload, split_ordinal
 
 __all__ = ["Applications", "follow_applications"]
+
+MAX_USERS = 256
+"""Workloads and unfinished pods of one claim. With more, one namespace could keep a master busy for seconds."""
+
+MAX_FINISHED = 10
+"""Finished pods of one claim that are returned. Pipelines leave hundreds."""
 
 MAX_SERVICES = 20
 """Services that are read for one host."""
@@ -50,7 +57,11 @@ class Applications:
         return self._workload_of(pod) if pod else None
 
     def uses_of(self, claim: str) -> list[Use]:
-        """Return the workloads whose templates or pods name a claim (NAMESPACE/NAME)."""
+        """Return the workloads whose templates or pods name a claim (NAMESPACE/NAME).
+
+        Raises ValueError if they are too many.
+        """
+        require_at_most(MAX_USERS, self._count_users(claim), "workloads and pods")
         workloads: dict[_Identity, Workload] = {}
         templates: dict[_Identity, Template] = {}
         pods: dict[_Identity, list[Pod]] = {}
@@ -58,7 +69,7 @@ class Applications:
             identity = _identity(workload, ordinal)
             workloads[identity] = workload
             templates[identity] = workload.template_of(ordinal)
-        for pod in self._pods.find(("claim", claim)).values():
+        for pod in (self._pods.find(("finished", claim), MAX_FINISHED) | self._pods.find(("claim", claim))).values():
             workload = self._workload_of(pod)
             identity = _identity(workload, split_ordinal(pod.name)[1] if workload.claim_templates else None)
             workloads[identity] = workload
@@ -100,6 +111,13 @@ class Applications:
             found |= {str(each): each for each in await self.behind_service(namespace, name)}
         return list(found.values())
 
+    def _count_users(self, claim: str) -> int:
+        count = self._pods.count(("claim", claim))
+        count += sum(table.count(("claim", claim)) for table in self._workloads.values())
+        for workload in self._workloads["StatefulSet"].find(("claim", claim), MAX_USERS).values():
+            count += max(map(self._numbered_claims.count, workload.claim_templates), default=0)
+        return count
+
     def _templates_with(self, claim: str) -> Iterator[tuple[Workload, int | None]]:
         stem, ordinal = split_ordinal(claim)
         if ordinal is not None:
@@ -109,7 +127,7 @@ class Applications:
             for workload in table.find(("claim", claim)).values():
                 # A hostile number of replicas costs nothing, because only those with claims are listed.
                 ordinals = {split_ordinal(each)[1] for each in self._own_claims(workload)} or {None}
-                yield from ((workload, each) for each in ordinals)
+                yield from ((workload, each) for each in islice(ordinals, MAX_USERS))
 
     def _own_claims(self, workload: Workload) -> list[str]:
         return [claim for stem in workload.claim_templates for claim in self._numbered_claims.find(stem)]
@@ -140,7 +158,6 @@ def _identity(workload: Workload, ordinal: int | None) -> _Identity:
 
 
 def _template_terms(namespace: str, template: Template) -> Iterator[Hashable]:
-    yield from (("claim", claim) for claim in template.claims)
     yield from (("label", namespace, name, value) for name, value in template.labels.items())
     for image in map(full_image_name, template.images):
         yield "image", image
@@ -152,15 +169,16 @@ def _template_terms(namespace: str, template: Template) -> Iterator[Hashable]:
 
 def _workload_terms(workload: Workload) -> Iterator[Hashable]:
     yield from _template_terms(workload.namespace, workload.template)
+    yield from (("claim", claim) for claim in workload.template.claims)
     yield from (("stem", stem) for stem in workload.claim_templates)
 
 
 def _pod_terms(pod: Pod) -> Iterator[Hashable]:
+    yield from (("finished" if pod.is_finished else "claim", claim) for claim in pod.template.claims)
     if pod.owner is None:
         yield from _template_terms(pod.namespace, pod.template)
     else:
         yield "owner", pod.namespace, *pod.owner
-        yield from (("claim", claim) for claim in pod.template.claims)
 
 
 def _keep_pod(item: Object) -> Pod | None:

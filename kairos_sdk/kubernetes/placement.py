@@ -8,19 +8,19 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from kairos_core import EngineError
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
+from kairos_sdk.kubernetes.pods import require_at_most
 from kairos_sdk.kubernetes.scheduling import Demand, Scheduler, objection
 from kairos_sdk.kubernetes.tables import key_of
 from kairos_sdk.kubernetes.workloads import KINDS, Use, pod_template_of
 
 __all__ = ["Placement", "placement_of"]
 
-MAX_PODS = 110
-"""Pods that are placed together, which is the kubelet's default limit. More are not checked."""
+MAX_PODS = 32
+"""Pods that are placed together. Each is read, and compared with every pod of the cluster. More are not checked."""
 
-MAX_TERMS = 64
-"""Terms of pod affinity of the placed pods. Each is compared with every pod of the cluster."""
+MAX_TERMS = 256
+"""Terms of pod affinity and anti-affinity that these pods may have together."""
 
 _UNFINISHED = "status.phase!=Succeeded,status.phase!=Failed"
 _OF_DAEMON_SETS = [
@@ -51,9 +51,14 @@ async def placement_of(api: KubernetesClient, uses: Sequence[Use], seconds: floa
     deadline = asyncio.get_running_loop().time() + seconds
     nodes = {key_of(each): _outline(each) async for each in api.scan("Node")}
     demands: list[Demand] = []
-    for use in uses[:MAX_PODS]:
-        demands += await _demands_of(api, use)
-    del demands[MAX_PODS:]
+    for use in sorted(uses, key=lambda each: not each.expects_pod)[:MAX_PODS]:
+        try:
+            demands = [*demands, *await _demands_of(api, use)][:MAX_PODS]
+            terms = sum(len(each.terms("podAffinity")) + len(each.terms("podAntiAffinity")) for each in demands)
+            require_at_most(MAX_TERMS, terms, "terms of pod affinity")
+        except ValueError as error:
+            why = f"cannot read the {use.workload}: {error}"
+            return {name: Placement(takes_pods=not objection({}, node), why=why) for name, node in nodes.items()}
     namespaces = {}
     if demands:
         namespaces = {key_of(each): each["metadata"].get("labels") or {} async for each in api.scan("Namespace")}
@@ -81,7 +86,7 @@ async def _count_other_pods(api: KubernetesClient, scheduler: Scheduler, replace
 
 
 async def _demands_of(api: KubernetesClient, use: Use) -> list[Demand]:
-    """Return one demand for each pod that will be replaced, or one for the template."""
+    """Return one demand for each pod that will be replaced, or one for the template. Raises ValueError."""
     workload = use.workload
     template = None
     if use.template is not None and (item := await api.get(KINDS[workload.kind], workload.namespace, workload.name)):
@@ -100,13 +105,7 @@ async def _demands_of(api: KubernetesClient, use: Use) -> list[Demand]:
     count = 1
     if workload.kind in ("Deployment", "StatefulSet"):
         count = max(1, min(sum(bool(each.node) for each in pods), workload.replicas, MAX_PODS))
-    try:
-        demands = [Demand.of(str(workload), workload.namespace, wanted, is_running=is_running) for _ in range(count)]
-    except ValueError as error:
-        raise EngineError(f"cannot read the {workload}: {error}") from None
-    if len(demands[0].terms("podAffinity")) + len(demands[0].terms("podAntiAffinity")) > MAX_TERMS:
-        raise EngineError(f"the {workload} has more than {MAX_TERMS} terms of pod affinity. Remove some")
-    return demands
+    return [Demand.of(str(workload), workload.namespace, wanted, is_running=is_running) for _ in range(count)]
 
 
 def _next_pod(pod: Object, template: Object | None) -> Object:

@@ -14,7 +14,7 @@ from kairos_sdk.text import clean
 
 __all__ = ["Pod", "Template", "Trouble", "read_pod"]
 
-MAX_CLAIMS = 256
+MAX_CLAIMS = 64
 """Claims of one pod. Each change of the pod costs work for each of them."""
 
 MAX_CONTAINERS = 256

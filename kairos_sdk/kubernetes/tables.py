@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Hashable, Iterable, Mapping
+from itertools import islice
 from typing import Generic, TypeVar
 
 from kairos_core.kubernetes.objects import Object
@@ -42,12 +43,16 @@ class Table(Generic[T]):
         self._terms_of = index or (lambda _: ())
         self._keys: dict[Hashable, set[str]] = {}
 
-    def find(self, term: Hashable) -> dict[str, T]:
-        """Return the objects for which `index` has returned a term, sorted by key."""
-        return {key: self.objects[key] for key in sorted(self._keys.get(term, ()))}
+    def find(self, term: Hashable, limit: int | None = None) -> dict[str, T]:
+        """Return the objects for which `index` has returned a term, sorted by key. With a limit, any that many."""
+        return {key: self.objects[key] for key in sorted(islice(self._keys.get(term, ()), limit))}
+
+    def count(self, term: Hashable) -> int:
+        """Return the number of objects that have a term."""
+        return len(self._keys.get(term, ()))
 
     def has(self, term: Hashable) -> bool:
-        """Return True if `find` would return something."""
+        """Return True if any object has a term."""
         return term in self._keys
 
     def update(self, item: Object, *, is_deleted: bool = False) -> None:

@@ -114,7 +114,7 @@ async def test_a_workload_over_a_limit_is_named_and_does_not_affect_the_others(c
     claims = [f"claim-{number}" for number in range(MAX_CLAIMS + 1)]
     view = await view_of(cluster, deployment("greedy", "data", *claims[1:]), deployment("web", "data"))
     assert names(use.workload for use in view.uses_of("default/data")) == ["Deployment default/web"]
-    assert view.tables[0].problems == {"default/greedy": "it has 257 claims, and Kairos reads at most 256"}
+    assert view.tables[0].problems == {"default/greedy": "it has 65 claims, and Kairos reads at most 64"}
 
 
 async def test_a_change_names_the_claims_from_before_and_after_it(cluster):
@@ -228,6 +228,13 @@ async def test_placement_follows_a_changed_template_and_ignores_finished_and_inv
     )
     why = "Deployment default/web: the node lacks the label disk=ssd of its nodeSelector"
     assert await allowed_nodes(cluster, view, "data") == {"a": why, "b": ""}
+
+
+async def test_a_workload_that_cannot_be_read_suits_no_node_and_says_why(cluster):
+    cluster.add_node("a")
+    view = await view_of(cluster, deployment("web", "data", container={"resources": {"limits": {"cpu": "1e999"}}}))
+    why = "cannot read the Deployment default/web: '1e999' is not a quantity"
+    assert await allowed_nodes(cluster, view, "data") == {"a": why}
 
 
 async def test_a_daemon_set_is_not_tied_to_the_node_of_its_pod_and_tolerates_a_cordon(cluster):

@@ -18,7 +18,7 @@ from kairos_volumes.settings import VolumeSettings
 from kairos_volumes.topics import HEALTH, REPORTS, VOLUMES, of_master, report_key
 
 from kairos_core import ClusterInfo, EngineError, Member, PeerId
-from kairos_sdk.kubernetes import cache
+from kairos_sdk.kubernetes import applications, cache
 from kairos_testing.volumes import claim_object, volume_object
 from tests.kubernetes.fake_cluster import deployment, fake_cluster, pod, stateful_set, template, until, workload
 
@@ -326,6 +326,21 @@ async def test_large_claims_and_a_greedy_pod_affect_no_other_volume(world):
     await until(lambda: world.entry(HEALTH))
     [(claim, is_wrong, message, _)] = world.entry(HEALTH)["problems"]
     assert (claim, is_wrong, message.partition(":")[0]) == ("", False, "cannot read the Pod default/greedy")
+
+
+async def test_a_claim_with_too_many_workloads_is_named_and_leaves_its_group(world, monkeypatch):
+    monkeypatch.setattr(applications, "MAX_USERS", 2)
+    world.add_volumes("busy", "data", "wal")
+    finished = [pod(f"job-{number}", template("job", "busy"), status={"phase": "Failed"}) for number in range(20)]
+    await world.cluster.add(deployment("db", "busy", "data", "wal"), deployment("web", "busy"), *finished)
+    await world.until_field("group", dict.fromkeys(("busy", "data", "wal"), "default/busy"))
+    await world.cluster.add(deployment("third", "busy"))
+    await world.until_field("group", {"busy": "", "data": "default/data", "wal": "default/data"})
+    await until(lambda: "the volume default/busy: it has 3 workloads" in str(world.entry(HEALTH)))
+    assert len((await world.ask(claim="default/data", is_fresh=True))["group"]) == 1
+    await world.cluster.delete("apps/v1/Deployment", "third")
+    await world.until_field("group", dict.fromkeys(("busy", "data", "wal"), "default/busy"))
+    await until(lambda: world.entry(HEALTH)["problems"] == [])
 
 
 async def test_a_deletion_between_two_pages_hides_no_other_volume(world):

@@ -21,6 +21,9 @@ from kairos_volumes.topics import is_online
 MAX_GROUP = 100
 """Claims of a group, and workloads, that fit into one answer."""
 
+WHY_ROOM = 30_000
+"""Characters for the reasons of all nodes together, so that the answer of a large cluster fits into a message."""
+
 RECORD_TIME = 2.0
 """Seconds that a request waits for the record of a new Node, which a master writes about a second after it appears."""
 
@@ -91,7 +94,7 @@ class Answers:
     def _uses(self, group: Sequence[str]) -> list[Use]:
         """Return each workload of the claims once, with its pods that have any of them."""
         found: dict[tuple[str, int | None], Use] = {}
-        for use in (use for claim in group for use in self._inventory.sources.applications.uses_of(claim)):
+        for use in (use for claim in group for use in self._uses_of(claim)):
             key = str(use.workload), use.ordinal
             other = found.get(key, use)
             pods = tuple({pod.name: pod for pod in (*other.pods, *use.pods)}.values())
@@ -99,6 +102,12 @@ class Answers:
                 workload=use.workload, ordinal=use.ordinal, template=use.template or other.template, pods=pods
             )
         return list(found.values())
+
+    def _uses_of(self, claim: str) -> list[Use]:
+        try:
+            return self._inventory.sources.applications.uses_of(claim)
+        except ValueError as error:
+            raise OperationError(f"cannot follow the workloads of {claim}: {error}. Delete some of them") from None
 
     async def _wait_for_records(self) -> None:
         """Give a new machine the time to get its record. What it says of itself causes only the wait."""
@@ -121,7 +130,7 @@ class Answers:
                 "node": node,
                 "takes_pods": placement.takes_pods,
                 "suits_pods": not placement.why,
-                "why": placement.why,
+                "why": placement.why[: WHY_ROOM // len(placements)],
             }
             for node, placement in placements.items()
             if (machine := self._tracker.machines.machine_of(node)) and is_online(self._host, machine.peer)

@@ -8,10 +8,21 @@ from functools import cache
 from typing import Any
 
 from kairos_sdk.kubernetes.applications import Applications
+from kairos_sdk.kubernetes.local_volumes import nodes_of
 from kairos_sdk.kubernetes.machines import NodeMachines
 from kairos_sdk.kubernetes.tables import Table
+from kairos_sdk.kubernetes.workloads import Use
 from kairos_sdk.text import clean
-from kairos_volumes.cluster.claims import MACHINES, Object, annotations_of, claim_of, describe, is_ephemeral, mode_of
+from kairos_volumes.cluster.claims import (
+    MACHINES,
+    Object,
+    annotations_of,
+    claim_of,
+    describe,
+    is_ephemeral,
+    mode_of,
+    path_of,
+)
 from kairos_volumes.cluster.groups import closure, describe_group
 from kairos_volumes.restore.saved_volumes import is_current
 from kairos_volumes.volume import Volume
@@ -62,7 +73,7 @@ class Inventory:
     """`volumes` has each bound or lost claim's description, by claim. `changed` collects the claims for the caller.
 
     `unrecorded` are the claims whose PersistentVolume does not name its machine yet. `problems` says for a claim why it
-    cannot be described.
+    cannot be described, and `crowded` why its workloads are not known.
     """
 
     def __init__(self, sources: Sources) -> None:
@@ -72,6 +83,7 @@ class Inventory:
         self.changed: set[str] = set()
         self.unrecorded: set[str] = set()
         self.problems: dict[str, str] = {}
+        self.crowded: dict[str, str] = {}
         self.missing_since: dict[str, float] = {}
         self._stale: set[str] = set()
         self._machines: NodeMachines | None = None
@@ -100,6 +112,7 @@ class Inventory:
         self._stale = set()
         for claim in stale:
             self.problems.pop(claim, None)
+            self.crowded.pop(claim, None)
             try:
                 self._describe(claim, machines, now)
             except Exception as error:  # it keeps its last description, and the others are not affected
@@ -117,7 +130,8 @@ class Inventory:
             return
         item, is_switching = self.sources.volume_of(claim)
         if item is not None:
-            pods = [pod for use in self.sources.applications.uses_of(claim) for pod in use.pods]
+            uses = self._uses_of(claim) if path_of(item) and not nodes_of(item) else []
+            pods = [pod for use in uses for pod in use.pods]
             used_on = {pod.node for pod in pods if pod.node and not pod.is_finished}
             volume = replace(describe(item, outline, used_on, machines), is_switching=is_switching)
             self._alone[claim] = volume
@@ -137,14 +151,19 @@ class Inventory:
             self._alone.pop(claim, None)
 
     def _regroup(self, claims: set[str]) -> None:
-        uses_of = cache(self.sources.applications.uses_of)
+        uses_of = cache(self._uses_of)
+
+        @cache
+        def may_join(claim: str) -> bool:
+            return self._is_local(claim) and bool(uses_of(claim))
 
         def linked(claim: str) -> Iterator[str]:
-            return filter(self._may_join, {other for use in uses_of(claim) for other in use.claims})
+            templates = [template for use in uses_of(claim) for template in use.templates]
+            return filter(may_join, set[str]().union(*(each.claims for each in templates)))
 
         while claims:
             claim = claims.pop()
-            if not self._may_join(claim):
+            if not may_join(claim):
                 self._store(claim, self._alone.get(claim))
                 continue
             group = closure(claim, linked)
@@ -153,7 +172,14 @@ class Inventory:
             for volume in describe_group({each: self._alone[each] for each in group}, uses):
                 self._store(volume.claim, volume)
 
-    def _may_join(self, claim: str) -> bool:
+    def _uses_of(self, claim: str) -> list[Use]:
+        try:
+            return self.sources.applications.uses_of(claim)
+        except ValueError as error:
+            self.crowded[claim] = str(error)
+            return []
+
+    def _is_local(self, claim: str) -> bool:
         volume = self._alone.get(claim)
         if volume is None or volume.unsupported or volume.is_lost:
             return False

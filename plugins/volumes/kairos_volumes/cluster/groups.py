@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from itertools import filterfalse
 
 from kairos_sdk.kubernetes.workloads import Use
 from kairos_volumes.backup.pod_commands import COMMAND
@@ -27,12 +28,12 @@ def closure(claim: str, linked: Callable[[str], Iterable[str]]) -> set[str]:
 def describe_group(volumes: Mapping[str, Volume], uses: Mapping[str, Sequence[Use]]) -> Iterator[Volume]:
     """Add the fields that depend on pods to the volumes of one whole group. Both mappings are by claim."""
 
-    def written_with(claim: str) -> Iterator[str]:
-        for template in (template for use in uses[claim] for template in use.templates):
-            written = [each for each, is_read_only in template.claims.items() if not is_read_only]
-            frozen = [each for each in written if each in volumes and not volumes[each].mode]
-            if claim in frozen:
-                yield from frozen
+    frozen = {claim for claim, volume in volumes.items() if not volume.mode}
+
+    def written_with(claim: str) -> set[str]:
+        claims = [each.claims for use in uses[claim] for each in use.templates if each.claims.get(claim) is False]
+        written = set[str]().union(*(filterfalse(is_read_only.get, is_read_only) for is_read_only in claims))
+        return written & frozen if claim in frozen else set()
 
     group = _name_of(volumes)
     freeze_groups: dict[str, str] = {}

@@ -33,6 +33,9 @@ RETRY = 3.0
 REST = 0.1
 """Seconds between two updates, so that a burst of changes needs only a few."""
 
+RESTS = 4
+"""A costly update is followed by a rest of this many times its CPU time, which the agent's other work then gets."""
+
 PATIENCE = 7.0
 """Seconds that a request waits for the API server. The caller's own limit is a little higher."""
 
@@ -156,10 +159,11 @@ class Master:
         """Keep the ledger entries and the restores current, until a condition holds."""
         while True:
             self._is_stale.clear()
+            began = time.thread_time()
             self._update()
             if condition():
                 return
-            await asyncio.sleep(REST)
+            await asyncio.sleep(max(REST, RESTS * (time.thread_time() - began)))
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._pause()):
                     await self._is_stale.wait()

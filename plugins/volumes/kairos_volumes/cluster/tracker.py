@@ -77,18 +77,19 @@ class Tracker:
         self.summary.update(is_enabled=self.is_enabled, has_time_passed=has_time_passed)
 
     def findings(self) -> list[Finding]:
-        """Report the volumes that cannot be described or recorded."""
+        """Report the volumes that cannot be fully described, or recorded."""
         now = time.monotonic()
         refused = {claim: why for claim, (since, why) in self._refused.items() if now - since >= FAILING_AFTER}
-        findings = []
-        for doing, problems in (("describe", self.inventory.problems), ("record the machine of", refused)):
-            for claim, why in sorted(problems.items()):
-                namespace, _, name = claim.partition("/")
-                message = f"cannot {doing} the volume {claim}: {why}"
-                findings.append(
-                    Finding("volumes", Severity.WRONG, message, f"kubectl -n {namespace} describe pvc {name}")
-                )
-        return findings
+        kinds = (
+            (Severity.WRONG, "describe", self.inventory.problems),
+            (Severity.WRONG, "record the machine of", refused),
+            (Severity.NOTE, "follow the workloads of", self.inventory.crowded),
+        )
+        return [
+            Finding("volumes", severity, f"cannot {doing} the volume {claim}: {why}", _show(claim))
+            for severity, doing, problems in kinds
+            for claim, why in sorted(problems.items())
+        ]
 
     async def keep_recording(self) -> None:
         """Write the annotation `MACHINES` on each new PersistentVolume, until cancelled."""
@@ -117,6 +118,11 @@ class Tracker:
         is_unchanged = self.inventory.volumes.get(claim) == volume and claim in self.inventory.unrecorded
         if item and is_same and is_unchanged and not annotations_of(item).get(MACHINES):
             await api.amend(item, {"metadata": {"annotations": {MACHINES: volume.machines}}})
+
+
+def _show(claim: str) -> str:
+    namespace, _, name = claim.partition("/")
+    return f"kubectl get pvc {name} -n {namespace} -o yaml"
 
 
 @asynccontextmanager
