@@ -12,12 +12,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import shutil
 import signal
 from pathlib import Path
 
 from kairos_core import EngineError
 from kairos_sdk.host.files import read_or_empty
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.supervisor import run_program
 
 MOUNTS = ("run/k3s", "var/lib/kubelet/pods", "var/lib/kubelet/plugins", "run/netns/cni-")
@@ -97,10 +97,10 @@ def _delete(directory: Path) -> None:
         return
     for entry in list(directory.iterdir()):
         try:
-            if entry.is_dir() and not entry.is_symlink():
-                _delete(entry) if _holds_mounts(entry) else shutil.rmtree(entry)
+            if entry.is_dir() and not entry.is_symlink() and _holds_mounts(entry):
+                _delete(entry)
             else:
-                entry.unlink()
+                delete_tree(entry)  # a pod may have nested directories to any depth
         except OSError as error:
             raise EngineError(f"cannot delete {entry}: {error.strerror}. Is something still using it?") from None
     if not directory.is_mount():

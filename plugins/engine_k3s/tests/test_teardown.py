@@ -34,6 +34,14 @@ async def test_teardown_is_idempotent(root: Path) -> None:
     await tear_down(root, "/nowhere/at/all")
 
 
+async def test_a_pod_cannot_nest_directories_too_deeply_to_be_deleted(root: Path) -> None:
+    (root / DATA / "data/0123").mkdir(parents=True)
+    making = await asyncio.create_subprocess_exec("mkdir", "-p", "d/" * 1500, cwd=root / "var/lib/kubelet/pods/p")
+    assert await making.wait() == 0
+    await tear_down(root, f"/{DATA}")
+    assert not (root / "var/lib/kubelet").exists()
+
+
 async def test_the_kubelet_directory_is_deleted_if_k3s_ran_the_kubelet(root: Path) -> None:
     (root / DATA / "data/0123").mkdir(parents=True)
     await tear_down(root, f"/{DATA}")

@@ -15,12 +15,12 @@ from pathlib import Path
 from kairos_core import Finding, PeerId, Severity, sync_to_disk
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.files import make_directory
+from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.peers.messages import Message
 from kairos_volumes.parts import Parts
 from kairos_volumes.pods import mounts_of
 from kairos_volumes.restore.steps import Steps
 from kairos_volumes.settings import LOCAL_PATH
-from kairos_volumes.trees import delete_tree
 
 ROOT = Path(LOCAL_PATH)
 

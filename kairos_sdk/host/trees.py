@@ -8,6 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+__all__ = ["delete_tree"]
+
 
 class _Level(NamedTuple):
     """A directory above the open one: its status, the name that leads down, and the names that are left."""

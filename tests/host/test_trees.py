@@ -6,8 +6,9 @@ import subprocess
 import sys
 
 import pytest
-from kairos_volumes import trees
-from kairos_volumes.trees import delete_tree
+
+from kairos_sdk.host import trees
+from kairos_sdk.host.trees import delete_tree
 
 
 def test_a_tree_may_be_deeper_than_a_path_and_than_the_limit_of_open_files(tmp_path):
@@ -62,7 +63,7 @@ def test_a_bind_mount_of_the_same_disk_is_not_entered(tmp_path, point):
     for name in ("outside", "tree/below"):
         (tmp_path / name).mkdir(parents=True)
     (tmp_path / "outside/file").touch()
-    code = "import pathlib, kairos_volumes.trees as trees; trees.delete_tree(pathlib.Path('tree'))"
+    code = "import pathlib, kairos_sdk.host.trees as trees; trees.delete_tree(pathlib.Path('tree'))"
     script = f'mount --bind outside {point} && exec "$0" -c "$1"'
     command = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, sys.executable, code]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
