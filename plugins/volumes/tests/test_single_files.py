@@ -168,3 +168,10 @@ def test_an_invented_backup_is_never_the_default():
         assert choose_for_reading(origins, [planted, real], "default/db", planted.record.id) == planted
         with pytest.raises(ControlError, match="Name one with --backup"):
             choose_for_reading(origins, [planted], "default/db", None)
+
+
+def test_after_a_break_the_command_offers_both_backups():
+    before = backup(time=1)
+    after = backup(time=2, break_reason="its disk is new", before_break=before.record.id)
+    with pytest.raises(ControlError, match=f"(?s)disk is new.*--backup {before.record.id}.*--backup {after.record.id}"):
+        choose_for_reading(Origins([volume()], ()), [after, before], "default/db", None)

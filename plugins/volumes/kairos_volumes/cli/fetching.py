@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -16,7 +15,7 @@ from kairos_app.cli.progress import Progress
 from kairos_core import ControlError
 from kairos_sdk.text import format_size
 from kairos_volumes.cli.backing_up import claim_argument
-from kairos_volumes.cli.choices import choose_backup
+from kairos_volumes.cli.choices import Doubt, choose_backup
 from kairos_volumes.cli.client import Backup, VolumeClient, format_time, password_of, say
 from kairos_volumes.cli.downloads import download
 from kairos_volumes.cli.origins import Origins, survey
@@ -101,6 +100,8 @@ def _open(client: VolumeClient, claim: str, name: str | None) -> Snapshot:
         _note(f"Warning: it is incomplete: {record.missing}")
     elif not record.is_good:
         _note(f"Its files may be from different moments, because {record.live}.")
+    if record.break_reason:
+        _note(f"It is from after a break in the data: {record.break_reason}")
     return Snapshot(record, password_of(record), lambda blob: b"".join(download(client, backup, blob)))
 
 
@@ -114,10 +115,14 @@ def choose_for_reading(origins: Origins, backups: Sequence[Backup], claim: str, 
             raise ControlError(f"no online machine has the backup {name!a} of {claim}. {see}")
         return named[0]
     credible = [each for each in backups if origins.is_credible(each)]
-    if origins.owners(claim):
-        with suppress(ControlError):  # its advice is to restore
+    uids = {each.record.uid for each in credible}
+    if origins.owners(claim) and origins.volumes[claim]["uid"] in uids:
+        try:
             return choose_backup(origins.volumes[claim], backups, None)
-    elif len({each.record.author for each in credible}) == 1:
+        except Doubt as doubt:  # its own advice is to restore
+            lines = (f"\n  {label}, {each}: --backup {each.record.id}" for label, each in doubt.candidates.items())
+            raise ControlError(f"{doubt.reason}. Name the backup to read.{''.join(lines)}") from None
+    if not origins.owners(claim) and len({each.record.author for each in credible}) == 1:
         return credible[0]
     raise ControlError(f"the newest backup of {claim} may not be the right one. Name one with --backup ID. {see}")
 
