@@ -122,7 +122,7 @@ def test_a_successor_points_to_the_new_node_and_remembers_the_last_owners():
         (facts(None, has_key=False), False, "no operator key"),
         (facts(None, is_enabled=False), False, "kairos volume enable"),
         (facts(volume=replace(VOLUME, is_stranded=True)), True, "kairos volume restore default/db"),
-        (facts(None, volume=replace(VOLUME, machines="")), True, "two machines are named node-1"),
+        (facts(None, volume=replace(VOLUME, machines="")), True, "no machine of Kairos is the Node node-1"),
         (facts(volume=replace(VOLUME, is_switching=True)), False, "its pods are stopped"),
         (facts(None), True, "does not run the plugin"),
         (facts(Report(deadline=2000, error="too large")), True, "no backup yet: too large"),
@@ -144,6 +144,10 @@ def test_each_problem_has_its_reason(it, is_wrong, words):
 def test_a_recent_backup_and_a_new_volume_are_no_problem():
     fine = [facts(), facts(None, known_for=1), facts(Report(deadline=2000))]
     assert summarize(fine) == {"count": 3, "recent": 1, "problems": [], "more": 0}
+
+
+def test_a_volume_on_a_node_whose_record_may_still_come_is_no_problem():
+    assert problem_of(facts(None, volume=replace(VOLUME, machines=""), known_for=1)) is None
 
 
 def test_a_summary_of_many_problems_fits_the_ledger_and_starts_with_the_worst():

@@ -78,7 +78,7 @@ def problem_of(it: Facts) -> Problem | None:
         return Problem(it.is_enabled, f"is stranded: its data was on a machine that is no longer {volume.node}", remedy)
     if not it.is_enabled:
         return Problem(False, "has no backup, because backups of volumes are off", "kairos volume enable")
-    return (_of_data(it) or _of_backups(it)) if volume.owner else _without_owner(volume)
+    return (_of_data(it) or _of_backups(it)) if volume.owner else _without_owner(it)
 
 
 def _of_claim(volume: Volume) -> Problem | None:
@@ -112,10 +112,10 @@ def _of_data(it: Facts) -> Problem | None:
     return None
 
 
-def _without_owner(volume: Volume) -> Problem | None:
-    if not volume.node:
-        return None  # no pod has used it yet
-    return Problem(True, f"has no backup, because two machines are named {volume.node}", "kairos doctor")
+def _without_owner(it: Facts) -> Problem | None:
+    if not it.volume.node or it.known_for <= FIRST_REPORT:
+        return None  # no pod has used it yet, or its Node is too new to have a record
+    return Problem(True, f"has no backup, because no machine of Kairos is the Node {it.volume.node}", "kairos doctor")
 
 
 def _of_backups(it: Facts) -> Problem | None:
