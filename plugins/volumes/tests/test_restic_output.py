@@ -48,7 +48,7 @@ def test_any_output_of_a_failure_gives_one_printable_error(tmp_path, seed):
     ]
     for _ in range(50):
         (tmp_path / "log").write_bytes(b"".join(draw.choices(pieces, k=draw.randrange(20))))
-        assert all(isinstance(each, str) for each in touched_paths(tmp_path / "log"))
+        assert all(isinstance(each.name, str) for each in touched_paths(tmp_path / "log"))
         with pytest.raises(OperationError, match=r"^restic restore failed: ") as failure:
             summary_of(tmp_path / "log", "restore", 1)
         assert str(failure.value).isprintable()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from kairos_sdk.errors import OperationError
 from kairos_sdk.text import clean
@@ -45,12 +45,21 @@ def summary_of(log: Path, command: str, code: int) -> Mapping[str, Any]:
     return summary
 
 
-def touched_paths(log: Path) -> Iterator[str]:
-    """Yield the relative paths that a verbose restore to /data writes or deletes."""
+class Touched(NamedTuple):
+    """A relative path that a restore writes or deletes. restic does not compare links, and calls each one new."""
+
+    name: str
+    is_new: bool
+
+
+def touched_paths(log: Path) -> Iterator[Touched]:
+    """Yield what a verbose restore to /data touches."""
     for message in _messages(log):
-        if message.get("message_type") == "verbose_status" and message.get("action") != "unchanged":
+        action = message.get("action")
+        if message.get("message_type") == "verbose_status" and action != "unchanged":
             path = str(message.get("item"))
-            yield path.removeprefix("/data/") if message.get("action") == "deleted" else path.lstrip("/")
+            name = path.removeprefix("/data/") if action == "deleted" else path.lstrip("/")
+            yield Touched(name, is_new=action == "restored")
 
 
 def _text_of(error: object) -> str:

@@ -22,7 +22,7 @@ from kairos_sdk.host.processes import child_process
 from kairos_volumes.parts import Parts
 from kairos_volumes.record import Record, parse_files
 from kairos_volumes.restic import sandbox
-from kairos_volumes.restic.output import summary_of, touched_paths
+from kairos_volumes.restic.output import Touched, summary_of, touched_paths
 from kairos_volumes.restic.program import restic_program
 from kairos_volumes.restic.rest_server import serving
 
@@ -96,7 +96,7 @@ class Repository:
         log, code = await self._run(directory, *arguments, "--quiet", nice=nice)
         return await asyncio.to_thread(summary_of, log, arguments[0], code)
 
-    async def compare(self, directory: Path, describe: Callable[[Iterator[str]], str]) -> str:
+    async def compare(self, directory: Path, describe: Callable[[Iterator[Touched]], str]) -> str:
         """Describe the paths in a directory that a restore over it would touch. Raises KairosError or OSError.
 
         restic compares the content of each file with the backup's hashes, so it fetches no file data.

@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from kairos_sdk.text import clean, format_size
+from kairos_volumes.restic.output import Touched
 from kairos_volumes.restore.directories import OWN_NAMES
 
 _IGNORED = (*OWN_NAMES, "lost+found")
@@ -25,14 +26,19 @@ def newer_files(directory: Path, unix_time: int) -> str:
     return _describe((name, found) for name, found in files if found.st_mtime >= unix_time + 1)
 
 
-def describe_files(directory: Path, names: Iterable[str]) -> str:
-    """Describe those of some relative paths that are files with data, or return "". `directory` must be resolved."""
+def describe_files(directory: Path, touched: Iterable[Touched]) -> str:
+    """Describe the files with data that a restore would touch, or return "". `directory` must be resolved."""
 
-    def is_inside(name: str) -> bool:
-        parent = (directory / name).parent
-        return os.path.realpath(parent) == str(parent)  # a pod may have replaced a directory with a link
+    def lost() -> Iterator[tuple[str, os.stat_result]]:
+        for name, is_new in touched:
+            for _, found in _with_data(directory, [name]):
+                parent = (directory / name).parent
+                is_inside = os.path.realpath(parent) == str(parent)  # a pod may have replaced a directory with a link
+                is_hard_link = is_new and found.st_nlink > 1  # its content is compared under its first name
+                if is_inside and not is_hard_link:
+                    yield name, found
 
-    return _describe((name, found) for name, found in _with_data(directory, names) if is_inside(name))
+    return _describe(lost())
 
 
 def _describe(files: Iterable[tuple[str, os.stat_result]]) -> str:
