@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.kubernetes.pods import require_at_most
-from kairos_sdk.kubernetes.scheduling import Demand, Scheduler, objection
+from kairos_sdk.kubernetes.scheduling import Demand, Scheduler, is_ready, objection
 from kairos_sdk.kubernetes.tables import key_of
 from kairos_sdk.kubernetes.workloads import KINDS, Use, pod_template_of
 
@@ -36,11 +36,12 @@ logger = logging.getLogger(__name__)
 class Placement:
     """A node `takes_pods` unless it is cordoned, tainted or not Ready.
 
-    `why` says why the pods may not run there, and is "" if they may.
+    `why` says why the pods may not run there, and is "" if they may. It `is_ready` once the node can run pods at all.
     """
 
     takes_pods: bool
     why: str
+    is_ready: bool
 
 
 async def placement_of(api: KubernetesClient, uses: Sequence[Use], seconds: float = 5.0) -> dict[str, Placement]:
@@ -58,7 +59,7 @@ async def placement_of(api: KubernetesClient, uses: Sequence[Use], seconds: floa
             require_at_most(MAX_TERMS, terms, "terms of pod affinity")
         except ValueError as error:
             why = f"cannot read the {use.workload}: {error}"
-            return {name: Placement(takes_pods=not objection({}, node), why=why) for name, node in nodes.items()}
+            return {name: _placement(node, why) for name, node in nodes.items()}
     namespaces = {}
     if demands:
         namespaces = {key_of(each): each["metadata"].get("labels") or {} async for each in api.scan("Namespace")}
@@ -69,10 +70,15 @@ async def placement_of(api: KubernetesClient, uses: Sequence[Use], seconds: floa
                 await _count_other_pods(api, scheduler, {pod.uid for use in uses for pod in use.pods})
     found = {}
     for name, node in nodes.items():
-        general = objection({}, node)
-        found[name] = Placement(takes_pods=not general, why=scheduler.objection(name) if demands else general)
+        found[name] = _placement(node, scheduler.objection(name) if demands else objection({}, node))
         await asyncio.sleep(0)
     return found
+
+
+def _placement(node: Object, why: str) -> Placement:
+    # The taint remains for some seconds after the condition has changed.
+    is_tainted = any(each["key"] == "node.kubernetes.io/not-ready" for each in node["spec"].get("taints") or ())
+    return Placement(takes_pods=not objection({}, node), why=why, is_ready=is_ready(node) and not is_tainted)
 
 
 async def _count_other_pods(api: KubernetesClient, scheduler: Scheduler, replaced: set[str]) -> None:

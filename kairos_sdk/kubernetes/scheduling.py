@@ -34,8 +34,7 @@ def objection(pod: Object, node: Object) -> str:
     """Return why a pod's spec does not fit a Node, whatever else runs there, or ""."""
     labels = node["metadata"].get("labels") or {}
     spec = node.get("spec", {})
-    conditions = node.get("status", {}).get("conditions") or ()
-    if any(each["type"] == "Ready" and each["status"] != "True" for each in conditions):
+    if not is_ready(node):
         return "the node is not Ready"
     if pod.get("nodeName", "") not in ("", node["metadata"]["name"]):
         return f"its nodeName is {clean(pod['nodeName'])}"
@@ -46,6 +45,12 @@ def objection(pod: Object, node: Object) -> str:
     if required and not any(_matches_node(term, node) for term in required["nodeSelectorTerms"]):
         return "the node does not match its node affinity"
     return _objection_of_taints(pod, spec)
+
+
+def is_ready(node: Object) -> bool:
+    """Return False if a Node's condition Ready is false or unknown."""
+    conditions = node.get("status", {}).get("conditions") or ()
+    return all(each["status"] == "True" for each in conditions if each["type"] == "Ready")
 
 
 def _objection_of_taints(pod: Object, node_spec: Object) -> str:

@@ -17,7 +17,7 @@ from kairos_volumes.restore.saved_volumes import SAVED
 from kairos_volumes.settings import VolumeSettings
 from kairos_volumes.topics import HEALTH, REPORTS, VOLUMES, of_master, report_key
 
-from kairos_core import ClusterInfo, EngineError, Member, PeerId
+from kairos_core import ClusterInfo, EngineError, Member, PeerId, Role
 from kairos_sdk.kubernetes import applications, cache
 from kairos_testing.volumes import claim_object, volume_object
 from tests.kubernetes.fake_cluster import deployment, fake_cluster, pod, stateful_set, template, until, workload
@@ -202,6 +202,20 @@ async def test_a_fresh_answer_describes_the_group_and_only_real_nodes(world):
     assert found == [(str(world.host.me.peer), True, False, "Pod default/debug"), (str(TWO.peer), True, True, "")]
     world.host.others = [replace(TWO, alive=False), PRETENDER]
     assert [each["node"] for each in (await world.ask(claim="default/data", is_fresh=True))["nodes"]] == ["node-1"]
+
+
+async def test_a_machine_is_joining_until_its_node_is_recorded_and_ready(world):
+    async def joining():
+        return (await world.ask(claim="default/db", is_fresh=True))["joining"]
+
+    new = Member(PeerId(b"\4" * 32), "node-3", "kairos", role=Role.WORKER, node="node-3")
+    world.host.others = [replace(each, role=Role.WORKER) for each in (TWO, PRETENDER)] + [new]
+    world.add_volumes("db")
+    assert await joining() == ["node-3"]
+    world.cluster.store.taint("node-2", [{"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}])
+    assert await joining() == ["node-2", "node-3"]
+    world.host.others = [replace(TWO, alive=False), replace(PRETENDER, role=Role.WORKER), replace(new, role=Role.NONE)]
+    assert await joining() == []
 
 
 async def test_polling_the_pods_of_one_replica_needs_no_list(world):

@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from kairos_core import JobHost, PeerId
+from kairos_core import JobHost, PeerId, Role
 from kairos_sdk.errors import OperationError
 from kairos_sdk.kubernetes.cache import cache_of
 from kairos_sdk.kubernetes.workloads import Use
 from kairos_sdk.peers.messages import Message, number
+from kairos_sdk.text import clean
 from kairos_volumes.cluster.health import problem_of
 from kairos_volumes.cluster.listing import PAGE
 from kairos_volumes.cluster.tracker import Tracker
 from kairos_volumes.topics import is_online
+
+if TYPE_CHECKING:
+    from kairos_sdk.kubernetes.placement import Placement
 
 MAX_GROUP = 100
 """Claims of a group, and workloads, that fit into one answer."""
@@ -64,7 +68,7 @@ class Answers:
                 )
             reply["group"] = [self._document(each) for each in group if each != claim]
             reply["workloads"] = _workloads(uses)[:MAX_GROUP]
-            reply["nodes"] = await self._nodes(uses)
+            reply |= await self._targets(uses)
         if request.get("with_pods"):
             from kairos_sdk.kubernetes.readiness import readiness_of  # noqa: PLC0415 - only commands need it
 
@@ -119,10 +123,25 @@ class Answers:
             await asyncio.sleep(RECORD_TIME / 10)
             self._tracker.update()
 
-    async def _nodes(self, uses: Sequence[Use]) -> list[dict[str, Any]]:
+    async def _targets(self, uses: Sequence[Use]) -> dict[str, Any]:
         from kairos_sdk.kubernetes.placement import placement_of  # noqa: PLC0415 - only commands need it
 
         placements = await placement_of(cache_of(self._host).connect(), uses, PLACEMENT_TIME)
+        return {"nodes": self._nodes(placements), "joining": self._joining(placements)[:PAGE]}
+
+    def _joining(self, placements: Mapping[str, Placement]) -> list[str]:
+        """Return the Nodes that online machines are about to be, by their own word. A command may wait for them."""
+        machines = self._tracker.machines
+        found = set()
+        for member in machines.members.values():
+            if member.role in (Role.MASTER, Role.WORKER) and member.node and is_online(self._host, member.peer):
+                name = clean(member.node.lower(), 253)
+                own = [placements[each] for each in machines.nodes_of(member.peer) if each in placements]
+                if not any(each.is_ready for each in own) and machines.machine_of(name) in (None, member):
+                    found.add(name)
+        return sorted(found)
+
+    def _nodes(self, placements: Mapping[str, Placement]) -> list[dict[str, Any]]:
         return [
             {
                 "peer": str(machine.peer),

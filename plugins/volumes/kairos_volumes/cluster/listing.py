@@ -1,7 +1,7 @@
 """Gets the list of volumes from a master.
 
 {"request": "volumes", "skip", "after", "only_mine", "claim"}  {"volumes", "more", "is_enabled"}
-with "claim" and "is_fresh"                                    also {"group", "workloads", "nodes"}
+with "claim" and "is_fresh"                                    also {"group", "workloads", "nodes", "joining"}
 with "claim" and "with_pods"                                   also {"pods"}
 
 A page starts `after` a claim, so that the deletion of an earlier one hides no volume. Version 0.3.0 knows only `skip`.
