@@ -36,6 +36,8 @@ class History:
     """The data of the last complete backup, or of the one that was restored since."""
     complete_time: int = 0
     """The Unix time of this machine's last complete backup."""
+    forgotten: float = 0
+    """The last order to forget backups that this machine has seen."""
     last_good: str = ""
     break_reason: str = ""
     before_break: str = ""
@@ -63,6 +65,7 @@ class History:
             if "contents" in saved:
                 history.contents = saved["contents"] and Contents(*saved["contents"])
                 history.complete_time = int(saved["complete_time"])
+                history.forgotten = float(saved["forgotten"])
             elif history.last and not history.last.missing:  # version 0.3.0 has saved it
                 history.contents = Contents.of(history.last)
                 history.complete_time = history.last.time
@@ -73,7 +76,7 @@ class History:
     def save(self) -> None:
         """Write the history durably. Raises OSError."""
         saved = {"last": self.last and self.last.to_json(), "holders": list(map(str, self.holders))}
-        saved |= {name: getattr(self, name) for name in ("pruned", "contents", "complete_time", *_TEXTS)}
+        saved |= {name: getattr(self, name) for name in ("pruned", "contents", "complete_time", "forgotten", *_TEXTS)}
         write_file(self.work / "history.json", json.dumps(saved).encode())
 
     def start_from(self, contents: Contents | None) -> None:

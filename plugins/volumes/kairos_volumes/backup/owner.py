@@ -163,7 +163,10 @@ class Owner:
 
     def _follow_forget(self, uid: str) -> None:
         history = self._histories[uid]
-        if history.last and history.last.time < (orders.read(self._host, "forget", self._volumes[uid].claim) or 0):
+        before = orders.read(self._host, "forget", self._volumes[uid].claim) or 0
+        is_new = before != history.forgotten  # if this clock is behind, an old order would hit each new backup
+        history.forgotten = before
+        if is_new and history.last and history.last.time < before:
             history.forget()
             self._since[uid] = time.time()
             self._report()
