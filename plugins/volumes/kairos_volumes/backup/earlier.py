@@ -10,6 +10,7 @@ from kairos_volumes.backup.breaks import Contents
 from kairos_volumes.backup.history import History
 from kairos_volumes.parts import Parts
 from kairos_volumes.record import Record
+from kairos_volumes.topics import is_node
 from kairos_volumes.volume import Volume
 
 
@@ -44,7 +45,11 @@ async def find_earlier_backups(parts: Parts, volume: Volume, history: History) -
     records = []
     for found in await parts.start("transfers").backups(volume.claim):
         record = Record.from_json(found["record"])
-        if record.time > forgotten and not record.missing and any(_is_node(parts, each) for each in found["holders"]):
+        holders = map(PeerId.parse, found["holders"])
+        is_credible = any(
+            peer == parts.me or is_node(parts.host, peer) for peer in holders
+        )  # any member can invent one
+        if is_credible and record.time > forgotten and not record.missing:
             records.append(record)
     if not records:
         return
@@ -53,9 +58,3 @@ async def find_earlier_backups(parts: Parts, volume: Volume, history: History) -
     history.last_good = newest.id if newest.is_good else newest.last_good
     history.break_reason = newest.break_reason
     history.before_break = newest.before_break
-
-
-def _is_node(parts: Parts, holder: str) -> bool:
-    """Return False for a member that only has the cluster's file. It can invent backups."""
-    peer, cluster = PeerId.parse(holder), parts.host.cluster
-    return peer == parts.me or (cluster is not None and peer in cluster.masters) or parts.host.has_join_token(peer)
