@@ -14,7 +14,7 @@ from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError
 from kairos_testing.volumes import fetch_restic
 from tests.system.conftest import build_released_wheels, make_venv
-from tests.system.test_volumes import TIMEOUT, Cluster, directory_of
+from tests.system.test_volumes import TIMEOUT, Cluster, directory_of, held_files
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
@@ -125,12 +125,11 @@ async def test_backups_and_exports_of_the_last_release_restore_and_its_holder_wo
     assert third["holders"] == [master.name, old_holder.name]
     assert third["id"] in await old_command("volume", "list", "db")
 
-    await cluster.restore("db", second)
+    await cluster.roll_back("db", second)
     assert file.read_text() == "the node is old"
-    for path in master.machine.path("/var/lib/kairos/volumes/holder/files").iterdir():
+    for path in held_files(master):  # now only the old holder can send the files
         path.unlink()
-    await cluster.back_up("db")  # so that the next restore replaces nothing new
-    await cluster.restore("db", first)
+    await cluster.roll_back("db", first)
     assert file.read_text() == "all are old"
 
     new_holder = await cluster.join("node-4")
@@ -143,8 +142,8 @@ async def test_backups_and_exports_of_the_last_release_restore_and_its_holder_wo
     assert json.loads(removal.stdout)["state"] == "removed"
     cluster.nodes.remove(old_holder)
     await until_held(cluster, "db", [first, second, third["id"]], [new_holder])
-    await cluster.restore("db", third["id"])
+    await cluster.roll_back("db", third["id"])
     assert file.read_text() == "one holder is old"
 
-    await cluster.restore("db", "--from", "/run/tmp/export")
+    await cluster.roll_back("db", "--from", "/run/tmp/export")
     assert file.read_text() == "all are old"

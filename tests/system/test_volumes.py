@@ -81,7 +81,12 @@ class Cluster(LabFleet):
         return next(each for each in await self.backups(name) if each["id"] == found)
 
     async def backups(self, name):
-        return json.loads(await self.kairos("volume", "list", name, "--json"))
+        return await self.listed(name)
+
+    async def listed(self, *claim):
+        """Return the rows of `kairos volume list`, without its warning about a machine that has just died."""
+        done = await self.laptop.machine.run("kairos", "volume", "list", *claim, "--json", timeout=TIMEOUT)
+        return json.loads(done.stdout)
 
     async def restore(self, *arguments, code=0):
         return await self.kairos("volume", "restore", *arguments, "--yes", code=code)
@@ -95,7 +100,7 @@ class Cluster(LabFleet):
 
     async def until_row(self, name, holds):
         async def check():
-            rows = json.loads(await self.kairos("volume", "list", "--json"))
+            rows = await self.listed()
             if not any(row["claim"] == f"default/{name}" and holds(row) for row in rows):
                 raise LabError(f"{name} is not as expected: {rows}")
 
