@@ -45,7 +45,8 @@ async def repair_volumes(world: World) -> bool:
             source = [volume.exported, "--from", str(volume.export)]
             if await _has_holder(world, claim):
                 source = [volume.backup]
-            await world.terminal.run("volume", "restore", claim, *source, "--to", world.live[0].name, "--yes")
+            options = ("--to", world.live[0].name, "--replace-existing", "--yes")
+            await world.terminal.run("volume", "restore", claim, *source, *options)
             return True
         if problem and problem["is_wrong"] and problem["remedy"].endswith(f"kairos volume backup {claim}"):
             await world.terminal.attempt("volume", "backup", claim)

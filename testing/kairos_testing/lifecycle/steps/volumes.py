@@ -32,16 +32,22 @@ async def restore(world: World) -> None:
     claim, host = await _any_volume(world)
     await _back_up(world, claim, host)
     volume, target = world.model.volumes[claim], world.random.choice(world.live)
-    _write(world, claim, host)
+    written = _write(world, claim, host)
     arguments = [volume.backup, "--to", target.name]
     if world.random.random() < 0.5 and host in await world.workers():
         await make_room(world, host)
         await membership.switch_off(world, host, loses_disk=True)
         world.lost.append(host)
         arguments = []
+    else:  # the last write is in no backup
+        await world.refuse("volume", "restore", claim, *arguments, "--yes")
+        await _require_data(world, claim, written)
+        arguments.append("--replace-existing")
     needs = [*_holders(world, claim), host, target] if arguments else world.live
     await perform(world, "volume", "restore", claim, *arguments, "--yes", seconds=5, needs=needs)
     await _require_data(world, claim, volume.saved)
+    if arguments and target is not host:  # or the write that was left behind would stop a later restore there
+        await _back_up(world, claim, (await _any_volume(world))[1])
 
 
 async def move(world: World) -> None:
