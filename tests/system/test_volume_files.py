@@ -43,3 +43,16 @@ async def test_an_old_file_comes_back_also_without_its_machine_and_its_claim(lab
     await cluster.until_row("db", lambda row: row["state"] == "claim deleted")
     await cluster.kairos("volume", "fetch", "db", "--output", "/run/tmp/new")
     assert laptop.path("/run/tmp/new/file").read_text() == SECRET
+
+
+@pytest.mark.thorough
+async def test_files_and_exports_need_no_master(lab: Lab) -> None:
+    cluster = await Cluster.form(lab, 2)
+    master = cluster.nodes[0]
+    await cluster.add_volume("db", master)
+    backup = (await cluster.back_up("db"))["id"]
+    await cluster.lose(master)
+    await cluster.kairos("volume", "fetch", "db", "file", "--output", "/run/tmp/fetched")
+    assert cluster.laptop.machine.path("/run/tmp/fetched/file").read_text() == SECRET
+    assert "the export may lack volumes" in await cluster.kairos("volume", "export", "/run/tmp/export", code=1)
+    assert list(cluster.laptop.machine.path("/run/tmp/export").glob(f"default/db/*/kairos/{backup}.json"))
