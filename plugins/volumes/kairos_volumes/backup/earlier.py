@@ -24,7 +24,7 @@ def note_restore(host: JobHost, volume: Volume, history: History) -> bool:
     if outcome == f"{orders.DONE} {orders.KEPT}" and not history.is_new:  # it has stayed here, with its data
         history.restore = volume.restore
         return False
-    if order is not None and not outcome.endswith(f" {orders.KEPT}"):
+    if order is not None:  # also if files were kept: they may be a new database that a pod has just created
         with suppress(KairosError):
             restored = Record.from_json(order.record)
     history.start_from(None)

@@ -52,7 +52,8 @@ def carry_out(client: VolumeClient, plan: Plan, wait: float, *, yes: bool) -> No
             failed[item.claim] = message
     if failed:
         verb = "is" if len(failed) == 1 else "are"
-        raise ControlError(f"{', '.join(failed)} {verb} unchanged, because a step has failed. {max(failed.values())}")
+        reason = next(iter(failed.values()))
+        raise ControlError(f"{', '.join(failed)} {verb} unchanged, because a step has failed. {reason}")
 
 
 def _run(client: VolumeClient, plan: Plan, wait: float) -> list[tuple[str, str]]:
@@ -105,7 +106,8 @@ def _decide(plan: Plan, word: str, message: str, *, yes: bool) -> str:
     may_keep = word == orders.WOULD_REPLACE and not plan.is_move and not is_on(plan.application.volume, plan.target)
     if can_ask(yes=yes):
         click.echo(printable(f"{message}."), err=True)
-        if may_keep and click.confirm("Use these files, and not the backup?", default=True, err=True):
+        # There is no default: they may be an intact disk, or a new database that a pod has just created.
+        if may_keep and click.confirm("Use these files, and not the backup?", default=None, err=True):
             return orders.KEEP
         if click.confirm("Go on without them? They stay on the disk.", default=False, err=True):
             return orders.REPLACE

@@ -172,7 +172,13 @@ class Target:
         async with self._opened(order, record, sources) as repository:
             with disk_errors(f"restore {order.path}"):
                 place = Replacement(order.path, order.id)
-                place.prepare()
+                try:
+                    place.prepare()
+                except OSError as error:
+                    raise OperationError(
+                        f"cannot write to {place.staging.parent}: {error.strerror}. Repair or replace its disk, or "
+                        "choose another node with --to"
+                    ) from None
 
                 async def require_space(*_: object) -> None:
                     if spare_space(place.staging, self._parts.host.engine) <= 0:
