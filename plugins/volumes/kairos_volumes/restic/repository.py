@@ -104,8 +104,11 @@ class Repository:
         options = ("--target=/data", "--dry-run", "--delete", "--no-lock", "--verbose=2")
         log, code = await self._run(directory, "restore", "latest:/data", *options, nice=0)
         found = await asyncio.to_thread(describe, touched_paths(log))
-        if not found:  # restic also fails for a file in the place of a directory, which is a difference
+        try:
             await asyncio.to_thread(summary_of, log, "restore", code)
+        except OperationError as error:
+            if not found and "readdirnames" not in str(error):  # a link or a file is in the place of a directory
+                raise
         return found
 
     async def _run(self, directory: Path, *arguments: str, nice: int) -> tuple[Path, int]:
