@@ -7,7 +7,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from kairos_volumes.cluster import discovery, master, summary
+from kairos_volumes.cluster import discovery, master, summary, tracker
 from kairos_volumes.cluster.claims import BACKUP, MACHINES, successor_of
 from kairos_volumes.cluster.listing import PAGE, ask_master
 from kairos_volumes.parts import Parts
@@ -17,8 +17,9 @@ from kairos_volumes.restore.saved_volumes import SAVED
 from kairos_volumes.settings import VolumeSettings
 from kairos_volumes.topics import HEALTH, REPORTS, VOLUMES, of_master, report_key
 
-from kairos_core import ClusterInfo, EngineError, Member, PeerId, Role
+from kairos_core import ApiServerUnavailableError, ClusterInfo, EngineError, Member, PeerId, Role
 from kairos_sdk.kubernetes import applications, cache
+from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.volumes import claim_object, volume_object
 from tests.kubernetes.fake_cluster import deployment, fake_cluster, pod, stateful_set, template, until, workload
 
@@ -244,6 +245,27 @@ async def test_a_new_volume_waits_for_the_record_of_its_node_and_then_names_its_
     await until(lambda: str(TWO.peer) in json.dumps(world.cluster.store.copy()["records"]["persistentvolumes//new"]))
     world.host.others = [PRETENDER]
     await world.until_field("is_stranded", {"old": True, "new": True})
+
+
+async def test_only_a_volume_whose_annotation_is_refused_gets_a_finding(world, monkeypatch):
+    amend = KubernetesClient.amend
+    errors = {"a": EngineError("a webhook denies it"), "c": ApiServerUnavailableError("no answer")}
+
+    async def refusing(api, present, fields):
+        if error := errors.get(present["metadata"]["name"]):
+            raise error
+        await amend(api, present, fields)
+
+    monkeypatch.setattr(KubernetesClient, "amend", refusing)
+    monkeypatch.setattr(tracker, "FAILING_AFTER", 0)
+    world.add_volumes("a", "b", "c", is_new=True)
+    await world.volumes()
+    await until(lambda: world.parts.start("master")._tracker.inventory.unrecorded == {"default/a", "default/c"})
+    await until(lambda: world.entry(HEALTH).get("problems"))
+    [(_, is_wrong, message, _)] = world.entry(HEALTH)["problems"]
+    assert (is_wrong, message) == (True, "cannot record the machine of the volume default/a: a webhook denies it")
+    errors.clear()
+    await until(lambda: not world.entry(HEALTH)["problems"])
 
 
 def saved(volume, namespace="kube-system"):

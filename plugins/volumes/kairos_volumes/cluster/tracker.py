@@ -3,27 +3,30 @@
 from __future__ import annotations
 
 import asyncio
+import heapq
 import time
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import Any
 
-from kairos_core import EngineError, Finding, Severity
+from kairos_core import ApiServerUnavailableError, EngineError, Finding, Severity
 from kairos_sdk.kubernetes.applications import follow_applications
 from kairos_sdk.kubernetes.cache import FAILING_AFTER, Query, cache_of
+from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_sdk.kubernetes.machines import NodeMachines, NodeTables, follow_nodes
 from kairos_sdk.kubernetes.tables import Table
 from kairos_sdk.text import clean
 from kairos_volumes.cluster.claims import MACHINES, Object, annotations_of
 from kairos_volumes.cluster.discovery import LOST_AFTER, Inventory, Sources
 from kairos_volumes.cluster.enabling import NAMESPACE, ON_BY_DEFAULT, is_enabled
+from kairos_volumes.cluster.entries import MAX_FINDINGS
 from kairos_volumes.cluster.outlines import CLAIMS, SAVED, VOLUMES
 from kairos_volumes.cluster.summary import Summary
 from kairos_volumes.parts import Parts
 
-RETRY = 3.0
-"""Seconds until a refused annotation is written again."""
+RETRY = 1.0
+"""Seconds until an annotation that is still missing is written again."""
 
 _ON_BY_DEFAULT = Query("ConfigMap", bool, namespace=NAMESPACE, fields=f"metadata.name={ON_BY_DEFAULT}")
 
@@ -42,7 +45,8 @@ class Tracker:
         self._on_by_default = on_by_default
         self._first_refresh: float | None = None
         self._has_unrecorded = asyncio.Event()
-        self._refused: dict[str, tuple[float, str]] = {}  # since when and why, by claim
+        self._refused_since: dict[str, float] = {}
+        self._refusals: dict[str, str] = {}  # only those that have lasted
 
     @property
     def is_current(self) -> bool:
@@ -72,47 +76,50 @@ class Tracker:
             self.is_complete |= not self.inventory.missing_since or now - self._first_refresh >= LOST_AFTER
         else:  # the wait for a missing volume counts only while the watches run
             self.inventory.missing_since = dict.fromkeys(self.inventory.missing_since, now)
+        self._refusals = {claim: why for claim, why in self._refusals.items() if claim in self.inventory.unrecorded}
         if self.inventory.unrecorded:
             self._has_unrecorded.set()
         self.summary.update(is_enabled=self.is_enabled, has_time_passed=has_time_passed)
 
     def findings(self) -> list[Finding]:
         """Report the volumes that cannot be fully described, or recorded."""
-        now = time.monotonic()
-        refused = {claim: why for claim, (since, why) in self._refused.items() if now - since >= FAILING_AFTER}
         kinds = (
             (Severity.WRONG, "describe", self.inventory.problems),
-            (Severity.WRONG, "record the machine of", refused),
+            (Severity.WRONG, "record the machine of", self._refusals),
             (Severity.NOTE, "follow the workloads of", self.inventory.crowded),
         )
         return [
             Finding("volumes", severity, f"cannot {doing} the volume {claim}: {why}", _show(claim))
             for severity, doing, problems in kinds
-            for claim, why in sorted(problems.items())
+            for claim, why in heapq.nsmallest(MAX_FINDINGS, problems.items())
         ]
 
     async def keep_recording(self) -> None:
         """Write the annotation `MACHINES` on each new PersistentVolume, until cancelled."""
         while await self._has_unrecorded.wait():
             self._has_unrecorded.clear()
-            refused = {}
-            for claim in sorted(self.inventory.unrecorded):
-                try:
-                    await self._record(claim)
-                except EngineError as error:
-                    since, _ = self._refused.get(claim, (time.monotonic(), ""))
-                    refused[claim] = since, clean(str(error), 400)
-            self._refused = refused if self.is_current else {}
-            if refused:
-                await asyncio.sleep(RETRY)
-                self._has_unrecorded.set()
+            with suppress(EngineError):  # an API server that is down is no problem of a volume
+                await self._record_all(cache_of(self._parts.host).connect())
+            await asyncio.sleep(RETRY)
 
-    async def _record(self, claim: str) -> None:
+    async def _record_all(self, api: KubernetesClient) -> None:
+        unrecorded = self.inventory.unrecorded
+        self._refused_since = {claim: since for claim, since in self._refused_since.items() if claim in unrecorded}
+        for claim in sorted(unrecorded):
+            try:
+                await self._record(api, claim)
+            except ApiServerUnavailableError:
+                raise
+            except EngineError as error:
+                now = time.monotonic()
+                if now - self._refused_since.setdefault(claim, now) >= FAILING_AFTER:
+                    self._refusals[claim] = clean(str(error), 400)
+
+    async def _record(self, api: KubernetesClient, claim: str) -> None:
         if claim not in self.inventory.unrecorded:
             return
         volume = self.inventory.volumes[claim]
         seen = self.inventory.sources.volumes.objects.get(volume.name)
-        api = cache_of(self._parts.host).connect()
         item = await api.get("PersistentVolume", "", volume.name)
         is_same = item and seen and item["metadata"]["uid"] == seen["metadata"]["uid"]
         is_unchanged = self.inventory.volumes.get(claim) == volume and claim in self.inventory.unrecorded
