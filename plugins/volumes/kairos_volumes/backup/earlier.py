@@ -1,4 +1,4 @@
-"""Finds what a volume should contain when this machine has taken no backup of it since it was created or restored."""
+"""Brings a volume's history up to date with what has happened on other machines: restores, backups and copies."""
 
 from __future__ import annotations
 
@@ -58,3 +58,17 @@ async def find_earlier_backups(parts: Parts, volume: Volume, history: History) -
     history.last_good = newest.id if newest.is_good else newest.last_good
     history.break_reason = newest.break_reason
     history.before_break = newest.before_break
+
+
+async def follow_holders(parts: Parts, volume: Volume, history: History) -> bool:
+    """Look for the copies of the last backup if a holder has left the cluster. Return True if it has looked."""
+    departed = frozenset(peer for peer in history.holders if peer != parts.me and not parts.host.is_member(peer))
+    if history.last is None or departed <= history.departed:
+        return False
+    holders = [peer for peer in history.holders if peer not in departed]
+    for found in await parts.start("transfers").backups(volume.claim):
+        if found["record"]["text"] == history.last.text:
+            holders += [peer for peer in map(PeerId.parse, found["holders"]) if is_node(parts.host, peer)]
+    history.departed = departed
+    history.holders = list(dict.fromkeys(holders)) or history.holders
+    return True

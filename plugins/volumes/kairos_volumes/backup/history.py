@@ -49,6 +49,8 @@ class History:
     failures: int = 0
     needed: int = 0
     """The size of the attempt that no holder had room for."""
+    departed: frozenset[PeerId] = frozenset()
+    """The holders that had left the cluster when this machine last looked for others."""
     audited: float | None = None
     """The monotonic time of the last check of the holders."""
     avoided: set[PeerId] = field(default_factory=set)

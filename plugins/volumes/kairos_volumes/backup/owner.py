@@ -19,7 +19,7 @@ from kairos_core import KairosError, PeerId
 from kairos_sdk.errors import OperationError
 from kairos_sdk.peers.messages import Message
 from kairos_volumes import orders
-from kairos_volumes.backup.earlier import note_restore
+from kairos_volumes.backup.earlier import follow_holders, note_restore
 from kairos_volumes.backup.freeze import thaw_leftovers
 from kairos_volumes.backup.history import History
 from kairos_volumes.backup.queues import Queues, time_limits
@@ -148,18 +148,28 @@ class Owner:
         return min(self._since[uid] - time.time(), 0) + min(delay, interval)
 
     async def _next_order(self, uids: Sequence[str], timeout: float | None) -> tuple[History, BackupOrder] | None:
-        """Return a new order for a backup, with the history of its claim, or None once the time is up."""
+        """Return a new order for a backup, with the history of its claim, or None once a backup is due."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout):
                 async for _ in self._host.changes():
                     for uid in uids:
                         self._follow_forget(uid)
+                        if await self._has_lost_its_holders(uid) and timeout is not None:
+                            return None
                     for uid in uids:
                         volume, history = self._volumes[uid], self._histories[uid]
                         order = BackupOrder.from_json(orders.read(self._host, "backup", volume.claim))
                         if order and order.is_for(volume.owner, uid) and not history.order.startswith(order.id):
                             return history, order
         return None
+
+    async def _has_lost_its_holders(self, uid: str) -> bool:
+        """Return True, once, if all machines with a volume's last backup have left the cluster."""
+        history = self._histories[uid]
+        if not await follow_holders(self._parts, self._volumes[uid], history):
+            return False
+        self._report()
+        return history.departed >= set(history.holders)
 
     def _follow_forget(self, uid: str) -> None:
         history = self._histories[uid]

@@ -34,6 +34,9 @@ logger = logging.getLogger(__name__)
 PATIENCE = 2
 """Failed attempts after which a node stops waiting for the previous holders, and starts a new repository."""
 
+TRY_IN_FULL = 24
+"""Failed attempts after which a volume that was too large is sent again, because it may have shrunk: about a day."""
+
 AUDIT_INTERVAL = 6 * 3600.0
 """Seconds between two checks that the holders really have the files. Each reads up to 16 MB from each holder."""
 
@@ -109,7 +112,9 @@ class _Backup:
         name = previous.repository if previous else secrets.token_hex(8)
         repository.password = self._parts.host.identity.secret("volume password", name.encode()).hex()
         candidates = self._candidates()
-        await copies.choose(candidates, 0 if plan.order else history.needed)
+        if plan.order or history.failures % TRY_IN_FULL == 0:
+            history.needed = 0
+        await copies.choose(candidates, history.needed)
         repository.sources = [*copies.holders, *repository.sources]
         try:
             pruned = await (self._prune() if previous else self._create())
