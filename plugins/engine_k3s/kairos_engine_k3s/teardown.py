@@ -17,7 +17,6 @@ from pathlib import Path
 
 from kairos_core import EngineError
 from kairos_sdk.host.files import read_or_empty
-from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.supervisor import run_program
 
 MOUNTS = ("run/k3s", "var/lib/kubelet/pods", "var/lib/kubelet/plugins", "run/netns/cni-")
@@ -93,6 +92,8 @@ def _mounts(root: Path) -> list[str]:
 
 def _delete(directory: Path) -> None:
     """Delete a directory. A mount point inside it, such as a separate disk, is emptied but kept."""
+    from kairos_sdk.host.trees import delete_tree  # noqa: PLC0415 - an idle agent never needs it
+
     if not directory.is_dir() or directory.is_symlink():
         return
     for entry in list(directory.iterdir()):
