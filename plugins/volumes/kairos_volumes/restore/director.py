@@ -116,6 +116,10 @@ class Director:
             successors = [self._unchanged(each, error) for each in switches]
         for switch, wanted in zip(switches, successors, strict=True):
             await switch.finish(wanted)
+        self.progress = ""
+        await asyncio.sleep(6 * PAUSE)
+        for switch in switches:
+            await switch.wake_scheduler()
 
     async def _require_whole_group(self, switches: Sequence[Switch]) -> None:
         """Raise OperationError unless all claims can be restored. Some of them alone would not fit the others."""

@@ -45,7 +45,7 @@ class Restores:
     def progress(self, uid: str) -> str:
         """Describe the current step of a claim's restore, or return ""."""
         for director, task in self._directors.values():
-            if not task.done() and any(order.uid == uid for order in director.group):
+            if director.progress and not task.done() and any(order.uid == uid for order in director.group):
                 return director.progress
         return ""
 

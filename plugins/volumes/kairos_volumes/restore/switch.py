@@ -110,7 +110,14 @@ class Switch:
         await self._api.create(wanted)
         await self._until_seen(is_switching=False)
         await self._api.remove(config_map)
-        await self._wake_claim(wanted)
+        await asyncio.sleep(BIND_TIME)
+        # After a change, Kubernetes binds the claim again now, and not at its next round in 15 seconds.
+        await self._annotate_claim(annotations_of(wanted)[RESTORE])
+
+    async def wake_scheduler(self) -> None:
+        """Change the claim once more. A scheduler that has just missed its binding would wait for five minutes."""
+        if self.is_saved:
+            await self._annotate_claim(None)
 
     async def _save(self) -> None:
         metadata = {"name": _saved_as(self.order), "namespace": NAMESPACE, "labels": {SAVED: "true"}}
@@ -158,11 +165,9 @@ class Switch:
             else:
                 await asyncio.sleep(PAUSE)
 
-    async def _wake_claim(self, volume: Object) -> None:
-        """Change the claim, so that Kubernetes binds it again now, and not at its next round in 15 seconds."""
-        await asyncio.sleep(BIND_TIME)
+    async def _annotate_claim(self, outcome: str | None) -> None:
         namespace, _, name = self.order.claim.partition("/")
-        changes = {"metadata": {"annotations": {RESTORE: annotations_of(volume)[RESTORE]}}}
+        changes = {"metadata": {"annotations": {RESTORE: outcome}}}
         with suppress(EngineError):
             await self._api.patch("PersistentVolumeClaim", namespace, name, changes)
 
