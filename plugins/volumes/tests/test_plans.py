@@ -6,7 +6,7 @@ import pytest
 from kairos_volumes import orders
 from kairos_volumes.cli import directing
 from kairos_volumes.cli.choices import Doubt, choose_backups
-from kairos_volumes.cli.client import Application
+from kairos_volumes.cli.client import Application, VolumeClient
 from kairos_volumes.cli.plans import describe_restore, plan_restore
 
 from kairos_core import ControlError
@@ -93,3 +93,23 @@ def test_the_command_outlasts_an_obstacle_that_passes(monkeypatch, capsys):
 def test_the_command_fails_with_the_reason_of_kubernetes(monkeypatch):
     with pytest.raises(ControlError, match=r"is not ready: db-1: 0/2 nodes are available\. Kubernetes keeps trying"):
         wait(monkeypatch, {"is_stuck": True, "reason": "db-1: 0/2 nodes are available."})
+
+
+@pytest.mark.parametrize(
+    ("joining", "named", "is_another_suitable", "waits"),
+    [
+        ("node-1", None, True, True),
+        ("node-3", None, True, False),
+        ("node-3", None, False, True),
+        ("node-3", "node-3", True, True),
+        ("node-1", "node-2", False, False),
+    ],
+)
+def test_a_restore_waits_only_for_a_joining_node_that_it_may_need(
+    monkeypatch, joining, named, is_another_suitable, waits
+):
+    monkeypatch.setattr(directing.time, "sleep", lambda seconds: None)
+    listing = {"volumes": [DB], "nodes": [node(2, suits_pods=is_another_suitable)]}
+    answers = [listing | {"joining": [joining]}, listing]
+    VolumeClient.wait_for_nodes(SimpleNamespace(listing=lambda claim: answers.pop(0)), "default/db", named)
+    assert (not answers) is waits

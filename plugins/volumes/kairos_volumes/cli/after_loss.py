@@ -81,6 +81,7 @@ def _announce(volume: Document, *, yes: bool) -> bool:
 def _offer(client: VolumeClient, volume: Document, *, yes: bool) -> Plan | None:
     """Restore a volume with its group if the operator agrees, and return the plan. Raises KairosError."""
     claim = volume["claim"]
+    client.wait_for_nodes(claim, None)
     application = client.application(claim)
     is_needed_empty = volume["mode"] == "no" and application.expects_pods
     if not (is_needed_empty or any(client.backups(each["claim"]) for each in application.volumes)):

@@ -24,6 +24,9 @@ from kairos_volumes.record import CLAIM, PASSWORD_CONTEXT, Record
 
 Document: TypeAlias = Mapping[str, Any]
 
+JOIN_TIME = 150.0
+"""Seconds to wait for a joining node. The masters may take 120 to give a restored Node to its new machine."""
+
 
 class Backup(NamedTuple):
     """A backup, and the names of the machines that hold it, by peer ID."""
@@ -125,6 +128,19 @@ class VolumeClient:
         return dict(
             json.loads(self.api.text("volumes", query={"claim": claim} | ({} if is_fresh else {"cached": "1"})))
         )
+
+    def wait_for_nodes(self, claim: str, node: str | None) -> None:
+        """Wait while the best node for a claim may be one that is still joining, as after a restore of the cluster."""
+        deadline = time.monotonic() + JOIN_TIME
+        announced = False
+        while (joining := (listing := self.listing(claim)).get("joining")) and time.monotonic() < deadline:
+            is_wanted = (node or listing["volumes"][0]["node"]) in joining
+            if not is_wanted and (node or any(each["suits_pods"] for each in listing["nodes"])):
+                return
+            if not announced:
+                click.echo(printable(f"Waiting until Kubernetes can use {', '.join(joining)}."), err=True)
+                announced = True
+            time.sleep(2)
 
     def application(self, claim: str) -> Application:
         """Return the application of a claim whose volume Kairos can back up."""

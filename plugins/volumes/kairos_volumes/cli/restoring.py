@@ -74,6 +74,7 @@ def restore(  # noqa: PLR0913 - one parameter for each option
     client = VolumeClient(api)
     client.orders("restore a volume")  # a missing key is the first error
     source = Source(client, directory)
+    client.wait_for_nodes(into or claim, node)
     if into in (None, claim):
         plan = choose_plan(client.application(claim), source, backup, node, yes=yes, only=only)
     else:
