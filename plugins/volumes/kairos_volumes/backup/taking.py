@@ -173,7 +173,7 @@ class _Backup:
         history.before_break = record.before_break
         if not record.missing:
             history.contents = Contents.of(record)
-            history.complete_time = int(time.time())
+            history.complete_time = min(record.time, int(time.time()))  # the clock may have gone back
         has_all_copies = len(holders) >= min(len(self._others()), COPIES)
         history.error = "" if has_all_copies else self._copies.explain() or "Only one other machine is online"
         await asyncio.to_thread(history.save)
