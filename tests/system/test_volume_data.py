@@ -1,6 +1,7 @@
 """A restore brings back the right data, and sets none aside unasked. Real agents and restic, and the fake k3s."""
 
 import asyncio
+import json
 import os
 import re
 import shutil
@@ -12,6 +13,7 @@ import pytest
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError
 from kairos_testing.volumes import add_fake_volume
+from tests.system.test_volume_applications import workload
 from tests.system.test_volumes import DATA, TIMEOUT, Cluster, directory_of, metadata_of, wait_for
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(900)]
@@ -169,6 +171,31 @@ async def test_all_kinds_of_files_survive_moves_back_and_forth_and_a_copy(lab: L
     await cluster.restore("db", oldest, "--into", "look")
     assert metadata_of(directory_of(first, "look")) == before
     assert (moved / "becomes a file").is_file()
+
+
+async def test_a_pod_with_many_claims_gets_all_copies_and_takes_no_directory_of_another_volume(lab: Lab) -> None:
+    cluster = await Cluster.form(lab, 3)
+    master, owner, other = cluster.nodes
+    names = [f"part-{number}" for number in range(12)]
+    for name in names:
+        directory_of(owner, name).mkdir(parents=True)
+        (directory_of(owner, name) / "file").write_text(name)
+        await add_fake_volume(master.machine, name, owner.name, f"{DATA}/{name}")
+    deployment = workload("many", "", names)
+    master.machine.path("/run/tmp/many.json").write_text(json.dumps(deployment))
+    await cluster.kubectl("create", "-f", "/run/tmp/many.json")
+    await cluster.until_row(names[-1], lambda row: row["group"])
+    for _ in range(2):
+        printed = await cluster.kairos("volume", "backup", names[0])
+        stored = re.findall(rf"Backup (\w+) .* is stored on {master.name}, {other.name}\.", printed)
+        assert (len(stored), len(set(stored)), "missing" in printed) == (len(names), 1, False), printed
+
+    await add_fake_volume(master.machine, "namesake", other.name, f"{DATA}/{names[-1]}")
+    await cluster.until_row("namesake", lambda row: row["node"] == other.name)
+    said = await cluster.kairos(
+        "volume", "move", names[0], other.name, "--replace-existing", "--force", "--yes", code=1
+    )
+    assert "there the PersistentVolume namesake has" in said
 
 
 COUNTER = """

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 from kairos_core import Finding, JobHost, KairosError, PeerId, Stream
 from kairos_sdk.errors import OperationError
-from kairos_sdk.peers.messages import Message, ServiceClient
+from kairos_sdk.peers.messages import Message
+from kairos_volumes.peer_client import PeerClient
 from kairos_volumes.settings import NAME, VolumeSettings
 
 if TYPE_CHECKING:
@@ -57,7 +58,7 @@ class Parts:
         self.unix_started = unix_started
         self.directory = host.state_directory / NAME
         self.stores: list[Blobs] = []
-        self._tasks, self.client = tasks, ServiceClient(host, NAME)
+        self._tasks, self.client = tasks, PeerClient(host)
         self.findings: dict[str, Finding] = {}  # the problems of this machine, by the part that has found them
         self._started: dict[str, Any] = {}
 

@@ -7,7 +7,9 @@ import pytest
 from kairos_volumes.backup.copies import rank_holders
 from kairos_volumes.cli.choices import choose_backup, choose_node
 from kairos_volumes.cli.client import Backup
+from kairos_volumes.cluster.groups import taken_paths
 from kairos_volumes.record import Record
+from kairos_volumes.volume import Volume
 
 from kairos_core import ControlError, Member, Role
 from plugins.volumes.tests.records import identity, signed_record
@@ -108,6 +110,33 @@ def test_an_incomplete_backup_is_not_the_default_even_if_it_is_the_only_one(mode
 def test_a_backup_with_a_dump_is_as_good_as_a_frozen_one():
     dump = backup(1, 20, live="of the command", has_dump=True)
     assert choose_backup(volume(1), [backup(1, 10), dump], None) is dump
+
+
+def test_an_older_backup_is_not_the_default_while_the_holders_of_the_newest_are_offline():
+    with pytest.raises(ControlError, match="but its holders are offline"):
+        choose_backup(volume(1, report={"time": 11}), [GOOD], None)
+    assert choose_backup(volume(1, report={"time": 10}), [GOOD], None) is GOOD
+
+
+def test_the_backup_that_a_rollback_has_given_up_is_not_the_default():
+    rolled_back = volume(1, restore="order done", order={"id": "order", "time": 30, "backup": GOOD.record.id})
+    ruined, later = (backup(1, time, size=GOOD.record.size) for time in (20, 31))
+    with pytest.raises(ControlError, match=f"Restored last, {GOOD.record.id}"):
+        choose_backup(rolled_back, [GOOD, ruined], None)
+    assert choose_backup(rolled_back, [GOOD, ruined, later], None) is later
+
+
+def test_a_node_on_which_another_volume_has_the_directory_is_never_chosen():
+    own = Volume(claim="default/db", uid="uid", name="db", path="/mnt/ssd/", node="node-1")
+    paths = {"node-1": "/mnt/ssd/inner", "node-2": "/mnt/ssd", "node-3": "/mnt/ssd/inner", "node-4": "/mnt/ssd2"}
+    taken = taken_paths(
+        [own], [("db", own.path, ["node-4"]), *(("other", path, [name]) for name, path in paths.items())]
+    )
+    nodes = [node(number, conflict=taken.get(f"node-{number}", "")) for number in (2, 3, 4)]
+    assert (sorted(taken), choose_node(volume(1), nodes, None, ())) == (["node-2", "node-3"], nodes[-1])
+    for name in (None, "node-2"):
+        with pytest.raises(ControlError, match="there the PersistentVolume other has /mnt/ssd"):
+            choose_node(volume(1), nodes[:2], name, ())
 
 
 def test_a_name_must_match_exactly_one_backup():

@@ -10,11 +10,12 @@ from types import SimpleNamespace
 import pytest
 from kairos_volumes import orders
 from kairos_volumes.cluster.claims import MACHINES, RESTORE, annotations_of
-from kairos_volumes.restore import director, steps, switch
+from kairos_volumes.restore import director, steps, switch, target
 from kairos_volumes.restore.director import Director
 from kairos_volumes.restore.directories import Replacement
 from kairos_volumes.restore.saved_volumes import is_current, saved_volume
 from kairos_volumes.restore.target import Target
+from kairos_volumes.volume import Volume
 
 from kairos_core import EngineError, Member, TransportError
 from kairos_sdk.errors import OperationError
@@ -46,6 +47,7 @@ class World(KubernetesClient):
         self.store, self.directory = Store(directory / "state.json", shared=False), directory
         self.step, self.fault, self.steps, self.failing = -1, PowerCut(), itertools.count(), ()
         self.orders, self.manifests, self.last_backups = {}, {}, []
+        self.volume_of = lambda uid: None
         self.on_request = lambda request: asyncio.sleep(0)
         host = SimpleNamespace(members=lambda: [OLD, NEW], cluster=SimpleNamespace(generation=2), identity=identity(2))
         host.is_alive = host.is_member = lambda peer: True
@@ -86,7 +88,7 @@ class World(KubernetesClient):
         self.orders |= {name: replace(self.orders[name], **fields) for name in names or NAMES}
 
     async def direct(self):
-        await Director(self.parts, list(self.orders.values()), lambda: self, lambda uid: None).run()
+        await Director(self.parts, list(self.orders.values()), lambda: self, self.volume_of).run()
 
     async def outcome(self, name):
         """Check that nothing is left over, and return the volume's node, the result, and the data on the target."""
@@ -274,21 +276,26 @@ async def test_a_claim_without_a_backup_is_created_empty_or_keeps_its_files(worl
     assert {node for each in world.usable() for node in nodes_of(each)} == {NEW.node}
 
 
-@pytest.mark.parametrize(("changed", "outcome"), [(FIRST.time, "done"), (FIRST.time + 1, orders.WOULD_LEAVE)])
-async def test_a_restore_elsewhere_stops_if_the_present_node_has_newer_data(world, changed, outcome):
-    world.change(action=orders.CHECK, is_move=False)
-    for name in NAMES:  # the target has had the volume before, and the test has one directory for both machines
-        os.utime(world.directory / name / "data", (FIRST.time, FIRST.time))
-        history = {"metadata": {"annotations": {MACHINES: f"{OLD.peer},{NEW.peer}"}}}
-        await world.patch("PersistentVolume", "", name, history)
-
-    async def write(request):
-        is_for_owner = request["request"] == "check" and "is_last" not in request
-        os.utime(world.directory / "wal/data", (0, changed if is_for_owner else FIRST.time))
-
-    world.on_request = write
+@pytest.mark.parametrize(("age", "outcome"), [(0, "done"), (60, orders.WOULD_LEAVE)])
+async def test_a_restore_elsewhere_stops_if_the_present_node_has_newer_data(world, monkeypatch, age, outcome):
+    monkeypatch.setattr(target, "has_files", lambda directory: False)  # the test has one directory for both machines
+    for name in NAMES:
+        os.utime(world.directory / name / "data", (1, 1))  # as after `cp -p`
+    world.change(action=orders.CHECK, is_move=False, record=signed_record(time=int(time.time()) - age).to_json())
     await world.direct()
     assert {word for _, word, _ in await world.outcomes()} == {outcome}
+    said = annotations_of(await world.get("PersistentVolume", "", "db"))[RESTORE]
+    assert said.count("newer than the backup") == (len(NAMES) if age else 0)
+
+
+async def test_one_claim_does_not_keep_its_files_while_another_of_the_same_freeze_is_restored(world):
+    world.change(action=orders.KEEP, is_move=False)
+    world.volume_of = lambda uid: Volume(claim=uid, uid=uid, name="", freeze_group="default/db")
+    (world.directory / "wal/data").write_text("")
+    world.parts.host.is_alive = lambda peer: False
+    await world.direct()
+    assert {word for _, word, _ in await world.outcomes()} == {"failed"}
+    assert "--keep-existing --only" in annotations_of(await world.get("PersistentVolume", "", "db"))[RESTORE]
 
 
 async def test_a_target_of_the_last_release_restores_without_the_check(world):

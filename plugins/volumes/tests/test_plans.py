@@ -38,10 +38,9 @@ def times(chosen):
     return [each.record.time for each in chosen.values()]
 
 
-def plan_of(backups, *volumes, nodes=(2,)):
+def plan_of(backups, *volumes, nodes=(2,), **options):
     application = Application(volume=volumes[0], others=volumes[1:], nodes=list(map(node, nodes)), workloads=[WORKLOAD])
-    chosen = choose_backups(application.frozen_with(volumes[0]), backups, None)
-    return plan_restore(application, chosen, backups, None)
+    return plan_restore(application, backups, **options)
 
 
 def test_a_name_selects_the_backups_of_one_moment():
@@ -76,6 +75,26 @@ def test_a_claim_that_is_not_frozen_with_the_others_is_restored_only_if_it_must_
     text = "\n".join(describe_restore(plan))
     assert ("default/cache is excluded from backups. It starts empty" in text) is (target == 2)
     assert "different moments" not in text
+
+
+def test_each_doubtful_claim_with_backups_of_its_own_can_get_a_name():
+    good = {name: backup(1, 1, claim=f"default/{name}") for name in ("db", "media")}
+    broken = {
+        name: backup(1, 2, claim=f"default/{name}", break_reason="why", before_break=good[name].record.id)
+        for name in good
+    }
+    backups, names = {f"default/{name}": [good[name], broken[name]] for name in good}, []
+    for _ in good:
+        with pytest.raises(Doubt) as doubt:
+            plan_of(backups, claim("db"), MEDIA, names=names)
+        names.append(doubt.value.candidates["Before that"].record.id)
+    assert [each.backup for each in plan_of(backups, claim("db"), MEDIA, names=names).items] == list(good.values())
+
+
+def test_keeping_only_one_claim_restores_the_others_with_a_warning():
+    plan = plan_of(backups_of(db=[(10, "both")], wal=[(10, "both")]), DB, WAL, only=True).decided(orders.KEEP)
+    assert [each.action for each in plan.items] == [orders.KEEP, orders.CHECK]
+    assert "from different moments" in "".join(describe_restore(plan))
 
 
 def wait(monkeypatch, *states):

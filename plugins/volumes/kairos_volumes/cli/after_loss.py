@@ -14,7 +14,7 @@ from kairos_volumes.cli.backing_up import yes_option
 from kairos_volumes.cli.client import Document, VolumeClient, say
 from kairos_volumes.cli.directing import carry_out, wait_for_pods, wait_until_scheduled
 from kairos_volumes.cli.plans import Plan
-from kairos_volumes.cli.restoring import Source, choose_plan, explain
+from kairos_volumes.cli.restoring import Source, choose_plan, explain, warn_of_offline_holders
 
 WAIT = 6 * 3600
 """Seconds to wait for one restore."""
@@ -87,8 +87,9 @@ def _offer(client: VolumeClient, volume: Document, *, yes: bool) -> Plan | None:
     if not (is_needed_empty or any(client.backups(each["claim"]) for each in application.volumes)):
         say("No online machine has a backup of it.")
         return None
-    plan = choose_plan(application, Source(client), None, None, yes=yes)
+    plan = choose_plan(application, Source(client), (), None, yes=yes)
     explain(plan)
+    warn_of_offline_holders(client, plan)
     if not (yes or click.confirm(f"Restore {plan.claims}?", default=volume["is_stranded"], err=True)):
         say(f"To restore it later: kairos volume restore {claim}")
         return None

@@ -147,6 +147,9 @@ def forget(claim: str, older_than: float, yes: bool, api: str | None) -> None:
     if not (count := sum(each.record.time <= before for each in backups)):
         raise ControlError(f"no online machine has a backup of {claim} from before {format_time(before)}")
     say(f"This deletes {count} of the {len(backups)} backups of {claim}: all from before {format_time(before)}.")
+    deleted = {each.record.id for each in backups if each.record.time <= before}
+    if (name := backups[0].record.before_break) in deleted:
+        say(f"That includes {name}, the last good backup from before a break in the data.")
     confirm("Delete them permanently?", yes=yes)
     send("forget", claim, before)
     say("The machines delete them now.")

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Collection, Mapping, Sequence
 
 from kairos_core import ControlError, unknown_name_message
-from kairos_volumes.cli.client import Backup, Document
+from kairos_volumes import orders
+from kairos_volumes.cli.client import Backup, Document, format_time
 from kairos_volumes.record import has_shrunk
 
 
@@ -13,13 +15,17 @@ class Doubt(ControlError):
     """The newest backup is not a safe choice. The operator must choose one of `candidates`; the first is the safer."""
 
     def __init__(self, claim: str, reason: str, candidates: Mapping[str, Backup]) -> None:
-        self.claim = claim
         self.reason = reason
         self.candidates = candidates
+        super().__init__(self.advice(["kairos", "volume", "restore", claim]))
+
+    def advice(self, command: Sequence[str], options: Sequence[str] = ()) -> str:
+        """Return the reason, and the command for each candidate."""
         lines = (
-            f"\n  {label}, {each}: kairos volume restore {claim} {each.record.id}" for label, each in candidates.items()
+            f"\n  {label}, {each}: {shlex.join([*command, each.record.id, *options])}"
+            for label, each in self.candidates.items()
         )
-        super().__init__(f"{reason}. Name the backup to restore.{''.join(lines)}")
+        return f"{self.reason}. Name the backup to restore.{''.join(lines)}"
 
 
 def choose_backups(
@@ -75,23 +81,24 @@ def choose_backup(volume: Document, backups: Sequence[Backup], name: str | None)
     if name is not None:
         return _named(claim, backups, name)
     if not (trusted := _by_owners(volume, backups)):
-        raise ControlError(
-            f"the backups of {claim} are from an earlier claim of that name, or from another machine. Name one, for "
-            f"example {backups[0]}: kairos volume restore {claim} {backups[0].record.id}"
-        )
+        reason = f"the backups of {claim} are from an earlier claim of that name, or from another machine"
+        raise Doubt(claim, reason, {"The newest": backups[0]})
     if (newest := max(trusted, key=lambda each: each.record.time)) is not trusted[0]:
         reason = f"{claim} has moved, and an earlier node has a newer backup than its last one"
         raise Doubt(claim, reason, {"From its last node": trusted[0], "From the earlier node": newest})
+    _require_current(volume, newest, backups)
     _require_no_break(claim, trusted, backups)
     _require_best_kind(volume, trusted)
     return newest
 
 
+def is_named(backup: Backup, name: str) -> bool:
+    """Return True if a name is the start of a backup's ID or digest."""
+    return bool(name) and any(each.startswith(name.lower()) for each in (backup.record.id, backup.record.digest))
+
+
 def _named(claim: str, backups: Sequence[Backup], name: str) -> Backup:
-    start = name.lower()
-    named = [
-        each for each in backups if name and any(it.startswith(start) for it in (each.record.id, each.record.digest))
-    ]
+    named = [each for each in backups if is_named(each, name)]
     if not named:
         raise ControlError(f"no backup of {claim} named {name!a}. Newest: {', '.join(map(str, backups[:3]))}")
     if len(named) > 1:
@@ -107,6 +114,20 @@ def _by_owners(volume: Document, backups: Sequence[Backup]) -> list[Backup]:
     """
     ours = sorted((each for each in backups if each.record.uid == volume["uid"]), key=lambda each: -each.record.time)
     return [each for owner in volume["machines"].split(",") for each in ours if str(each.record.author) == owner]
+
+
+def _require_current(volume: Document, newest: Backup, backups: Sequence[Backup]) -> None:
+    """Raise Doubt if the volume is known to have had other data since the newest backup that was found."""
+    claim, order = volume["claim"], volume.get("order") or {}
+    if (reported := (volume.get("report") or {}).get("time", 0)) > newest.record.time:
+        reason = f"{claim} has a backup of {format_time(reported)}, but its holders are offline. Start them, if you can"
+        raise Doubt(claim, reason, {"The newest that is online": newest})
+    is_restored = order.get("backup") and volume["restore"].split()[:2] == [order["id"], orders.DONE]
+    if is_restored and order["time"] >= newest.record.time and order["backup"] != newest.record.id:
+        restored = next((each for each in backups if each.record.id == order["backup"]), None)
+        candidates = {"Restored last": restored} if restored else {}
+        reason = f"{claim} was taken back to the backup {order['backup']} after its newest backup"
+        raise Doubt(claim, reason, {**candidates, "The newest": newest})
 
 
 def _require_no_break(claim: str, trusted: Sequence[Backup], backups: Sequence[Backup]) -> None:
@@ -155,13 +176,19 @@ def choose_node(
             )
         if len(named) > 1:
             raise ControlError(f"several machines are named {name!a}. Use a peer ID from: kairos status")
+        if conflict := named[0].get("conflict"):
+            raise ControlError(f"{named[0]['name']} cannot take the volume: {conflict}. Choose another node")
         return named[0]
+    conflicts = [f"{each['name']}: {each['conflict']}" for each in nodes if each.get("conflict")]
+    nodes = [each for each in nodes if not each.get("conflict")]
     usable = (
         [each for each in nodes if each["node"] == volume["node"]]
         or [each for each in nodes if any(is_on(other, each) for other in others)]
         or [each for each in nodes if each["suits_pods"]]
         or [each for each in nodes if each["takes_pods"]]
     )
+    if not usable and conflicts:
+        raise ControlError(f"no node that takes pods has a free directory for the volume. {conflicts[0]}")
     if not usable:
         raise ControlError("every online node is cordoned or tainted. Choose one with --to NODE")
     return min(usable, key=lambda each: (each["peer"] != owner_of(volume), each["peer"] not in holders, each["name"]))

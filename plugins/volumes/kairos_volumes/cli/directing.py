@@ -29,6 +29,9 @@ STUCK_TIME = 45.0
 SCHEDULING_TIME = 20.0
 """Seconds to wait until pods have a node."""
 
+GOSSIP_TIME = 20.0
+"""Seconds in which an order reaches the master. Until then, it may show an earlier one from the same second."""
+
 PAUSE = 1.0
 """Seconds between two questions about the pods."""
 
@@ -92,7 +95,13 @@ def _order(client: VolumeClient, plan: Plan, item: Item, name: str, names: Seque
 
 
 def _outcome(client: VolumeClient, order: Restore, wait: float) -> tuple[str, str]:
+    sent = time.monotonic()
+
     def is_done(volume: Document) -> bool:
+        latest = volume.get("order") or {"id": order.id}
+        is_replaced = latest["id"] != order.id and latest["time"] >= order.time
+        if is_replaced and time.monotonic() - sent > GOSSIP_TIME and not volume["restore"].startswith(order.id):
+            raise ControlError(f"a later command for {order.claim} has replaced this one. See: kairos volume list")
         return bool(volume["restore"].startswith(order.id) and not volume["is_switching"])
 
     outcome = client.wait(order.claim, is_done, "waiting for a master", wait)["restore"].partition(" ")[2]
@@ -112,7 +121,7 @@ def _decide(plan: Plan, word: str, message: str, *, yes: bool) -> str:
         if click.confirm("Go on without them? They stay on the disk.", default=False, err=True):
             return orders.REPLACE
         raise ControlError("nothing was changed")
-    command = f"kairos volume move {claim} {target}" if plan.is_move else _restore_command(plan)
+    command = _command(plan)
     advice = [f"To go on without that data, which stays on the disk: {command} --replace-existing"]
     if may_keep:
         advice.insert(0, f"To use that data, and not the backup: {command} --keep-existing")
@@ -121,13 +130,15 @@ def _decide(plan: Plan, word: str, message: str, *, yes: bool) -> str:
     raise ControlError("\n  ".join([f"nothing was changed, because {message}.", *advice]))
 
 
-def _restore_command(plan: Plan) -> str:
-    first = plan.items[0]
-    words = [first.claim]
-    if first.backup is not None:
-        record = first.backup.record
-        words = [record.claim, record.id, *(("--into", first.claim) if record.claim != first.claim else ())]
-    return shlex.join(["kairos", "volume", "restore", *words, *plan.options, "--to", plan.target["name"]])
+def _command(plan: Plan) -> str:
+    """Return the command for the same plan."""
+    first, target = plan.items[0], plan.target["name"]
+    if plan.is_move:
+        return shlex.join(["kairos", "volume", "move", first.claim, target, *plan.options])
+    records = [each.backup.record for each in plan.items if each.backup and each.action != orders.KEEP]
+    claim = first.backup.record.claim if first.backup else first.claim
+    names = dict.fromkeys(each.id for each in records)
+    return shlex.join(["kairos", "volume", "restore", claim, *names, *plan.options, "--to", target])
 
 
 def _report(plan: Plan, item: Item, message: str) -> None:

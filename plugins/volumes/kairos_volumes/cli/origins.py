@@ -13,12 +13,14 @@ from kairos_volumes.cli.client import Backup, Document, VolumeClient
 class Origins:
     """Judges backups by the master's list of volumes. A signature proves only who wrote a record, and not its content.
 
-    `masters` are peer IDs.
+    `masters` are peer IDs. The owners' `backups` can name those of an earlier claim on another machine.
     """
 
-    def __init__(self, volumes: Sequence[Document], masters: Collection[str]) -> None:
+    def __init__(self, volumes: Sequence[Document], masters: Collection[str], backups: Sequence[Backup] = ()) -> None:
         self.volumes = {each["claim"]: each for each in volumes}
         self._masters = masters
+        own = [each.record for each in backups if self.is_by_owner(each)]
+        self._named = {(each.claim, name) for each in own for name in (each.last_good, each.before_break)}
 
     def owners(self, claim: str) -> list[str]:
         """Return the machines that have had a claim's data, the current one first. A deleted claim has none."""
@@ -33,8 +35,11 @@ class Origins:
 
         A holder has asked a master before it took its copy. The only machine of a cluster holds its own backups.
         """
-        if self.owners(backup.record.claim):
-            return self.is_by_owner(backup)
+        record = backup.record
+        if self.is_by_owner(backup):
+            return True
+        if self.owners(record.claim) and (record.claim, record.id) not in self._named:
+            return False
         author = str(backup.record.author)
         return author in self._masters or any(holder != author for holder in backup.holders)
 
@@ -91,7 +96,7 @@ def survey(client: VolumeClient, claim: str) -> tuple[Origins, list[Backup], str
     backups = client.backups(claim)
     if failure and not backups:
         raise failure
-    return Origins(volumes, client.masters), backups, str(failure or "")
+    return Origins(volumes, client.masters, backups), backups, str(failure or "")
 
 
 def has_name(backup: Backup, name: str) -> bool:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from kairos_core import ControlError
 from kairos_volumes import orders
-from kairos_volumes.cli.choices import choose_backup, choose_backups, choose_node, is_on
+from kairos_volumes.cli.choices import choose_backup, choose_backups, choose_node, is_named, is_on
 from kairos_volumes.cli.client import Application, Backup, Document
 
 
@@ -34,6 +34,7 @@ class Plan:
     target: Document
     items: Sequence[Item]
     is_move: bool = False
+    is_for_one_claim: bool = False
     options: Sequence[str] = ()
     """The options of the command that advice must repeat."""
 
@@ -51,20 +52,41 @@ class Plan:
         """Return this plan with the operator's decision about the files that are on the target."""
         if action == orders.KEEP and not self.application.has_current_master:
             raise ControlError("the master runs an older Kairos, which cannot keep existing files. Upgrade it first")
-        items = [each._replace(action=action) if each.action == orders.CHECK else each for each in self.items]
-        return replace(self, items=items)
+        open_items = self.items[:1] if action == orders.KEEP and self.is_for_one_claim else self.items
+        claims = {each.claim for each in open_items if each.action == orders.CHECK}
+        return replace(
+            self, items=[each._replace(action=action) if each.claim in claims else each for each in self.items]
+        )
 
 
 def plan_restore(
     application: Application,
-    chosen: Mapping[str, Backup],
     backups: Mapping[str, Sequence[Backup]],
-    node: str | None,
+    names: Sequence[str] = (),
+    node: str | None = None,
+    *,
+    only: bool = False,
 ) -> Plan:
-    """Complete the `chosen` backups with the other claims of the application, which must be on the same node.
+    """Plan the restore of a claim, of those that are frozen with it, and of those that must follow it to its node.
 
-    Raises ControlError.
+    `names` are backups of any of these claims. Raises ControlError, or Doubt if one more name is needed.
     """
+    volume = application.volume
+    chosen: dict[str, Backup] = {}
+    for name in names:
+        owners = (each for each in application.volumes if any(is_named(it, name) for it in backups[each["claim"]]))
+        named = next(owners, volume)
+        chosen |= choose_backups([named] if only else application.frozen_with(named), backups, name)
+    is_left_empty = volume["mode"] == "no" and not backups[volume["claim"]]
+    if volume["claim"] not in chosen and not is_left_empty:
+        chosen = choose_backups([volume] if only else application.frozen_with(volume), backups, None) | chosen
+    return replace(complete_plan(application, chosen, backups, node), is_for_one_claim=only)
+
+
+def complete_plan(
+    application: Application, chosen: Mapping[str, Backup], backups: Mapping[str, Sequence[Backup]], node: str | None
+) -> Plan:
+    """Complete the `chosen` backups with the application's other claims. Raises ControlError."""
     holders = {peer for each in chosen.values() for peer in each.holders}
     target = choose_node(application.volume, application.nodes, node, holders, application.others)
     chosen = dict(chosen)
@@ -72,7 +94,8 @@ def plan_restore(
     for volume in application.volumes:
         claim = volume["claim"]
         if claim not in chosen and volume["mode"] != "no" and not is_on(volume, target):
-            chosen |= choose_backups(application.frozen_with(volume), backups, None)
+            missing = [each for each in application.frozen_with(volume) if each["claim"] not in chosen]
+            chosen |= choose_backups(missing, backups, None)
         if claim in chosen:
             items.append(Item(volume, chosen[claim], orders.CHECK))
         elif volume["mode"] == "no":
@@ -97,10 +120,11 @@ def describe_restore(plan: Plan) -> Iterator[str]:
         if item.backup is None and not plan.stays(item):
             yield describe_excluded(item.volume, plan.target)
     moments: dict[str, set[str]] = {}
-    for item, backup in restored:
-        moments.setdefault(item.volume.get("freeze_group") or item.claim, set()).add(backup.record.id)
+    for item in plan.items:
+        moment = item.backup.record.id if item.backup and item.action != orders.KEEP else "now"
+        moments.setdefault(item.volume.get("freeze_group") or item.claim, set()).add(moment)
     if any(len(each) > 1 for each in moments.values()):
-        yield "- These backups are from different moments. A database that spans the claims may not start."
+        yield "- The claims will be from different moments. A database that spans them may not start."
     if restored:
         yield "- Later changes are not in a backup. No data is deleted: a directory that is replaced is renamed."
     yield from describe_pods(plan.application, plan.target)
@@ -109,7 +133,9 @@ def describe_restore(plan: Plan) -> Iterator[str]:
 def _warnings(item: Item, backup: Backup) -> Iterator[str]:
     record = backup.record
     if record.claim == item.claim and str(record.author) not in item.volume["machines"].split(","):
-        yield f"- Its author, {record.author}, has never had this volume. Any member can invent a backup."
+        is_checked = any(holder != str(record.author) for holder in backup.holders)  # a holder has asked a master
+        origin = "It is from an earlier claim or machine" if is_checked else "Any member can invent a backup"
+        yield f"- Its author, {record.author}, has never had this volume. {origin}."
     if record.missing:
         yield f"- The backup is incomplete: {record.missing}."
     elif record.has_dump:
@@ -130,7 +156,7 @@ def describe_excluded(volume: Document, target: Document) -> str:
 
 def describe_pods(application: Application, target: Document) -> Iterator[str]:
     """Yield the lines about the application's pods."""
-    returning = [each["name"] for each in application.workloads if each["returns"]]
+    returning = [each["name"] for each in application.workloads if each["expects_pod"]]
     if returning:
         yield f"- The pods of {', '.join(returning)} are deleted, and start again."
     for each in application.workloads:

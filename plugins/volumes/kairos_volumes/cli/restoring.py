@@ -15,12 +15,20 @@ from kairos_app.cli.progress import wait_option
 from kairos_core import ControlError
 from kairos_volumes import orders
 from kairos_volumes.cli.backing_up import claim_argument, take_backups, yes_option
-from kairos_volumes.cli.choices import Doubt, choose_backup, choose_backups, choose_node, is_on
+from kairos_volumes.cli.choices import Doubt, choose_backup, choose_node, is_on
 from kairos_volumes.cli.client import Application, Backup, VolumeClient, confirm, parse_claim, password_of, say
 from kairos_volumes.cli.directing import can_ask, carry_out, wait_for_pods
 from kairos_volumes.cli.export import exported_backups, uploaded
 from kairos_volumes.cli.new_claims import provide_claim
-from kairos_volumes.cli.plans import Item, Plan, describe_excluded, describe_pods, describe_restore, plan_restore
+from kairos_volumes.cli.plans import (
+    Item,
+    Plan,
+    complete_plan,
+    describe_excluded,
+    describe_pods,
+    describe_restore,
+    plan_restore,
+)
 from kairos_volumes.record import Record
 
 _wait_option = wait_option("6h", "How long to wait. The work continues afterwards.")
@@ -34,6 +42,7 @@ _replace_option = click.option(
 @click.command()
 @claim_argument
 @click.argument("backup", required=False)
+@click.argument("more", nargs=-1, metavar="")
 @click.option(
     "--to", "node", metavar="NODE", shell_complete=complete_nodes, help="Default: its node, or one that suits its pods."
 )
@@ -59,6 +68,7 @@ def restore(  # noqa: PLR0913 - one parameter for each option
     yes: bool,
     wait: float,
     api: str | None,
+    more: Sequence[str] = (),
     into: str | None = None,
     only: bool = False,
     keep_existing: bool = False,
@@ -68,6 +78,7 @@ def restore(  # noqa: PLR0913 - one parameter for each option
 
     BACKUP is an ID from `kairos volume list CLAIM`. Without it, the newest backup is used, unless that is doubtful. The
     volume's node may be lost. If a node has data that the backup lacks, the command stops, also with --yes.
+    Claims of the pods that have separate backups can each get a BACKUP.
     """
     if keep_existing and replace_existing:
         raise click.UsageError("use either --keep-existing or --replace-existing")
@@ -75,20 +86,39 @@ def restore(  # noqa: PLR0913 - one parameter for each option
     client.orders("restore a volume")  # a missing key is the first error
     source = Source(client, directory)
     client.wait_for_nodes(into or claim, node)
-    if into in (None, claim):
-        plan = choose_plan(client.application(claim), source, backup, node, yes=yes, only=only)
-    else:
-        chosen = _backup_for_a_copy(client, claim, source.backups(claim), backup)
-        application = _destination(client, str(into), chosen, node, yes=yes)
-        plan = plan_restore(application, {str(into): chosen}, source.of(application), node)
-    plan = replace(plan, options=[*(["--from", str(directory)] if directory else ()), *(["--only"] if only else ())])
+    names = [each for each in (backup, *more) if each is not None]
+    options = _options(directory=directory, into=into, only=only)
+    try:
+        if into is None or into == claim:
+            plan = choose_plan(client.application(claim), source, names, node, yes=yes, only=only)
+        else:
+            chosen = _backup_for_a_copy(client, claim, source.backups(claim), backup)
+            application = _destination(client, into, chosen, node, yes=yes)
+            plan = complete_plan(application, {into: chosen}, source.of(application), node)
+    except Doubt as doubt:
+        decision = {"--keep-existing": keep_existing, "--replace-existing": replace_existing}
+        options += [*(("--to", node) if node else ()), *(flag for flag, is_set in decision.items() if is_set)]
+        raise ControlError(doubt.advice(["kairos", "volume", "restore", claim, *names], options)) from None
+    plan = replace(plan, options=options)
     if keep_existing or replace_existing:
         plan = plan.decided(orders.KEEP if keep_existing else orders.REPLACE)
     explain(plan)
+    if not (names or directory):
+        warn_of_offline_holders(client, plan)
     confirm(f"Restore {plan.claims}?", yes=yes)
     with ExitStack() as stack:
         carry_out(client, source.serve(plan, stack), wait, yes=yes)
     wait_for_pods(client, plan, wait)
+
+
+def _options(*, directory: Path | None, into: str | None, only: bool) -> list[str]:
+    """Return the options that advice must repeat. Without --into, it would replace the volume that is in use."""
+    options = ["--only"] if only else []
+    if directory:
+        options += ["--from", str(directory)]
+    if into:
+        options += ["--into", into]
+    return options
 
 
 class Source:
@@ -131,24 +161,19 @@ class Source:
 
 
 def choose_plan(  # noqa: PLR0913 - the options of the command
-    application: Application, source: Source, name: str | None, node: str | None, *, yes: bool, only: bool = False
+    application: Application, source: Source, names: Sequence[str], node: str | None, *, yes: bool, only: bool = False
 ) -> Plan:
     """Plan the restore of an application. Ask which backup is meant, if that is doubtful. Raises ControlError."""
     volume, backups = application.volume, source.of(application)
-    if not backups[volume["claim"]]:
-        if volume["mode"] == "no" and name is None:
-            return plan_restore(application, {}, backups, node)
+    if not backups[volume["claim"]] and volume["mode"] != "no":
         source.backups(volume["claim"])  # an export says what it lacks
-    together = [volume] if only else application.frozen_with(volume)
-    try:
-        chosen = choose_backups(together, backups, name)
-    except Doubt as doubt:
-        if not can_ask(yes=yes):
-            raise
-        doubtful = doubt.claim
-        together.sort(key=lambda each: each["claim"] != doubtful)
-        chosen = choose_backups(together, backups, _ask_which(doubt))
-    return plan_restore(application, chosen, backups, node)
+    while True:
+        try:
+            return plan_restore(application, backups, names, node, only=only)
+        except Doubt as doubt:
+            if not can_ask(yes=yes):
+                raise
+            names = [*names, _ask_which(doubt)]
 
 
 def _ask_which(doubt: Doubt) -> str:
@@ -166,6 +191,13 @@ def explain(plan: Plan) -> None:
             password_of(item.backup.record)
     for line in describe_restore(plan):
         say(line)
+
+
+def warn_of_offline_holders(client: VolumeClient, plan: Plan) -> None:
+    """Name the machines that could have a newer backup, if the volume's own machine no longer says which is newest."""
+    volume = plan.application.volume
+    if not volume["report"] and (offline := [name for name in client.offline if name != volume["node"]]):
+        say(f"- These machines are offline, and may have a newer backup: {', '.join(offline)}.")
 
 
 def _backup_for_a_copy(client: VolumeClient, claim: str, backups: Sequence[Backup], name: str | None) -> Backup:
@@ -217,7 +249,7 @@ def move(  # noqa: PLR0913, PLR0917 - one parameter for each option
     backups: Mapping[str, Backup] = take_backups(client, copied, wait)
     action = orders.REPLACE if replace_existing else orders.CHECK
     items = [Item(each, backups.get(each["claim"]), action if each in copied else orders.KEEP) for each in volumes]
-    plan = Plan(application=application, target=target, items=items, is_move=True)
+    plan = Plan(application=application, target=target, items=items, is_move=True, options=["--force"] if force else [])
     carry_out(client, plan, wait, yes=yes)
     for volume in volumes:
         say(f"The old directory stays on {volume['node']} until you delete it: {volume['path']}")

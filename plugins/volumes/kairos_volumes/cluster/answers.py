@@ -5,18 +5,25 @@ from __future__ import annotations
 import asyncio
 import heapq
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import JobHost, PeerId, Role
+from kairos_core import JobHost, KairosError, PeerId, Role
 from kairos_sdk.errors import OperationError
 from kairos_sdk.kubernetes.cache import cache_of
+from kairos_sdk.kubernetes.local_volumes import nodes_of
 from kairos_sdk.kubernetes.workloads import Use
 from kairos_sdk.peers.messages import Message, number
 from kairos_sdk.text import clean
+from kairos_volumes import orders
+from kairos_volumes.cluster.claims import path_of
+from kairos_volumes.cluster.groups import taken_paths
 from kairos_volumes.cluster.health import problem_of
 from kairos_volumes.cluster.listing import PAGE
 from kairos_volumes.cluster.tracker import Tracker
+from kairos_volumes.orders import Restore
+from kairos_volumes.record import Record
 from kairos_volumes.topics import is_online
 
 if TYPE_CHECKING:
@@ -69,6 +76,11 @@ class Answers:
             reply["group"] = [self._document(each) for each in group if each != claim]
             reply["workloads"] = _workloads(uses)[:MAX_GROUP]
             reply |= await self._targets(uses)
+            taken = self._taken_paths(group)
+            for node in reply["nodes"]:
+                node["conflict"] = taken.get(node["node"], "")
+        for document in (*reply["volumes"], *reply.get("group", ())):
+            document["order"] = self._last_order(document["claim"])
         if request.get("with_pods"):
             from kairos_sdk.kubernetes.readiness import readiness_of  # noqa: PLC0415 - only commands need it
 
@@ -94,6 +106,21 @@ class Answers:
             "problem": problem and problem._asdict(),
             "progress": self._progress(it.volume.uid),
         }
+
+    def _last_order(self, claim: str) -> dict[str, Any] | None:
+        """Describe the last order to restore a claim. `backup` is empty for a move."""
+        with suppress(TypeError, ValueError, LookupError, KairosError):
+            order = Restore.from_json(orders.read(self._host, "restore", claim))
+            backup = Record.from_json(order.record).id if order.record and not order.is_move else ""
+            return {"id": order.id, "time": order.time, "backup": backup}
+        return None
+
+    def _taken_paths(self, group: Sequence[str]) -> dict[str, str]:
+        """Say for each Node on which one of these claims would take the directory of another volume."""
+        places = [(each.name, each.path, {each.node}) for each in self._inventory.volumes.values()]
+        for name, each in self._inventory.sources.volumes.objects.items():  # also those without a claim
+            places.append((name, path_of(each), nodes_of(each)))
+        return taken_paths([self._inventory.volumes[claim] for claim in group], places)
 
     def _uses(self, group: Sequence[str]) -> list[Use]:
         """Return each workload of the claims once, with its pods that have any of them."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import filterfalse
+from pathlib import PurePosixPath
 
 from kairos_sdk.kubernetes.workloads import Use
 from kairos_volumes.backup.pod_commands import COMMAND
@@ -49,6 +50,22 @@ def describe_group(volumes: Mapping[str, Volume], uses: Mapping[str, Sequence[Us
             freeze_ms=_freeze_ms(uses[claim]),
             has_command=any(pod.phase == "Running" and COMMAND in pod.annotations for pod in pods),
         )
+
+
+def taken_paths(group: Sequence[Volume], places: Iterable[tuple[str, str, Collection[str]]]) -> dict[str, str]:
+    """Say for each Node on which a volume of a group would replace another one, or a directory that contains it.
+
+    `places` are the name, the path and the Nodes of each PersistentVolume. Static ones often have the same path.
+    """
+    by_path = {PurePosixPath(each.path): each for each in group}
+    taken: dict[str, str] = {}
+    for name, path, nodes in places:
+        for directory in (PurePosixPath(path), *PurePosixPath(path).parents) if path else ():
+            volume = by_path.get(directory)
+            if volume is not None and volume.name != name:
+                reason = f"{volume.claim} needs {volume.path}, and there the PersistentVolume {name} has {path}"
+                taken |= {node: reason for node in nodes if node != volume.node}
+    return taken
 
 
 def _name_of(claims: Collection[str]) -> str:

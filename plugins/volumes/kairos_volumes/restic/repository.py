@@ -146,11 +146,12 @@ async def open_repository(parts: Parts, work: Path) -> AsyncIterator[Repository]
             shutil.rmtree(work / name, ignore_errors=True)
 
     program, spool = await restic_program(parts), parts.open_store(work / "spool")
+    spool.client = parts.client
     try:
         with disk_errors(f"use {work}"):
             await asyncio.to_thread(clean_up)
             make_directory(work / "tmp")
-            async with parts.client.keep_open(), spool.client.keep_open():
+            async with parts.client.keep_open():
                 yield Repository(parts, work, spool, program)
     finally:
         parts.stores.remove(spool)

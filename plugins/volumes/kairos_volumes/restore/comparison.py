@@ -22,8 +22,8 @@ def has_files(directory: Path) -> bool:
 
 def newer_files(directory: Path, unix_time: int) -> str:
     """Describe the files that were changed after the second `unix_time`, or return ""."""
-    files = _with_data(directory, _names_below(directory))
-    return _describe((name, found) for name, found in files if found.st_mtime >= unix_time + 1)
+    files = _with_data(directory, _names_below(directory))  # `cp -p` and `tar` write files with an old mtime
+    return _describe((name, each) for name, each in files if max(each.st_mtime, each.st_ctime) >= unix_time + 1)
 
 
 def describe_files(directory: Path, touched: Iterable[Touched]) -> str:

@@ -22,6 +22,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import permutations
 
 from kairos_core import EngineError, KairosError, PeerId, TransportError
 from kairos_sdk.errors import OperationError
@@ -152,7 +153,8 @@ class Director:
             await each.mark_swapping()
         self._must_finish = True
         self.progress = f"replacing the directory on {self._parts.name_of(self._target)}"
-        for each in switches:
+        # A volume inside another one goes first, because its restored files would leave with the outer directory.
+        for each in sorted(switches, key=lambda each: -len(each.order.path)):
             self._swapped[each.order.id] = _result_of(await self._call(self._target, "swap", each.order))
         with suppress(OperationError):  # the scheduler may have placed a pod just before the volume went
             await self._withdraw(api, switches)
@@ -161,9 +163,10 @@ class Director:
     async def _stage(self, switches: Sequence[Switch]) -> tuple[list[Switch], list[Switch]]:
         """Run the steps 1 and 2. Return the claims whose pods must stop, and those of them that are not yet swapped."""
         self.progress = "comparing the backup with the present files"
-        is_new = [await self._check(each, is_last=False) for each in switches]
+        is_new = await self._check_all(switches, is_last=False)
         self.progress = f"restoring the files on {self._parts.name_of(self._target)}"
         changing, staged = [], []
+        kept: dict[str, bool] = {}
         for each, knows_actions in zip(switches, is_new, strict=True):
             order = each.order
             if knows_actions or order.action != orders.KEEP:
@@ -176,9 +179,23 @@ class Director:
                 self._swapped[order.id] = orders.KEPT
                 continue
             changing.append(each)
+            if order.action == orders.KEEP and order.record:
+                kept[order.uid] = reply.get("is_kept") is True
             if not reply.get("is_swapped"):
                 staged.append(each)
+        self._require_one_moment(kept)
         return changing, staged
+
+    def _require_one_moment(self, is_kept: Mapping[str, bool]) -> None:
+        """Raise OperationError if a claim would keep its files, and one that is frozen with it would be restored."""
+        volumes = [each for each in map(self._volume_of, is_kept) if each and each.freeze_group]
+        for kept, restored in permutations(volumes, 2):
+            if kept.freeze_group == restored.freeze_group and is_kept[kept.uid] and not is_kept[restored.uid]:
+                raise OperationError(
+                    f"{self._first.node} has files of {kept.claim}, but none of {restored.claim}, whose backup is from "
+                    f"another moment. If that does no harm: kairos volume restore {kept.claim} --to "
+                    f"{self._first.node} --keep-existing --only"
+                )
 
     async def _stop_and_catch_up(
         self, api: KubernetesClient, switches: Sequence[Switch], staged: Sequence[Switch]
@@ -188,8 +205,7 @@ class Director:
             await self._withdraw(api, switches)
             try:
                 await self._copy_last_changes([each.order for each in staged if each.order.is_move])
-                for each in staged:
-                    await self._check(each, is_last=True)
+                await self._check_all(staged, is_last=True)
             except OperationError:
                 if not any([await each.withdraw() for each in switches]):
                     raise
@@ -205,6 +221,19 @@ class Director:
             self.progress = "copying the last changes"
             last = await self._call(Record.from_json(order.record).author, "last_backup", order, group=group_id)
             await self._call(self._target, "stage", order, record=last.get("record"), sources=last.get("sources"))
+
+    async def _check_all(self, switches: Sequence[Switch], *, is_last: bool) -> list[bool]:
+        """Check each claim, and name all obstacles at once: the operator's answer covers the whole group."""
+        results = []
+        obstacles = []
+        for each in switches:
+            try:
+                results.append(await self._check(each, is_last=is_last))
+            except Refused as error:
+                obstacles.append(error)
+        if obstacles:
+            raise Refused("; ".join(map(str, obstacles)), max(each.outcome for each in obstacles))
+        return results
 
     async def _check(self, switch: Switch, *, is_last: bool) -> bool:
         """Raise OperationError if the machines object. Return False if the target is too old to check anything."""

@@ -132,8 +132,9 @@ class Target:
                     return _GONE
         if order.action != orders.CHECK or (is_last and not is_owner):
             return {"state": "done"}
-        if request.get("was_owner") and not is_owner:  # its older files were given up when the volume left
-            return await _find_newer(order)
+        is_stale = request.get("was_owner") and not is_owner  # its older files were given up when the volume left
+        if is_stale and not (await _find_newer(order))["found"]:
+            return {"state": "done"}
         directory = await asyncio.to_thread(Path(order.path).resolve)
         if not await asyncio.to_thread(has_files, directory):
             return {"state": "done"}
