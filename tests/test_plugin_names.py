@@ -39,6 +39,9 @@ SAME_WORD = {
     "install/init_system.py": {"relay"},  # the command that `kairos install --relay` installs
     "install/definition.py": {"relay"},
     "install/purge.py": {"volumes"},  # a directory in the agent's state
+    "kubernetes/pods.py": {"volumes"},  # parts of a Kubernetes pod
+    "kubernetes/workloads.py": {"volumes"},
+    "kubernetes/applications.py": {"images"},
 }
 """The words of other formats that are spelled like a plugin."""
 

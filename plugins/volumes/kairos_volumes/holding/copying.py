@@ -110,7 +110,7 @@ class Copying:
             return {"state": "working"}
         return {"state": "done", "held": result["held"]}
 
-    async def mend(self, series: Series, entry: Entry, sources: Sequence[PeerId]) -> None:
+    async def repair_files(self, series: Series, entry: Entry, sources: Sequence[PeerId]) -> None:
         """Fetch the files that a backup has lost. Raises KairosError."""
         if record := await self._shelf.record(series, entry):
             await self._fetch(self._parts.me, record, replace(entry, is_damaged=False), sources)

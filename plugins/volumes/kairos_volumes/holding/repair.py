@@ -169,7 +169,7 @@ class Repair:
         state.is_settled = False
         async with self._shelf.changing:
             await self._expiry.forget(claim)
-        is_whole = await self._mend(spreader, claim)
+        is_whole = await self._repair_files(spreader, claim)
         spread = self._own_backups(claim, state, volume)
         await spreader.find(spread)
         is_waiting = bool(spread.lacking()) and self._awaits_holder(spread, state)
@@ -242,7 +242,7 @@ class Repair:
                     vital[entry.digest] = record
         return vital
 
-    async def _mend(self, spreader: Spreader, claim: str) -> bool:
+    async def _repair_files(self, spreader: Spreader, claim: str) -> bool:
         """Fetch the files that a claim's backups have lost here. Return True if none is damaged now."""
         damaged = [
             (series, each) for series, it in self._shelf.of_claim(claim).items() for each in it if each.is_damaged
@@ -259,7 +259,7 @@ class Repair:
         for series, entry in reversed(damaged):
             sources = [peer for peer, holding in spread.holdings.items() if holding.items]
             try:
-                await self._copying.mend(series, entry, sources)
+                await self._copying.repair_files(series, entry, sources)
             except KairosError as error:
                 logger.debug("cannot repair a backup of the volume %s: %s", claim, error)
                 is_whole = False
