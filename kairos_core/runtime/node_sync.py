@@ -149,7 +149,7 @@ class NodeSync:
         return verdicts, errors
 
     def _is_settled(self, it: Machines, node: Node, record: Record | None) -> bool:
-        """The time starts anew for each member, since a Node stays Ready for a while after its machine has died."""
+        """The time starts again for each member, since a Node stays Ready for a while after its machine has died."""
         now = time.monotonic()
         member = it.member_for(node, record)
         peer = member.peer if member else None

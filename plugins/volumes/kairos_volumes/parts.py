@@ -54,11 +54,14 @@ class Parts:
     """The state that the parts on one machine share. `stores` are the file stores from which peers may fetch."""
 
     def __init__(self, host: JobHost, tasks: asyncio.TaskGroup, settings: VolumeSettings, unix_started: float) -> None:
-        self.host, self.settings, self.me = host, settings, host.identity.peer_id
+        self.host = host
+        self.settings = settings
+        self.me = host.identity.peer_id
         self.unix_started = unix_started
         self.directory = host.state_directory / NAME
         self.stores: list[Blobs] = []
-        self._tasks, self.client = tasks, PeerClient(host)
+        self._tasks = tasks
+        self.client = PeerClient(host)
         self.findings: dict[str, Finding] = {}  # the problems of this machine, by the part that has found them
         self._started: dict[str, Any] = {}
 

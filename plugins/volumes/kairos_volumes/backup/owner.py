@@ -64,7 +64,9 @@ class Owner:
     """Runs one task for each group of claims on this machine."""
 
     def __init__(self, parts: Parts) -> None:
-        self._parts, self._host, self._settings = parts, parts.host, parts.settings
+        self._parts = parts
+        self._host = parts.host
+        self._settings = parts.settings
         self._directory = parts.directory / "owner"
         self._volumes: dict[str, Volume] = {}
         self._histories: dict[str, History] = {}
@@ -124,7 +126,8 @@ class Owner:
                 await asyncio.to_thread(shutil.rmtree, work, ignore_errors=True)
 
     async def _look_after(self, assignment: _Assignment) -> None:
-        uids, interval = assignment.uids, self._settings.interval
+        uids = assignment.uids
+        interval = self._settings.interval
         pause = min(map(self._first_pause, uids))
         while True:
             asked = await self._next_order(uids, pause if assignment.is_scheduled else None)
@@ -141,7 +144,8 @@ class Owner:
                 pause = max(began + interval - time.monotonic(), interval / 10)
 
     def _first_pause(self, uid: str) -> float:
-        last, interval = self._histories[uid].last, self._settings.interval
+        last = self._histories[uid].last
+        interval = self._settings.interval
         if last is not None and uid not in self._restored:
             return min(last.time - time.time(), 0) + interval
         delay = DELAY_AFTER_RESTORE if self._volumes[uid].restore else FIRST_DELAY
@@ -157,7 +161,8 @@ class Owner:
                         if await self._has_lost_its_holders(uid) and timeout is not None:
                             return None
                     for uid in uids:
-                        volume, history = self._volumes[uid], self._histories[uid]
+                        volume = self._volumes[uid]
+                        history = self._histories[uid]
                         order = BackupOrder.from_json(orders.read(self._host, "backup", volume.claim))
                         if order and order.is_for(volume.owner, uid) and not history.order.startswith(order.id):
                             return history, order
@@ -226,7 +231,8 @@ class Owner:
             self._host.publish(REPORTS, entry or None)
 
     def _report_on(self, uid: str, history: History) -> Report:
-        last, interval = history.last, self._settings.interval
+        last = history.last
+        interval = self._settings.interval
         due = history.complete_time + interval if history.complete_time else self._since[uid]
         return Report(
             time=history.complete_time,

@@ -102,12 +102,18 @@ async def take_backup(parts: Parts, volume: Volume, history: History, plan: Plan
 
 class _Backup:
     def __init__(self, parts: Parts, volume: Volume, history: History, repository: Repository, copies: Copies) -> None:
-        self._parts, self._volume, self._history = parts, volume, history
-        self._repository, self._copies, self._directory = repository, copies, Path(volume.path).resolve()
+        self._parts = parts
+        self._volume = volume
+        self._history = history
+        self._repository = repository
+        self._copies = copies
+        self._directory = Path(volume.path).resolve()
         repository.on_saved = copies.send
 
     async def take(self, operator: PeerId, plan: Plan, mount: str) -> bool:
-        history, copies, repository = self._history, self._copies, self._repository
+        history = self._history
+        copies = self._copies
+        repository = self._repository
         previous = await self._continue(operator, may_audit=not plan.order)
         name = previous.repository if previous else secrets.token_hex(8)
         repository.password = self._parts.host.identity.secret("volume password", name.encode()).hex()
@@ -180,7 +186,9 @@ class _Backup:
 
     async def _continue(self, operator: PeerId, *, may_audit: bool) -> Record | None:
         """Load the last backup, unless it is lost or was made for another key. The holders repair their copies."""
-        history, host, last = self._history, self._parts.host, self._history.last
+        history = self._history
+        host = self._parts.host
+        last = self._history.last
         if last is None or (last.author, last.recipient) != (self._parts.me, operator):
             return None
         known = [peer for peer in history.holders if peer == self._parts.me or host.is_member(peer)]
@@ -194,7 +202,8 @@ class _Backup:
                 self._repository.sources = ()
         is_due = history.audited is None or time.monotonic() - history.audited >= AUDIT_INTERVAL
         if self._repository.sources and may_audit and is_due:
-            self._repository.sources, history.audited = await self._copies.audit(sources), time.monotonic()
+            self._repository.sources = await self._copies.audit(sources)
+            history.audited = time.monotonic()
             history.avoided = (history.avoided - set(sources)) | (set(sources) - set(self._repository.sources))
         if self._repository.sources:
             return last
@@ -210,7 +219,8 @@ class _Backup:
 
     def _candidates(self) -> list[PeerId]:
         """Rank the holders. A machine that is alone in its cluster holds its own backups."""
-        host, history = self._parts.host, self._history
+        host = self._parts.host
+        history = self._history
         if not (members := self._others()):
             return [self._parts.me]
         able = [each for each in members if each.peer not in self._copies.problems]
@@ -225,7 +235,8 @@ class _Backup:
 
     async def _prune(self) -> int:
         """Drop the data that the last snapshot does not need, if there is much. Return the size after the last time."""
-        files, pruned = dict(self._repository.files), self._history.pruned
+        files = dict(self._repository.files)
+        pruned = self._history.pruned
         indexes = sum(path.startswith("index/") for path in files)
         if self._size() <= PRUNE_GROWTH * pruned + PRUNE_SLACK and indexes <= MAX_INDEXES:
             return pruned
@@ -259,7 +270,8 @@ class _Backup:
 
     async def _read_again(self, moment: Moment) -> _Reading:
         """Read the files that have changed since the first pass."""
-        uid, freeze = self._volume.uid, moment.freeze
+        uid = self._volume.uid
+        freeze = moment.freeze
         live = "the claim has the annotation kairos.io/backup=live"
 
         async def follow(method: str, path: str) -> None:

@@ -76,7 +76,8 @@ def _taken_for(client: VolumeClient, volume: Document, names: Sequence[str]) -> 
 
 def _order_backup(client: VolumeClient, volume: Document, name: str, wait: float, *, accepts: bool) -> Document:
     """Send an order, and return the node's report once it has handled it."""
-    claim, owner = volume["claim"], owner_of(volume)
+    claim = volume["claim"]
+    owner = owner_of(volume)
     if volume["is_switching"]:
         raise ControlError(f"{claim} is being restored. See: kairos volume list")
     if not owner and not volume["node"]:
@@ -142,8 +143,10 @@ def disable(api: str | None) -> None:
 @api_option
 def forget(claim: str, older_than: float, yes: bool, api: str | None) -> None:
     """Delete the backups of a claim from all machines, also from those that are offline now."""
-    client, before = VolumeClient(api), max(time.time() - older_than, 0)
-    send, backups = client.orders("delete backups"), client.backups(claim)
+    client = VolumeClient(api)
+    before = max(time.time() - older_than, 0)
+    send = client.orders("delete backups")
+    backups = client.backups(claim)
     if not (count := sum(each.record.time <= before for each in backups)):
         raise ControlError(f"no online machine has a backup of {claim} from before {format_time(before)}")
     say(f"This deletes {count} of the {len(backups)} backups of {claim}: all from before {format_time(before)}.")

@@ -73,7 +73,8 @@ def _partner_of(backup: Backup, volume: Document, backups: Sequence[Backup]) -> 
 
 def choose_backup(volume: Document, backups: Sequence[Backup], name: str | None) -> Backup:
     """Return the named backup, or else the newest one if that is a safe choice. Raises Doubt if it is not."""
-    claim, backups = volume["claim"], sorted(backups, key=lambda each: -each.record.time)
+    claim = volume["claim"]
+    backups = sorted(backups, key=lambda each: -each.record.time)
     if not backups:
         raise ControlError(
             f"no backup of {claim} was found. If its holders are offline, start them. See: kairos volume list {claim}"
@@ -118,7 +119,8 @@ def _by_owners(volume: Document, backups: Sequence[Backup]) -> list[Backup]:
 
 def _require_current(volume: Document, newest: Backup, backups: Sequence[Backup]) -> None:
     """Raise Doubt if the volume is known to have had other data since the newest backup that was found."""
-    claim, order = volume["claim"], volume.get("order") or {}
+    claim = volume["claim"]
+    order = volume.get("order") or {}
     if (reported := (volume.get("report") or {}).get("time", 0)) > newest.record.time:
         reason = f"{claim} has a backup of {format_time(reported)}, but its holders are offline. Start them, if you can"
         raise Doubt(claim, reason, {"The newest that is online": newest})
@@ -143,7 +145,8 @@ def _require_no_break(claim: str, trusted: Sequence[Backup], backups: Sequence[B
 
 
 def _require_best_kind(volume: Document, trusted: Sequence[Backup]) -> None:
-    claim, newest = volume["claim"], trusted[0]
+    claim = volume["claim"]
+    newest = trusted[0]
     complete = [each for each in trusted if not each.record.missing]
     good = complete if volume["mode"] == "live" else [each for each in complete if each.record.is_good]
     good.sort(key=lambda each: each.record.id != newest.record.last_good)  # that one is good for the whole group

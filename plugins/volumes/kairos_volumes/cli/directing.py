@@ -70,7 +70,9 @@ def _run(client: VolumeClient, plan: Plan, wait: float) -> list[tuple[str, str]]
 
 
 def _order(client: VolumeClient, plan: Plan, item: Item, name: str, names: Sequence[str]) -> Restore:
-    volume, backup, target = item.volume, item.backup, plan.target
+    volume = item.volume
+    backup = item.backup
+    target = plan.target
     password = b""
     if backup is not None:
         peer = PeerId.parse(target["peer"])
@@ -111,7 +113,8 @@ def _outcome(client: VolumeClient, order: Restore, wait: float) -> tuple[str, st
 
 def _decide(plan: Plan, word: str, message: str, *, yes: bool) -> str:
     """Return the action that the operator chooses for data that the backup lacks."""
-    claim, target = plan.application.volume["claim"], plan.target["name"]
+    claim = plan.application.volume["claim"]
+    target = plan.target["name"]
     may_keep = word == orders.WOULD_REPLACE and not plan.is_move and not is_on(plan.application.volume, plan.target)
     if can_ask(yes=yes):
         click.echo(printable(f"{message}."), err=True)
@@ -132,7 +135,8 @@ def _decide(plan: Plan, word: str, message: str, *, yes: bool) -> str:
 
 def _command(plan: Plan) -> str:
     """Return the command for the same plan."""
-    first, target = plan.items[0], plan.target["name"]
+    first = plan.items[0]
+    target = plan.target["name"]
     if plan.is_move:
         return shlex.join(["kairos", "volume", "move", first.claim, target, *plan.options])
     records = [each.backup.record for each in plan.items if each.backup and each.action != orders.KEEP]

@@ -164,7 +164,8 @@ def choose_plan(  # noqa: PLR0913 - the options of the command
     application: Application, source: Source, names: Sequence[str], node: str | None, *, yes: bool, only: bool = False
 ) -> Plan:
     """Plan the restore of an application. Ask which backup is meant, if that is doubtful. Raises ControlError."""
-    volume, backups = application.volume, source.of(application)
+    volume = application.volume
+    backups = source.of(application)
     if not backups[volume["claim"]] and volume["mode"] != "no":
         source.backups(volume["claim"])  # an export says what it lacks
     while True:

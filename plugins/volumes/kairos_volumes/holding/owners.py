@@ -40,7 +40,7 @@ def is_confirmed(series: Series, volume: Owned | None) -> bool:
 
 
 def is_in_use(series: Series, volume: Owned | None, holder: str) -> bool | None:
-    """Say whether a holder (a short ID) still gets a series. Return None while nothing has taken its place."""
+    """Return True if a holder (a short ID) still gets a series, and None while nothing has taken its place."""
     if volume is None or volume.uid != series.uid:
         return False
     if volume.owner == series.author and holder in volume.holders:

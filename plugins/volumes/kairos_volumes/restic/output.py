@@ -55,7 +55,8 @@ class Touched(NamedTuple):
 def touched_paths(log: Path) -> Iterator[Touched]:
     """Yield what a verbose restore to /data touches. A dry run reports a file in place of a directory as an error."""
     for message in _messages(log):
-        kind, action = message.get("message_type"), message.get("action")
+        kind = message.get("message_type")
+        action = message.get("action")
         if kind == "error" or (kind == "verbose_status" and action != "unchanged"):
             path = str(message.get("item"))
             name = path.removeprefix("/data/") if action == "deleted" else path.lstrip("/")

@@ -165,7 +165,8 @@ class Director:
         self.progress = "comparing the backup with the present files"
         is_new = await self._check_all(switches, is_last=False)
         self.progress = f"restoring the files on {self._parts.name_of(self._target)}"
-        changing, staged = [], []
+        changing = []
+        staged = []
         kept: dict[str, bool] = {}
         for each, knows_actions in zip(switches, is_new, strict=True):
             order = each.order
@@ -316,7 +317,9 @@ class Director:
 
     async def _call(self, peer: PeerId, step: str, order: Restore, **arguments: object) -> Message:
         """Ask a machine for a step until it is done. Raises OperationError."""
-        heard, name, doing = time.monotonic(), self._parts.name_of(peer), self.progress
+        heard = time.monotonic()
+        name = self._parts.name_of(peer)
+        doing = self.progress
         while True:
             try:
                 reply = await self._parts.ask(peer, {"request": step, "order": order.id, **arguments})

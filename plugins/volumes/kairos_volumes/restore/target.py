@@ -51,7 +51,9 @@ class Target:
     """Restores volumes on this machine."""
 
     def __init__(self, parts: Parts) -> None:
-        self._parts, self._directory, self._steps = parts, parts.directory / "target", Steps()
+        self._parts = parts
+        self._directory = parts.directory / "target"
+        self._steps = Steps()
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)  # two masters may ask for steps
 
     async def run(self) -> None:
@@ -86,7 +88,8 @@ class Target:
         if order.action == orders.KEEP and not self._saved(order.id) and await _keep_directory(order):
             await self._save(order.id, state=KEPT)
             return _KEPT
-        record, ordered = Record.from_json(request.get("record")), Record.from_json(order.record)
+        record = Record.from_json(request.get("record"))
+        ordered = Record.from_json(order.record)
         is_last = order.is_move and (record.author, record.order) == (ordered.author, order.id)
         if record != ordered and not is_last:
             raise OperationError("the operator has not ordered this backup")
@@ -124,7 +127,8 @@ class Target:
         return None
 
     async def _check(self, order: Restore, request: Message) -> Message:
-        is_last, is_owner = request.get("is_last") is True, request.get("is_owner") is True
+        is_last = request.get("is_last") is True
+        is_owner = request.get("is_owner") is True
         if is_last:  # a refusal at the swap could leave some claims of a group replaced, and others not
             await require_stopped(order.path)
             with disk_errors(f"read {order.path}"):
@@ -141,7 +145,8 @@ class Target:
         async with self._locks[order.id]:
             if not self._saved(order.id):
                 await self._save(order.id, state=STAGING, path=order.path)
-            record, sources = Record.from_json(order.record), read_peers(order.sources)
+            record = Record.from_json(order.record)
+            sources = read_peers(order.sources)
             async with self._opened(order, record, sources) as repository:
                 found = await repository.compare(directory, partial(describe_files, directory))
         return {"state": "done", "found": found}
@@ -165,7 +170,8 @@ class Target:
                 password = unseal(self._parts.host.identity, bytes.fromhex(order.password), PASSWORD_CONTEXT)
             except ProtocolError:
                 raise OperationError("this machine cannot decrypt the password in the order") from None
-            repository.password, repository.sources = password.decode(), sources
+            repository.password = password.decode()
+            repository.sources = sources
             await repository.load(record)
             yield repository
 
