@@ -25,7 +25,7 @@ def volume(*owners, **fields):
 
 
 def backup(number, time, **fields):
-    return Backup(signed_record(number, time=time, **fields), {})
+    return Backup(signed_record(number, time=time, **fields), {"peer": "holder"})
 
 
 GOOD, EARLIER = backup(1, 10, size=5_000_000), backup(3, 10, uid="old")
@@ -116,6 +116,8 @@ def test_an_older_backup_is_not_the_default_while_the_holders_of_the_newest_are_
     with pytest.raises(ControlError, match="but its holders are offline"):
         choose_backup(volume(1, report={"time": 11}), [GOOD], None)
     assert choose_backup(volume(1, report={"time": 10}), [GOOD], None) is GOOD
+    exported = Backup(GOOD.record, {})
+    assert choose_backup(volume(1, report={"time": 11}), [exported], None) is exported
 
 
 def test_the_backup_that_a_rollback_has_given_up_is_not_the_default():

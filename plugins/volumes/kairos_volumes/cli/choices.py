@@ -87,7 +87,8 @@ def choose_backup(volume: Document, backups: Sequence[Backup], name: str | None)
     if (newest := max(trusted, key=lambda each: each.record.time)) is not trusted[0]:
         reason = f"{claim} has moved, and an earlier node has a newer backup than its last one"
         raise Doubt(claim, reason, {"From its last node": trusted[0], "From the earlier node": newest})
-    _require_current(volume, newest, backups)
+    if newest.holders:  # an export is expected to be older
+        _require_current(volume, newest, backups)
     _require_no_break(claim, trusted, backups)
     _require_best_kind(volume, trusted)
     return newest
