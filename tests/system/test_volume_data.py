@@ -122,7 +122,6 @@ async def test_newer_data_is_neither_left_behind_nor_set_aside_unasked(lab: Lab)
     os.utime(volume / "file", ns=(before.st_atime_ns, before.st_mtime_ns))  # as after a write through mmap
     assert "has data that the backup lacks" in await cluster.restore("db", code=1)
 
-    os.utime(volume / "file", (before.st_mtime + 600,) * 2)
     refusal = await cluster.restore("db", "--to", master.name, code=1)
     assert f"To take that data along: kairos volume move default/db {master.name}" in refusal
 

@@ -68,6 +68,8 @@ class Record:
     order: str = ""
     group: str = ""
     """The ID that the backups of several claims share if they are from one moment."""
+    read_ms: int = 0
+    """When restic began its last pass, in Unix milliseconds. `time` is later, and never goes back with the clock."""
     missing: str = ""
     """What an incomplete backup lacks."""
     has_dump: bool = False
@@ -101,7 +103,7 @@ class Record:
         """Return this record with its author's signature."""
         content = {name: getattr(self, name) for name in (*_TEXTS, "machine", "time", "size", "live", "frozen_ms")}
         content |= {"author": str(self.author), "recipient": str(self.recipient), "password": self.password.hex()}
-        optional = (*_OPTIONAL_TOKENS, *_OPTIONAL_TEXTS, "has_dump")
+        optional = (*_OPTIONAL_TOKENS, *_OPTIONAL_TEXTS, "has_dump", "read_ms")
         content |= {name: getattr(self, name) for name in optional if getattr(self, name)}
         text = json.dumps(content | {"files": [self.files.digest, self.files.size]}, separators=(",", ":"))
         return replace(self, text=text, signature=identity.sign(_CONTEXT + text.encode()).hex())
@@ -132,6 +134,7 @@ def _parse(value: object) -> Record:
     record = Record(
         **{name: content[name] for name in _TEXTS},
         **optional,
+        read_ms=number(content, "read_ms") if "read_ms" in content else 0,
         has_dump=content.get("has_dump") is True,
         author=PeerId.parse(content["author"]),
         machine=clean(content["machine"]),

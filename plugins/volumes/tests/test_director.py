@@ -281,7 +281,11 @@ async def test_a_restore_elsewhere_stops_if_the_present_node_has_newer_data(worl
     monkeypatch.setattr(target, "has_files", lambda directory: False)  # the test has one directory for both machines
     for name in NAMES:
         os.utime(world.directory / name / "data", (1, 1))  # as after `cp -p`
-    world.change(action=orders.CHECK, is_move=False, record=signed_record(time=int(time.time()) - age).to_json())
+    world.change(
+        action=orders.CHECK,
+        is_move=False,
+        record=signed_record(time=1 << 34, read_ms=int((time.time() + 0.01 - age) * 1000)).to_json(),
+    )
     await world.direct()
     assert {word for _, word, _ in await world.outcomes()} == {outcome}
     said = annotations_of(await world.get("PersistentVolume", "", "db"))[RESTORE]

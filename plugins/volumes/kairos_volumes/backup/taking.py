@@ -108,6 +108,7 @@ class _Backup:
         self._repository = repository
         self._copies = copies
         self._directory = Path(volume.path).resolve()
+        self._read_ms = 0
         repository.on_saved = copies.send
 
     async def take(self, operator: PeerId, plan: Plan, mount: str) -> bool:
@@ -156,6 +157,7 @@ class _Backup:
             live=_plain(MISSING_FILES + missing if missing else reading.live),
             frozen_ms=reading.frozen_ms,
             group=reading.group,
+            read_ms=self._read_ms,
             missing=_plain(missing),
             has_dump=plan.has_dump,
             directory=await asyncio.to_thread(directory_id, self._directory),
@@ -301,6 +303,7 @@ class _Backup:
         earlier = [path for path in self._repository.files if path.startswith("snapshots/")]
         options = ["--host=kairos", "--no-scan", *(f"--exclude=/data/{prefix}*" for prefix in OWN_NAMES)]
         options += more or [f"--parent={path[-64:]}" for path in earlier]
+        self._read_ms = int(time.time() * 1000)
         summary = await self._repository.restic(self._directory, "backup", "/data", *options, nice=nice)
         for path in earlier:
             del self._repository.files[path]

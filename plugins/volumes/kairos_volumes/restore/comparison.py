@@ -20,10 +20,10 @@ def has_files(directory: Path) -> bool:
     return any(_with_data(directory, _names_below(directory)))
 
 
-def newer_files(directory: Path, unix_time: int) -> str:
-    """Describe the files that were changed after the second `unix_time`, or return ""."""
+def newer_files(directory: Path, unix_time: float) -> str:
+    """Describe the files that were changed since a time, or return ""."""
     files = _with_data(directory, _names_below(directory))  # `cp -p` and `tar` write files with an old mtime
-    return _describe((name, each) for name, each in files if max(each.st_mtime, each.st_ctime) >= unix_time + 1)
+    return _describe((name, each) for name, each in files if max(each.st_mtime, each.st_ctime) >= unix_time)
 
 
 def describe_files(directory: Path, touched: Iterable[Touched]) -> str:

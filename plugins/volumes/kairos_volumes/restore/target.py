@@ -254,7 +254,9 @@ async def _keep_directory(order: Restore) -> bool:
 
 
 async def _find_newer(order: Restore) -> Message:
-    found = await asyncio.to_thread(newer_files, Path(order.path), Record.from_json(order.record).time)
+    record = Record.from_json(order.record)
+    since = record.read_ms / 1000 or record.time + 1  # version 0.3.0 has only whole seconds
+    found = await asyncio.to_thread(newer_files, Path(order.path), since)
     return {"state": "done", "found": found}
 
 
