@@ -1,0 +1,49 @@
+"""What a master knows about each host below .kairos: who has it, where it leads, and what it lacks."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+
+class Problem(NamedTuple):
+    """What is wrong, and a command or a step that fixes it. `message` names the host or the object."""
+
+    message: str
+    remedy: str = ""
+
+
+class Backend(NamedTuple):
+    """The Service that answers for a path of a host. `port` is a number or a name."""
+
+    path: str
+    namespace: str
+    service: str
+    port: str
+
+    def __str__(self) -> str:
+        return f"{self.namespace}/{self.service}:{self.port}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HostState:
+    """A host, as the objects of one namespace list it. It may be a wildcard.
+
+    `kind` and `name` are those of the oldest Ingress or HTTPRoute. `backends` are those of all, the shortest path
+    first. `addresses` are those of the ingress controller, in the VPN if it has any there.
+
+    A host that is not `is_accepted` belongs to another namespace or to a machine, or is not valid. `problem` says why
+    the host is not accepted, not routed, or has no name. `https_problem` says why it has no certificate, or why
+    browsers will refuse it.
+    """
+
+    host: str
+    kind: str
+    namespace: str
+    name: str
+    backends: tuple[Backend, ...] = ()
+    addresses: tuple[str, ...] = ()
+    is_accepted: bool = True
+    has_certificate: bool = False
+    problem: Problem | None = None
+    https_problem: Problem | None = None
