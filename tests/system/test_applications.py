@@ -11,7 +11,7 @@ import pytest
 from kairos_testing.agents import CONFIG, Network, install_engine, launch, until
 from kairos_testing.chromium import HOME, require_page, trust_certificate
 from kairos_testing.images import REGISTRY, web_application
-from kairos_testing.kubernetes.ingress import application_objects, ingress_object, install_traefik
+from kairos_testing.kubernetes.ingress import application_objects, ingress_object, install_traefik, until_traefik_runs
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import LabError
 from tests.system.browser import open_browser
@@ -97,7 +97,7 @@ async def test_three_commands_show_an_application_with_a_trusted_certificate(for
         laptop, kubectl = cluster.laptop, cluster.kubectl
         await install_traefik(kubectl)
         laptop.path("/run/shop.tar").write_bytes(web_application("shop:1", PAGE))
-        await kubectl.run("rollout", "status", "-n", "kube-system", "daemonset/traefik", timeout=TIMEOUT)
+        await keep_traefik_on(cluster.masters[0], kubectl)
 
         await kairos(laptop, "image", "push", "/run/shop.tar")
         await kubectl.apply(*application_objects("shop", f"{REGISTRY}/shop:1"))
@@ -112,6 +112,13 @@ async def test_three_commands_show_an_application_with_a_trusted_certificate(for
         await check_refusal(cluster, outsider)
         await check_without_root(laptop, outsider)
         await check_power_cuts(cluster, phone)
+
+
+async def keep_traefik_on(agent, kubectl):
+    """If the node of Traefik's only pod loses power, Kubernetes waits five minutes before it starts another."""
+    patch = {"spec": {"template": {"spec": {"nodeSelector": {"kubernetes.io/hostname": agent.name}}}}}
+    await kubectl.run("patch", "-n", "kube-system", "deployment/traefik", "--patch", json.dumps(patch))
+    await until_traefik_runs(kubectl, TIMEOUT)
 
 
 async def check_dashboard(laptop, directory):
@@ -169,8 +176,6 @@ async def check_power_cuts(cluster, phone):
     members = (cluster.laptop, survivor.machine)
 
     await cut_power(victim, members)
-    # Traefik's Service still leads to the dead node, until Kubernetes notices too.
-    await eventually(lambda: cluster.kubectl.run("wait", "--for=condition=Ready=Unknown", f"node/{victim.name}"), 180)
     for device in (cluster.laptop, phone):
         await eventually(lambda device=device: device.run(*CURL, URL, "--cacert", "/run/ca.crt"), 60)
         await require_page(device, URL, PAGE)

@@ -13,12 +13,21 @@ from collections.abc import Sequence
 from importlib.util import find_spec
 from pathlib import Path
 
-from kairos_testing.kubernetes.cache import Progress
+from kairos_testing.kubernetes.cache import Progress, cached
 from kairos_testing.lab import LabError
 
 CHANNEL = "conda-forge"
 STALL_TIMEOUT = 120
 """Seconds without progress after which the download fails."""
+
+
+def fetch_package(name: str, version: str) -> Path:
+    """Return the directory with a package and its dependencies. They are downloaded once. Raises LabError."""
+
+    def fill(directory: Path) -> None:
+        install_packages([f"{name}=={version}"], directory / "env", lambda done, total: None)
+
+    return cached(f"{name}-{version}", fill) / "env"
 
 
 def install_packages(

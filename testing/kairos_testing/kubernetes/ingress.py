@@ -1,16 +1,18 @@
 """An ingress controller for a real cluster in the lab, and a web application behind it.
 
-Traefik runs as in k3s: its pods have the host ports 80 and 443, and it copies the addresses of its LoadBalancer Service
-into the status of each Ingress.
+Traefik runs as in k3s: a Deployment of one pod behind a LoadBalancer Service, whose addresses it copies into the status
+of each Ingress. A DaemonSet stands in for k3s' ServiceLB: it forwards each node's ports 80 and 443 to that Service.
+Source: Traefik's Helm chart 41; k3s, manifests/traefik.yaml and pkg/cloudprovider/servicelb.go.
 """
 
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
 from typing import Any
 
-from kairos_testing.kubernetes.cache import cached
-from kairos_testing.kubernetes.conda import install_packages
+from kairos_testing.kubernetes.conda import fetch_package
+from kairos_testing.kubernetes.gateway_api import install_gateway_api
 from kairos_testing.kubernetes.images import BUSYBOX
 from kairos_testing.kubernetes.kubectl import Kubectl
 from kairos_testing.volumes import claim_object
@@ -18,51 +20,64 @@ from kairos_testing.volumes import claim_object
 TRAEFIK = "3.7.1"
 
 _NAMESPACE = "kube-system"
+_METADATA = {"name": "traefik", "namespace": _NAMESPACE}
+_LABELS = {"app.kubernetes.io/name": "traefik", "app.kubernetes.io/instance": f"traefik-{_NAMESPACE}"}
 _ON_MASTERS_TOO = [{"key": "node-role.kubernetes.io/control-plane", "operator": "Exists"}]
+
+_ENTRY_POINTS = {"metrics": 9100, "traefik": 8080, "web": 8000, "websecure": 8443}
+_SERVICE_PORTS = {"web": 80, "websecure": 443}
+
 _ARGUMENTS = (
-    "--global.checknewversion=false",
-    "--global.sendanonymoususage=false",
-    "--entrypoints.web.address=:8000",
-    "--entrypoints.websecure.address=:8443",
-    "--entrypoints.websecure.http.tls=true",
+    *(f"--entryPoints.{name}.address=:{port}/tcp" for name, port in _ENTRY_POINTS.items()),
+    "--entryPoints.websecure.http.tls=true",
+    "--api.dashboard=true",
+    "--ping=true",
+    "--metrics.prometheus=true",
+    "--metrics.prometheus.entrypoint=metrics",
+    "--providers.kubernetesingress",
+    "--providers.kubernetesingress.allowEmptyServices=true",
     f"--providers.kubernetesingress.ingressendpoint.publishedservice={_NAMESPACE}/traefik",
+    "--log.level=INFO",
+    "--global.checknewversion=false",  # tests contact no public host
+)
+"""The chart's arguments, without the provider for Traefik's own kinds: their definitions come only with the chart."""
+
+_GATEWAY_ARGUMENTS = (
+    "--providers.kubernetesgateway",
+    "--providers.kubernetesgateway.statusaddress.service.name=traefik",
+    f"--providers.kubernetesgateway.statusaddress.service.namespace={_NAMESPACE}",
 )
 
+_FORWARD = """
+echo 1 >/proc/sys/net/ipv4/ip_forward
+nft "table ip forward_ports {
+    chain prerouting { type nat hook prerouting priority dstnat; tcp dport { 80, 443 } dnat to $1; }
+    chain postrouting { type nat hook postrouting priority srcnat; ip daddr $1 masquerade; }
+}"
+trap exit TERM
+sleep 2147483647 & wait
+"""
 
-async def install_traefik(kubectl: Kubectl) -> None:
-    """Run Traefik on every node, without waiting for it. It is downloaded once. Raises LabError."""
-    prefix = await asyncio.to_thread(
-        cached,
-        f"traefik-{TRAEFIK}",
-        lambda path: install_packages([f"traefik=={TRAEFIK}"], path / "env", lambda *_: None),
-    )
-    ports = ((80, 8000), (443, 8443))
-    container = {
-        "name": "traefik",
-        "image": BUSYBOX,
-        "imagePullPolicy": "Never",
-        "command": ["/traefik", *_ARGUMENTS],
-        "ports": [{"hostPort": outer, "containerPort": inner} for outer, inner in ports],
-        "volumeMounts": [{"name": "program", "mountPath": "/traefik", "readOnly": True}],
-    }
-    volumes = [{"name": "program", "hostPath": {"path": str(prefix / "env/bin/traefik")}}]
-    pod = {"serviceAccountName": "traefik", "volumes": volumes, "tolerations": _ON_MASTERS_TOO}
-    metadata = {"name": "traefik", "namespace": _NAMESPACE}
-    binding = {
-        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
-        "subjects": [{"kind": "ServiceAccount", **metadata}],
-    }
-    service = {
-        "type": "LoadBalancer",
-        "selector": {"app": "traefik"},
-        "ports": [{"name": f"port-{outer}", "port": outer, "targetPort": inner} for outer, inner in ports],
-    }
-    await kubectl.apply(
-        {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata},
-        {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": metadata, **binding},
-        _workload("DaemonSet", metadata, container, **pod),
-        {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": service},
-    )
+
+async def install_traefik(kubectl: Kubectl, *, gateway_api: bool = False) -> None:
+    """Run Traefik, without waiting for it. It is downloaded once. Raises LabError.
+
+    `gateway_api` adds the Gateway API and the GatewayClass `traefik`. A Gateway's listeners must have the ports of
+    Traefik's pod: 8000 for HTTP, and 8443 for HTTPS.
+    """
+    prefix = await asyncio.to_thread(fetch_package, "traefik", TRAEFIK)
+    arguments = list(_ARGUMENTS)
+    if gateway_api:
+        await install_gateway_api(kubectl, "traefik", "traefik.io/gateway-controller")
+        arguments += _GATEWAY_ARGUMENTS
+    await kubectl.apply(*_account(), _ingress_class(), _deployment(prefix / "bin/traefik", arguments), _service())
+    service = await kubectl.get("service", "traefik", f"--namespace={_NAMESPACE}")
+    await kubectl.apply(_host_ports(service["spec"]["clusterIP"]))
+
+
+async def until_traefik_runs(kubectl: Kubectl, timeout: float = 300.0) -> None:
+    """Wait until Traefik's pod is ready. Raises LabError."""
+    await kubectl.run("rollout", "status", f"--namespace={_NAMESPACE}", "deployment/traefik", timeout=timeout)
 
 
 def ingress_object(name: str, host: str, **spec: Any) -> dict[str, Any]:
@@ -86,15 +101,82 @@ def application_objects(name: str, image: str) -> list[dict[str, Any]]:
     volumes = [{"name": "data", "persistentVolumeClaim": {"claimName": name}}]
     service = {"selector": {"app": name}, "ports": [{"port": 80, "targetPort": 8080}]}
     return [
-        _workload("Deployment", metadata, container, volumes=volumes),
+        _workload("Deployment", metadata, {"app": name}, {"containers": [container], "volumes": volumes}),
         claim_object(name),
         {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": service},
         ingress_object(name, f"{name}.kairos"),
     ]
 
 
-def _workload(kind: str, metadata: dict[str, str], container: dict[str, Any], **fields: Any) -> dict[str, Any]:
-    labels = {"app": metadata["name"]}
-    pod = {"containers": [container], "terminationGracePeriodSeconds": 1, **fields}
-    spec = {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}}
+def _account() -> list[dict[str, Any]]:
+    binding = {
+        "apiVersion": "rbac.authorization.k8s.io/v1",
+        "kind": "ClusterRoleBinding",
+        "metadata": {"name": "traefik"},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "ServiceAccount", **_METADATA}],
+    }
+    return [{"apiVersion": "v1", "kind": "ServiceAccount", "metadata": _METADATA}, binding]
+
+
+def _ingress_class() -> dict[str, Any]:
+    return {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "IngressClass",
+        "metadata": {"name": "traefik", "annotations": {"ingressclass.kubernetes.io/is-default-class": "true"}},
+        "spec": {"controller": "traefik.io/ingress-controller"},
+    }
+
+
+def _deployment(program: Path, arguments: list[str]) -> dict[str, Any]:
+    container = {
+        "name": "traefik",
+        "image": BUSYBOX,
+        "imagePullPolicy": "Never",
+        "command": ["/traefik"],
+        "args": arguments,
+        "ports": [{"name": name, "containerPort": port} for name, port in _ENTRY_POINTS.items()],
+        # The chart's probe fails after 2 s, which a busy host would exceed.
+        "readinessProbe": {"httpGet": {"path": "/ping", "port": "traefik"}, "periodSeconds": 2, "timeoutSeconds": 20},
+        "resources": {"requests": {"cpu": "100m"}},  # without a request, a pod gets almost no time on a busy master
+        "volumeMounts": [{"name": "program", "mountPath": "/traefik", "readOnly": True}],
+    }
+    pod = {
+        "containers": [container],
+        "serviceAccountName": "traefik",
+        "securityContext": {"runAsUser": 65532, "runAsGroup": 65532},
+        "priorityClassName": "system-cluster-critical",
+        "tolerations": _ON_MASTERS_TOO,
+        "volumes": [{"name": "program", "hostPath": {"path": str(program)}}],
+    }
+    return _workload("Deployment", {**_METADATA, "labels": _LABELS}, _LABELS, pod)
+
+
+def _service() -> dict[str, Any]:
+    ports = [{"name": name, "port": port, "targetPort": name} for name, port in _SERVICE_PORTS.items()]
+    spec = {"type": "LoadBalancer", "selector": _LABELS, "ports": ports}
+    return {"apiVersion": "v1", "kind": "Service", "metadata": {**_METADATA, "labels": _LABELS}, "spec": spec}
+
+
+def _host_ports(cluster_ip: str) -> dict[str, Any]:
+    """Return the DaemonSet that has the host ports. Its pods are ready once Traefik answers through them.
+
+    It lacks the prefix `svclb-` of k3s' DaemonSet, because it assigns no addresses: Kairos must do that.
+    """
+    container = {
+        "name": "forward",
+        "image": BUSYBOX,
+        "imagePullPolicy": "Never",
+        "command": ["sh", "-ec", _FORWARD, "-", cluster_ip],
+        "ports": [{"hostPort": port, "containerPort": port} for port in _SERVICE_PORTS.values()],
+        "readinessProbe": {"tcpSocket": {"port": 80}, "periodSeconds": 2},
+        "securityContext": {"privileged": True},
+    }
+    pod = {"containers": [container], "tolerations": _ON_MASTERS_TOO}
+    return _workload("DaemonSet", _METADATA, {"app": "traefik-host-ports"}, pod)
+
+
+def _workload(kind: str, metadata: dict[str, Any], labels: dict[str, str], pod: dict[str, Any]) -> dict[str, Any]:
+    template = {"metadata": {"labels": labels}, "spec": {**pod, "terminationGracePeriodSeconds": 1}}
+    spec = {"selector": {"matchLabels": labels}, "template": template}
     return {"apiVersion": "apps/v1", "kind": kind, "metadata": metadata, "spec": spec}
