@@ -81,7 +81,7 @@ async def test_the_tutorial_ends_with_the_restored_shop_on_a_phone(site):
     kubectl = Kubectl(master, "/etc/kubernetes/admin.conf")
     await install_traefik(kubectl)  # k3s includes it
 
-    await reader.run("docker build", "kairos image push", "kubectl apply")
+    await reader.run("chmod", "docker build", "kairos image push", "kubectl apply")
     opening = await site.start(f"{reader.next_command('kairos open')} --no-open")
 
     async def link():
