@@ -5,7 +5,12 @@ __all__ = ["clean", "format_age", "format_size"]
 
 def clean(value: object, limit: int = 80) -> str:
     """Return a peer's text, shortened and without control characters; "" if the value is not text."""
-    return "".join(each if each.isprintable() else "?" for each in value[:limit]) if isinstance(value, str) else ""
+    if not isinstance(value, str):
+        return ""
+    text = value[:limit]
+    if text.isprintable():  # much faster than the loop
+        return text
+    return "".join(each if each.isprintable() else "?" for each in text)
 
 
 def format_size(size: int) -> str:

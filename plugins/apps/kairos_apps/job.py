@@ -3,13 +3,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
+from typing import Any
 
 from kairos_apps.listing import applications, responsible_master
 from kairos_apps.settings import AppSettings
-from kairos_core import Finding, Job, JobHost, Severity
+from kairos_core import ControlError, Finding, Job, JobHost, Severity
 from kairos_core.host.lan_addresses import lan_addresses
 from kairos_sdk.text import clean
 
@@ -38,6 +39,11 @@ class AppsJob(Job):
             texts = ((clean(message, 400), clean(remedy, 400)) for message, remedy in problems)
             return [Finding("applications", Severity.NOTE, message, remedy) for message, remedy in texts]
         return ()
+
+
+async def answer_request(host: JobHost, request: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Answer a request for the reports on the applications. Raises KairosError."""
+    raise ControlError("it does not watch the applications")
 
 
 class PrivatePortsJob(Job):

@@ -1,4 +1,4 @@
-"""The plugin's routes in the agent's HTTP API. They read only the ledger, so a bridge answers them too."""
+"""The plugin's routes in the agent's HTTP API. A bridge answers them too."""
 
 from __future__ import annotations
 
@@ -10,7 +10,13 @@ from kairos_apps.listing import applications, responsible_master
 
 async def _applications(call: Call) -> Any:
     host = call.control.job_host()
-    return json_response([each.to_json() for each in applications(host)] if host else [])
+    if host is None:
+        return json_response([])
+    if call.query.get("details", "0") in ("0", "false"):
+        return json_response([each.to_json() for each in applications(host)])
+    from kairos_apps.report_requests import read_reports  # noqa: PLC0415 - an idle agent never needs it
+
+    return json_response([each.to_json() for each in await read_reports(host, call.query.get("host", ""))])
 
 
 async def _authority_key(call: Call) -> Any:

@@ -1,0 +1,97 @@
+"""Gets the reports on the applications from a master, through the peer service `apps`.
+
+{"request": "reports", "after": KEY, "host": NAME or ""}  {"reports": […], "next": KEY, or "" on the last page}
+
+A page starts after a key, so that the deletion of an earlier host hides no other one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from kairos_apps.job import answer_request
+from kairos_apps.listing import TOPIC, applications, responsible_master
+from kairos_apps.report import Report, matching
+from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError, safe_name
+from kairos_sdk.errors import OperationError
+from kairos_sdk.peers.messages import ServiceClient
+
+TOTAL_TIME = 8.0
+"""Seconds for all masters together. The API's clients give up after 10 s."""
+
+PAGE_TIME = 3.5
+"""Seconds for one page, which leaves time to ask the next master if the first one hangs."""
+
+MAX_PAGES = 200
+"""Pages of one list. They hold about 20,000 hosts."""
+
+PAGE = 200
+"""Reports in one page. Reading them takes some milliseconds of the event loop."""
+
+
+async def read_reports(host: JobHost, name: str = "") -> list[Report]:
+    """Return the reports on all hosts, or on those that match a name.
+
+    If no master answers, return the ledger's applications, with the state "unknown".
+    """
+    try:
+        async with asyncio.timeout(TOTAL_TIME):
+            reports = await _ask_masters(host, name)
+    except TimeoutError:
+        reports = _from_ledger(host, "no master has answered in time")
+    except KairosError as error:
+        reports = _from_ledger(host, str(error))
+    return matching(reports, name) if name else reports
+
+
+def _from_ledger(host: JobHost, reason: str) -> list[Report]:
+    return [
+        Report(
+            host=each.host,
+            reason=reason,
+            remedy="kairos status",
+            service=each.service,
+            addresses=each.addresses,
+            has_certificate=each.has_certificate,
+        )
+        for each in applications(host)
+    ]
+
+
+async def _ask_masters(host: JobHost, name: str) -> list[Report]:
+    """Ask the responsible master, and then the others. Raises KairosError."""
+    responsible = responsible_master(host)[0]
+    masters = host.cluster.masters if host.cluster else frozenset()
+    online = [peer for peer in masters if peer == host.me.peer or host.is_alive(peer)]
+    failure = "no master is online"
+    for master in sorted(online, key=lambda peer: (peer != responsible, peer)):
+        try:
+            return await _ask(host, master, name)
+        except (KairosError, TimeoutError) as error:
+            known_as = next((each.name for each in host.members() if each.peer == master), "")
+            cause = str(error) or "it does not answer"
+            failure = f"the master {safe_name(known_as, master)} does not report the state: {cause}"
+    raise OperationError(failure)
+
+
+async def _ask(host: JobHost, master: PeerId, name: str) -> list[Report]:
+    client = ServiceClient(host, TOPIC)
+    reports: list[Report] = []
+    after: Any = ""
+    async with client.keep_open():
+        for _ in range(MAX_PAGES):
+            request = {"request": "reports", "after": after, "host": name}
+            async with asyncio.timeout(PAGE_TIME):
+                if master == host.me.peer:
+                    reply = await answer_request(host, request)
+                else:
+                    reply = await client.ask(master, request)
+            page = reply.get("reports")
+            if not isinstance(page, list) or len(page) > PAGE:
+                raise ProtocolError(Drop.MALFORMED, "the list of applications")
+            reports += map(Report.from_json, page)
+            if not (after := reply.get("next")):
+                return reports
+            await asyncio.sleep(0)  # this node's own answers never wait
+    raise OperationError(f"its list has more than {MAX_PAGES} pages")

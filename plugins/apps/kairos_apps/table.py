@@ -1,0 +1,141 @@
+"""Prints the table of applications, for `kairos open` without a name."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Any, NamedTuple
+
+import click
+
+from kairos_app.api.client import ApiClient
+from kairos_app.cli.output import format_columns, print_json, printable
+from kairos_apps.report import Report, State
+from kairos_core import ControlError
+from kairos_sdk.text import format_age
+
+MAX_SHOWN = 2
+"""Nodes or images in one cell. The JSON has the others."""
+
+MAX_REMEDIES = 5
+"""Remedies below the table."""
+
+_HEADERS = ("URL", "STATE", "NODES", "IMAGE", "BACKUP", "REASON")
+_EMPTY = "There are no applications. To add one: kubectl create ingress shop --rule='shop.kairos/*=SERVICE:PORT'"
+_OLD_AGENT = "the agent or the bridge is too old to report the state"
+
+Volumes = Mapping[str, Mapping[str, Any]]
+"""What the plugin `volumes` says about each claim."""
+
+
+class Backup(NamedTuple):
+    """The backups of an application's claims.
+
+    `state` is "none" without claims, "never" if a claim has no backup, "excluded" if no claim should have one,
+    "unknown", or "done". Then `time` is that of the claim that has waited longest for a new backup.
+    """
+
+    state: str
+    time: int | None = None
+
+
+def get_reports(client: ApiClient, host: str = "") -> list[Report]:
+    """Return the reports on all hosts, or on those that match a name, the best match first. Raises ControlError.
+
+    An agent of version 0.3.0 ignores `host`, and reports no state.
+    """
+    rows = json.loads(client.text("apps", query={"details": "1", "host": host}))
+    reports = []
+    for row in rows:
+        report = Report.from_json(row)
+        reports.append(report if "state" in row else replace(report, reason=_OLD_AGENT))
+    return reports
+
+
+def show_applications(client: ApiClient, as_json: bool) -> None:
+    """Print each application on a line that starts with its URL, the broken ones first. Raises ControlError."""
+    reports = sorted(get_reports(client), key=lambda each: (each.state.rank, each.host))
+    volumes = _get_volumes(client) if any(each.claims for each in reports) else {}
+    backups = [backup_of(each.claims, volumes) for each in reports]
+    if as_json:
+        print_json(
+            [{**each.to_json(), "backup": backup._asdict()} for each, backup in zip(reports, backups, strict=True)]
+        )
+        return
+    if not reports:
+        click.echo(_EMPTY)
+        return
+    header, _, lines = format_columns(_HEADERS, list(map(_row, reports, backups))).partition("\n")
+    # Scripts read a URL from each line of the standard output.
+    click.echo(header, err=True)
+    click.echo(lines)
+    _show_remedies(reports)
+
+
+def backup_of(claims: Sequence[str], volumes: Volumes | None) -> Backup:
+    """Sum up the backups of some claims. `volumes` is None if they could not be listed."""
+    if not claims:
+        return Backup("none")
+    if volumes is None:
+        return Backup("unknown")
+    wanted = [volumes.get(claim, {}) for claim in claims if volumes.get(claim, {}).get("mode") != "no"]
+    if not wanted:
+        return Backup("excluded")
+    oldest = min(map(_time_of, wanted))
+    return Backup("done", oldest) if oldest else Backup("never")
+
+
+def _time_of(volume: Mapping[str, Any]) -> int:
+    report = volume.get("report")
+    moment = report.get("time") if isinstance(report, Mapping) else 0
+    return moment if isinstance(moment, int) and 0 < moment < 1 << 35 else 0
+
+
+def _get_volumes(client: ApiClient) -> Volumes | None:
+    try:
+        listing = json.loads(client.text("volumes", query={"cached": "1"}))
+    except ControlError:  # the plugin is not installed, or no master answers it
+        return None
+    return {str(each.get("claim")): each for each in listing["volumes"]}
+
+
+def _row(report: Report, backup: Backup) -> tuple[str, ...]:
+    return (
+        report.url or report.host,
+        report.state.value,
+        _cell(report.nodes),
+        _cell(report.images),
+        _backup_cell(backup),
+        "; ".join(filter(None, (report.reason, report.https_problem))),
+    )
+
+
+def _cell(names: Sequence[str]) -> str:
+    """A digest would double the width of the table."""
+    shown = ",".join(_short_digest(name) for name in names[:MAX_SHOWN])
+    return f"{shown},+{len(names) - MAX_SHOWN}" if len(names) > MAX_SHOWN else shown
+
+
+def _short_digest(image: str) -> str:
+    name, mark, digest = image.partition("@sha256:")
+    return name + mark + digest[:12]
+
+
+def _backup_cell(backup: Backup) -> str:
+    if backup.time is not None:
+        return format_age(time.time() - backup.time)
+    return "" if backup.state == "none" else backup.state
+
+
+def _show_remedies(reports: Sequence[Report]) -> None:
+    hosts: dict[str, str] = {}
+    for report in reports:
+        remedy = "" if report.state is State.STARTING else report.remedy
+        for each in filter(None, (remedy, report.https_remedy)):
+            hosts.setdefault(each, report.host)
+    if hosts:
+        click.echo(err=True)
+    for remedy, host in list(hosts.items())[:MAX_REMEDIES]:
+        click.echo(printable(f"{host} -> {remedy}"), err=True)
