@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 import hashlib
 import os
 import platform
@@ -18,6 +19,10 @@ from kairos_core import KairosError, __version__
 from kairos_deploy.facts import ARCHITECTURES
 from kairos_deploy.processes import DeployError, run_kairos
 from kairos_sdk.host.releases import Release
+from kairos_sdk.host.tar_reader import TarLimits, open_tar
+
+LIMITS = TarLimits(size=2 << 30, entries=100_000)
+"""Over ten times the bytes and the entries of a release."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,8 +99,8 @@ def _repack(tree: Path, arch: str, scratch: Path) -> Path:
 
 def _describe(path: Path) -> Archive:
     try:
-        with tarfile.open(path) as archive:
-            entry = next(entry for entry in archive if entry.name == "kairos/BUILD")
+        with gzip.open(path) as file, open_tar(file, LIMITS) as archive:
+            entry = next(entry for entry in archive if entry.name == "kairos/BUILD" and entry.isfile())
             stream = archive.extractfile(entry)
             assert stream is not None
             return Archive(path, sha256_of(path), stream.read(200).decode().strip())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import re
 import tarfile
 import zlib
@@ -15,6 +16,7 @@ from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.host.checksums import parse_checksums
+from kairos_sdk.host.tar_reader import TarLimits, open_tar
 
 KIND = "agent"
 
@@ -24,18 +26,8 @@ _MACHINES = {62: "x86_64", 183: "aarch64"}
 _BUILD = re.compile(r"\d[\w.+-]{0,79}", re.ASCII)
 _BLOCK = 4096
 
-MAX_UNPACKED, MAX_ENTRIES, MAX_EXTENSION = 2 << 30, 100_000, 8192
-"""Limits on an archive's bytes and entries, over ten times those of a release, and on the bytes of a long name."""
-
-
-class _BoundedEntry(tarfile.TarInfo):
-    """A tar header that is checked before `tarfile` reads what follows it, which it would do at any size."""
-
-    def _proc_member(self, tar: tarfile.TarFile) -> Any:  # the method that tarfile provides for subclasses
-        limit = MAX_UNPACKED - self.offset if self.isfile() else MAX_EXTENSION
-        if not 0 <= self.size <= limit or self.type == tarfile.GNUTYPE_SPARSE:
-            raise tarfile.ReadError("an entry is too large")
-        return super()._proc_member(tar)  # type: ignore[misc]
+LIMITS = TarLimits(size=2 << 30, entries=100_000)
+"""Over ten times the bytes and the entries of a release."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,16 +71,13 @@ def read_archive(path: Path, checksums: Collection[str]) -> Archive:
         raise FleetError(f"{path} is damaged: its SHA-256 is {digest}, expected {' or '.join(expected)}. Get it again")
     heads, unpacked = dict.fromkeys(("kairos/BUILD", "kairos/libexec/python"), b""), 0
     try:
-        # "r|gz" would stop after the first of several gzip members.
-        with tarfile.open(path, "r:gz", tarinfo=_BoundedEntry) as archive:
-            for count, entry in enumerate(archive):
+        with gzip.open(path) as file, open_tar(file, LIMITS) as archive:
+            for entry in archive:
                 unpacked += -(-max(entry.size, 1) // _BLOCK) * _BLOCK
-                if unpacked > MAX_UNPACKED or count >= MAX_ENTRIES or entry.issparse():
-                    raise tarfile.ReadError("the archive is too large")
                 name = entry.name.rstrip("0123456789.")  # the version of Python
                 if name in heads and entry.isfile() and (content := archive.extractfile(entry)):
                     heads[name] = content.read(100)
-    except (OSError, EOFError, tarfile.TarError, zlib.error, ValueError, RecursionError):
+    except (OSError, EOFError, tarfile.TarError, zlib.error):
         heads = dict.fromkeys(heads, b"")
     build = heads["kairos/BUILD"].decode(errors="replace").strip()
     arch = _MACHINES.get(int.from_bytes(heads["kairos/libexec/python"][18:20], "little"))
