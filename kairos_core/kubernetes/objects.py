@@ -83,7 +83,7 @@ class ClusterObjects:
         body = {**wanted, "apiVersion": resource_of(kind)[0], "metadata": metadata}
         present = await self.get(kind, namespace, name)
         if present is None:
-            await self._request("POST", path_of(kind, namespace), body)
+            await self._request("POST", path_of(kind, namespace), _without_none(body))
         elif not self._owns(present):
             return False
         elif not has_fields(present, body):
@@ -133,7 +133,7 @@ class ClusterObjects:
         query = path.partition("?")[2]
         is_one_object = not query or "limit=1" in query.split("&")
         media = "application/merge-patch+json" if method == "PATCH" else JSON
-        headers = {"Accept": accept, "Content-Type": media}
+        headers = {"Accept": accept, "Content-Type": media, "User-Agent": self._owner}  # names the field manager
         content = "" if body is None else json.dumps(body)
         try:
             status, text = await request_server(self._credentials, f"{method} {path}", headers, content, is_one_object)
@@ -180,6 +180,13 @@ def has_fields(present: Any, wanted: Any) -> bool:
         items = present or []  # the server writes an empty list as null
         return len(items) == len(wanted) and all(map(has_fields, items, wanted))
     return bool(present == wanted)
+
+
+def _without_none(value: Any) -> Any:
+    """Drop the keys that a patch would remove. In a new object, the API server takes null in a map for ""."""
+    if isinstance(value, Mapping):
+        return {key: _without_none(each) for key, each in value.items() if each is not None}
+    return value
 
 
 def _parse(text: str) -> Object | None:

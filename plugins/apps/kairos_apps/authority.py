@@ -20,9 +20,12 @@ from kairos_core import Identity
 
 PrivateKey = ec.EllipticCurvePrivateKey
 
-LEAF_LIFETIME, LEAF_RENEWAL = timedelta(days=90), timedelta(days=30)
-INTERMEDIATE_LIFETIME, INTERMEDIATE_RENEWAL = timedelta(days=5 * 365), timedelta(days=365)
-"""How long a certificate is valid, and how long before its end it is replaced."""
+LEAF_LIFETIME = timedelta(days=90)
+
+INTERMEDIATE_LIFETIME = timedelta(days=5 * 365)
+
+INTERMEDIATE_RENEWAL = timedelta(days=365)
+"""How long before its end the certificate of a cluster's CA is replaced."""
 
 CLOCK_SKEW = timedelta(days=1)
 """How far a client's clock may be behind."""
@@ -32,6 +35,7 @@ ONLY_KAIROS = x509.NameConstraints(
 )
 
 _ROOT_VALIDITY = datetime(2025, 1, 1, tzinfo=UTC), datetime(2075, 1, 1, tzinfo=UTC)
+_CLUSTER = "Kairos cluster"
 _PEM = serialization.Encoding.PEM
 
 
@@ -56,7 +60,7 @@ class Authority:
         key = serialization.load_pem_public_key(public_key.encode())
         if not isinstance(key, ec.EllipticCurvePublicKey):
             raise ValueError("not an elliptic curve key")
-        name = f"Kairos cluster {x509.SubjectKeyIdentifier.from_public_key(key).digest[:4].hex()}"
+        name = f"{_CLUSTER} {x509.SubjectKeyIdentifier.from_public_key(key).digest[:4].hex()}"
         return _sign(_as_authority(self._draft(name, key, now, INTERMEDIATE_LIFETIME), key, depth=0), self.key)
 
     def issue(self, hosts: Collection[str], now: datetime) -> tuple[str, str]:
@@ -66,15 +70,6 @@ class Authority:
         draft = draft.add_extension(x509.SubjectAlternativeName(map(x509.DNSName, sorted(hosts))), critical=False)
         draft = draft.add_extension(_key_usage(is_authority=False), critical=True)
         return _sign(draft, self.key) + self.certificate, format_key(key)
-
-    def is_current(self, chain: str, hosts: Collection[str], now: datetime) -> bool:
-        """Return True if this CA has issued the chain for exactly these hosts, and it is not due for renewal."""
-        try:
-            names = parse(chain).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        except (ValueError, x509.ExtensionNotFound):
-            return False
-        has_hosts = set(names.get_values_for_type(x509.DNSName)) == set(hosts)
-        return has_hosts and chain.endswith(self.certificate) and is_valid(chain, now, LEAF_RENEWAL)
 
     def _draft(
         self, name: str, key: ec.EllipticCurvePublicKey, now: datetime, lifetime: timedelta
@@ -86,6 +81,20 @@ class Authority:
 def parse(certificate: str) -> x509.Certificate:
     """Parse the first certificate of a chain. Raises ValueError."""
     return x509.load_pem_x509_certificate(certificate.encode())
+
+
+def names_of(certificate: x509.Certificate) -> frozenset[str]:
+    """Return the host names of a certificate. Browsers ignore its common name. Raises ValueError."""
+    try:
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+        return frozenset()
+    return frozenset(name.lower() for name in names.get_values_for_type(x509.DNSName))
+
+
+def is_from_a_cluster(certificate: x509.Certificate) -> bool:
+    """Return True if a certificate names the CA of a Kairos cluster as its issuer. This verifies nothing."""
+    return certificate.issuer.rfc4514_string().startswith(f"CN={_CLUSTER} ")
 
 
 def is_valid(certificate: str, now: datetime, margin: timedelta = timedelta()) -> bool:

@@ -1,118 +1,261 @@
-"""Reads Ingresses, and decides which of their hosts get a name and a certificate. No I/O."""
+"""Reads Ingresses, and decides which namespace has each host. No I/O.
+
+The cost of each function grows in proportion to its input, because any user of any namespace writes that input.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 
-from kairos_sdk.kubernetes.client import Object
+from kairos_apps.hostnames import SUFFIX, NameIndex, wildcard_of
+from kairos_apps.states import Backend, Problem
+from kairos_sdk.kubernetes.client import MANAGED_BY, Object
 
-KIND, SUFFIX = "networking.k8s.io/v1/Ingress", ".kairos"
+KIND = "networking.k8s.io/v1/Ingress"
+
+OWNER = "kairos-apps"
+"""The value of the label MANAGED_BY on the objects that this plugin writes, and their field manager."""
 
 OPT_OUT = "kairos.io/https"
-"""An annotation. With the value "false", Kairos neither changes the Ingress nor fills its Secrets."""
+"""An annotation. With the value "false", the object's hosts get no certificate from Kairos."""
+
+CLASS_ANNOTATION = "kubernetes.io/ingress.class"
 
 MAX_NAME = 100
 """Characters of a name without the suffix, as for the records of the plugin `names`."""
 
+MAX_PATHS = 20
+"""Paths of one host that are followed to their Services. The controller serves the others too."""
+
+MAX_OBJECT_HOSTS = 500
+"""Hosts of one object. They share a certificate, and browsers refuse one of more than 100 kB."""
+
+MAX_NAMESPACE_HOSTS = 2500
+"""Hosts of one namespace, so that it can take neither all of MAX_HOSTS nor the master's CPU."""
+
+MAX_HOSTS = 5000
+"""Hosts of a cluster. Their record must fit into a ConfigMap, which has at most 1 MiB."""
+
+_ENTRY_POINTS = "traefik.ingress.kubernetes.io/router.entrypoints"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ingress:
-    """The parts of an Ingress that this plugin needs.
+    """The parts of an Ingress that this plugin needs. An HTTPRoute and its Gateways are described in the same way.
 
-    `backends` has NAMESPACE/NAME:PORT, or "", for each host below .kairos. `tls` has the hosts of each Secret.
+    `backends` has the hosts below .kairos. `tls` has the Secret that each of them uses, as NAMESPACE/NAME. `secrets`
+    has all Secrets that the object names, and whether Kairos may fill them. `no_https` says why its hosts get no
+    certificate from Kairos, and `problem` why it is not routed.
+
+    It `is_own` if Kairos has created it, for the Ingress with the UID `owner`. It `has_added_tls` if Kairos 0.3.0 has
+    written its tls section.
     """
 
+    kind: str = "Ingress"
     namespace: str
     name: str
+    uid: str = ""
     created: str = ""
-    version: str = ""
-    backends: Mapping[str, str] = field(default_factory=dict)
-    tls: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    backends: Mapping[str, tuple[Backend, ...]] = field(default_factory=dict)
+    tls: Mapping[str, str] = field(default_factory=dict)
+    secrets: Mapping[str, bool] = field(default_factory=dict)
     addresses: tuple[str, ...] = ()
-    wants_certificate: bool = True
+    class_name: str = ""
+    class_annotation: str = ""
+    no_https: str = ""
+    problem: Problem | None = None
+    is_own: bool = False
+    owner: str = ""
+    has_added_tls: bool = False
 
     def __str__(self) -> str:
-        return f"{self.namespace}/{self.name}"
+        return f"{self.kind} {self.namespace}/{self.name}"
 
-    @property
-    def default_secret(self) -> str:
-        """The Secret in the `tls` section that Kairos adds to an Ingress without one."""
-        return f"{self.name[:200].rstrip('.-')}-kairos-tls"
+    def command(self, verb: str) -> str:
+        """Return a kubectl command for this object."""
+        return f"kubectl {verb} {self.kind.lower()} -n {self.namespace} {self.name}"
 
 
 @dataclass(slots=True)
 class Hosts:
-    """The Ingress of each accepted host, the oldest first, and a (message, remedy) for each problem."""
+    """The oldest object of each accepted host, and the reason for each host of an object that is refused.
+
+    `ingresses` are all objects within the limits of their namespace, the oldest first.
+    """
 
     owners: dict[str, Ingress] = field(default_factory=dict)
-    problems: list[tuple[str, str]] = field(default_factory=list)
+    refused: list[tuple[str, Ingress, str]] = field(default_factory=list)
+    ingresses: list[Ingress] = field(default_factory=list)
 
-    def allows(self, host: str, namespace: str) -> bool:
-        """Return True if a namespace may have a certificate for a host."""
-        return host in self.owners and self.owners[host].namespace == namespace
+    def of(self, ingress: Ingress) -> list[str]:
+        """Return those hosts of an object that its namespace has."""
+        owners = self.owners
+        return [host for host in _hosts_of(ingress) if host in owners and owners[host].namespace == ingress.namespace]
+
+
+def own_name(name: str) -> str:
+    """Return the name of the Ingress and the Secret that Kairos keeps for the Ingress with this name."""
+    return f"{name[:200].rstrip('.-')}-kairos-tls"
 
 
 def read_ingress(item: Object) -> Ingress:
     """Convert an Ingress that the API server has validated."""
-    metadata, spec = item["metadata"], item.get("spec", {})
-    annotations, tls = metadata.get("annotations", {}), dict[str, frozenset[str]]()
-    served = [rule.get("host", "") for rule in spec.get("rules") or ()]
-    for entry in spec.get("tls") or ():
-        secret, listed = entry.get("secretName", ""), entry.get("hosts") or served
-        covered = (host for host in served if any(_overlap(host, each) for each in listed))
-        tls[secret] = tls.get(secret, frozenset()).union(listed, covered)
-    rules = [rule for rule in spec.get("rules") or () if rule.get("host", "").endswith(SUFFIX)]
+    metadata = item["metadata"]
+    spec = item.get("spec", {})
+    namespace = metadata["namespace"]
+    annotations = metadata.get("annotations") or {}
+    backends = _read_rules(namespace, spec)
     status = item.get("status", {}).get("loadBalancer", {}).get("ingress") or ()
     return Ingress(
-        namespace=metadata["namespace"],
+        namespace=namespace,
         name=metadata["name"],
+        uid=metadata.get("uid", ""),
         created=metadata.get("creationTimestamp", ""),
-        version=metadata.get("resourceVersion", ""),
-        backends={rule["host"]: _backend(metadata["namespace"], rule, spec) for rule in reversed(rules)},
-        tls=tls,
+        backends=backends,
+        tls=_secret_of_each(backends, namespace, spec),
+        secrets=_named_secrets(namespace, spec, may_fill=leaves_secrets_to_kairos(annotations)),
         addresses=tuple(each["ip"] for each in status if each.get("ip")),
-        wants_certificate=annotations.get(OPT_OUT) != "false" and not any("cert-manager.io/" in a for a in annotations),
+        class_name=spec.get("ingressClassName") or "",
+        class_annotation=annotations.get(CLASS_ANNOTATION, "")[:253],
+        no_https=reason_for_no_https(annotations),
+        is_own=(metadata.get("labels") or {}).get(MANAGED_BY) == OWNER,
+        owner=next((each["uid"] for each in metadata.get("ownerReferences") or ()), ""),
+        has_added_tls=_has_added_tls(item),
     )
 
 
-def _backend(namespace: str, rule: Object, spec: Object) -> str:
-    paths = sorted(rule.get("http", {}).get("paths", ()), key=lambda each: len(each.get("path", "")))
-    service = (paths[0]["backend"] if paths else spec.get("defaultBackend", {})).get("service")
-    if not service:
-        return ""
-    return f"{namespace}/{service['name']}:{service['port'].get('number') or service['port'].get('name')}"
+def reason_for_no_https(annotations: Mapping[str, str]) -> str:
+    """Return why an object with these annotations wants no certificate, or ""."""
+    if annotations.get(OPT_OUT) == "false":
+        return f'has the annotation {OPT_OUT}: "false"'
+    if annotations.get(_ENTRY_POINTS, "").strip() == "web":
+        return "is limited to Traefik's entry point for HTTP"
+    return ""
 
 
-def assign_hosts(ingresses: Iterable[Ingress], reserved: Collection[str]) -> Hosts:
-    """Give each host to the namespace that asked first. `reserved` has the names of machines and signed records."""
+def leaves_secrets_to_kairos(annotations: Mapping[str, str]) -> bool:
+    """Return False if an object's annotations say that something else creates the Secrets that it names."""
+    is_managed = any("cert-manager.io/" in name or name == "kubernetes.io/tls-acme" for name in annotations)
+    return not is_managed and annotations.get(OPT_OUT) != "false"
+
+
+def shortest_paths(backends: Iterable[Backend]) -> tuple[Backend, ...]:
+    """Return up to MAX_PATHS different backends, the shortest path first."""
+    return tuple(sorted(dict.fromkeys(backends), key=lambda each: len(each.path))[:MAX_PATHS])
+
+
+def _read_rules(namespace: str, spec: Object) -> dict[str, tuple[Backend, ...]]:
+    found: dict[str, list[Backend]] = {}
+    default = [{"backend": spec.get("defaultBackend") or {}}]
+    for rule in spec.get("rules") or ():
+        host = rule.get("host", "")
+        if not host.endswith(SUFFIX):
+            continue
+        if host not in found and len(found) > MAX_OBJECT_HOSTS:  # the first one over the limit is kept, to report it
+            continue
+        backends = found.setdefault(host, [])
+        for path in (rule.get("http") or {}).get("paths") or default:
+            if service := path["backend"].get("service"):
+                port = service["port"].get("number") or service["port"].get("name")
+                backends.append(Backend((path.get("path") or "/")[:200], namespace, service["name"], str(port)))
+    return {host: shortest_paths(backends) for host, backends in found.items()}
+
+
+def _secret_of_each(hosts: Iterable[str], namespace: str, spec: Object) -> dict[str, str]:
+    """Return the Secret of each host that a tls entry covers. An entry without hosts covers all."""
+    listed: dict[str, str] = {}
+    for entry in spec.get("tls") or ():
+        if secret := entry.get("secretName"):
+            for host in entry.get("hosts") or ("",):
+                listed.setdefault(host, f"{namespace}/{secret}")
+    found = {host: listed.get(host) or listed.get(wildcard_of(host)) or listed.get("", "") for host in hosts}
+    return {host: secret for host, secret in found.items() if secret}
+
+
+def _named_secrets(namespace: str, spec: Object, *, may_fill: bool) -> dict[str, bool]:
+    """A Secret that is also meant for another domain needs another CA."""
+    are_all_own = all(rule.get("host", "").endswith(SUFFIX) for rule in spec.get("rules") or ())
+    secrets: dict[str, bool] = {}
+    for entry in spec.get("tls") or ():
+        if secret := entry.get("secretName"):
+            key = f"{namespace}/{secret}"
+            is_own = all(host.endswith(SUFFIX) for host in entry["hosts"]) if entry.get("hosts") else are_all_own
+            secrets[key] = secrets.get(key, may_fill) and is_own
+    return secrets
+
+
+def _has_added_tls(item: Object) -> bool:
+    """Kairos 0.3.0 named no field manager, which the API server records as "unknown"."""
+    metadata = item["metadata"]
+    if [each.get("secretName") for each in item.get("spec", {}).get("tls") or ()] != [own_name(metadata["name"])]:
+        return False
+    entries = metadata.get("managedFields") or ()
+    managers = {each.get("manager") for each in entries if "f:tls" in each.get("fieldsV1", {}).get("f:spec", {})}
+    return managers == {"unknown"}
+
+
+def assign_hosts(
+    ingresses: Iterable[Ingress], reserved: Collection[str], holders: Mapping[str, str] | None = None
+) -> Hosts:
+    """Give each host to a namespace. `reserved` has the names of machines and signed records, without the suffix.
+
+    `holders` has the namespace that each host had before. It keeps the host for as long as one of its objects lists it.
+    A free host goes to the oldest object.
+    """
     hosts = Hosts()
-    for ingress in sorted(ingresses, key=lambda each: (each.created, str(each))):
-        edit = f"kubectl edit ingress -n {ingress.namespace} {ingress.name}"
-        for host in sorted(ingress.backends):
-            if reason := _refusal(host, ingress.namespace, hosts, reserved):
-                hosts.problems.append((f"{host} in the Ingress {ingress} is ignored: {reason}", f"rename it: {edit}"))
-            else:
-                hosts.owners.setdefault(host, ingress)
-    if pending := [host for host, ingress in hosts.owners.items() if not ingress.addresses]:
-        message = f"{pending[0]} does not resolve, because no ingress controller has given its Ingress an address"
-        hosts.problems.append((message, "install one: docs/how-to/run-an-application.md"))
+    _admit(sorted(ingresses, key=lambda each: (each.created, each.namespace, each.name, each.kind)), hosts)
+    holders = holders or {}
+    claims = [(host, ingress) for ingress in hosts.ingresses for host in _hosts_of(ingress)]
+    claims.sort(key=lambda claim: holders.get(claim[0]) != claim[1].namespace)
+    machines = NameIndex()
+    for name in reserved:
+        machines.add(name + SUFFIX, "")
+    taken = NameIndex()
+    for host, ingress in claims:
+        if host in hosts.owners and hosts.owners[host].namespace == ingress.namespace:
+            continue
+        if reason := _refusal(host, ingress.namespace, machines, taken):
+            hosts.refused.append((host, ingress, reason))
+        elif len(hosts.owners) >= MAX_HOSTS:
+            hosts.refused.append((host, ingress, f"the cluster has more than {MAX_HOSTS} hosts below {SUFFIX}"))
+        else:
+            hosts.owners[host] = ingress
+            taken.add(host, ingress.namespace)
     return hosts
 
 
-def _refusal(host: str, namespace: str, hosts: Hosts, reserved: Collection[str]) -> str:
+def _hosts_of(ingress: Ingress) -> Iterable[str]:
+    return islice(ingress.backends, MAX_OBJECT_HOSTS)
+
+
+def _admit(ingresses: Sequence[Ingress], hosts: Hosts) -> None:
+    """Apply the limits of an object and of a namespace. Only the first host over a limit is reported."""
+    counts: Counter[str] = Counter()
+    for ingress in ingresses:
+        if not ingress.backends:
+            continue
+        counts[ingress.namespace] += min(len(ingress.backends), MAX_OBJECT_HOSTS)
+        if counts[ingress.namespace] > MAX_NAMESPACE_HOSTS:
+            reason = f"the namespace lists more than {MAX_NAMESPACE_HOSTS} hosts below {SUFFIX}"
+            hosts.refused.append((next(iter(ingress.backends)), ingress, reason))
+            continue
+        hosts.ingresses.append(ingress)
+        for host in islice(ingress.backends, MAX_OBJECT_HOSTS, MAX_OBJECT_HOSTS + 1):
+            reason = f"only the first {MAX_OBJECT_HOSTS} hosts of an {ingress.kind} are used"
+            hosts.refused.append((host, ingress, reason))
+
+
+def _refusal(host: str, namespace: str, machines: NameIndex, taken: NameIndex) -> str:
     name = host.removesuffix(SUFFIX)
     if name == "*":
         return "browsers accept no certificate for it"
     if len(name) > MAX_NAME:
         return f"it has more than {MAX_NAME} characters before {SUFFIX}"
-    if any(_overlap(name, each) for each in reserved):
+    if machines.rival(host, namespace):
         return "a machine or a signed record has this name"
-    rivals = (owner for each, owner in hosts.owners.items() if owner.namespace != namespace and _overlap(host, each))
-    rival = next(rivals, None)
-    return f"the older Ingress {rival} has this name" if rival else ""
-
-
-def _overlap(one: str, other: str) -> bool:
-    """Return True if two names are equal, or one is a wildcard that covers the other."""
-    return one == other or any(a.startswith("*.") and b.endswith(a[1:]) for a, b in ((one, other), (other, one)))
+    if rival := taken.rival(host, namespace):
+        return f"the namespace {rival[1]} has {rival[0]}. The ingress controller may still route its paths"
+    return ""

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
+ENABLE = "kairos https enable"
+
 
 class Problem(NamedTuple):
     """What is wrong, and a command or a step that fixes it. `message` names the host or the object."""

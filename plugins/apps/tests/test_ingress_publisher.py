@@ -1,7 +1,7 @@
 """A master publishes the Ingresses of a fake API server, and fills their Secrets."""
 
 import asyncio
-import json
+import time
 from base64 import b64decode, b64encode
 from datetime import UTC, datetime, timedelta
 
@@ -9,10 +9,10 @@ import pytest
 from cryptography import x509
 from cryptography.x509.verification import PolicyBuilder, Store, VerificationError
 from kairos_apps.authority import Authority, new_key, parse, parse_key, public_key_of
-from kairos_apps.ingresses import KIND, Hosts, Ingress
+from kairos_apps.gateways import GROUP
+from kairos_apps.ingresses import KIND
 from kairos_apps.job import AppsJob, PrivatePortsJob
 from kairos_apps.listing import applications, responsible_master
-from kairos_apps.master import format_entry
 
 from kairos_core import ClusterInfo, Identity, Member, PeerId, SecretStr
 from kairos_sdk.kubernetes.client import KubernetesClient
@@ -52,6 +52,30 @@ class Master(FakeJobHost):
         item = ingress_object(name, host, **spec)
         item["metadata"]["namespace"] = namespace
         await self.api.create({**item, "status": {"loadBalancer": {"ingress": [{"ip": "10.1.0.1"}]}}})
+
+    async def until_found(self, read, expected):
+        """Wait until a coroutine function, which reads from Kubernetes, returns a value."""
+        deadline = time.monotonic() + 30
+        while (found := await read()) != expected:
+            assert time.monotonic() < deadline, found
+            await asyncio.sleep(0.05)
+
+    async def names(self, kind, namespace="default"):
+        return sorted(each["metadata"]["name"] for each in await self.api.list(kind, namespace=namespace))
+
+    async def own_tls(self, name):
+        own = await self.api.get(KIND, "default", f"{name}-kairos-tls")
+        return own and {each["secretName"]: each["hosts"] for each in own["spec"]["tls"]}
+
+    async def holders(self):
+        return (await self.api.get("ConfigMap", "kube-system", "kairos-hosts") or {}).get("data")
+
+    async def put_secret(self, name, chain):
+        data = {"tls.crt": b64encode(chain.encode()).decode()}
+        if await self.api.get("Secret", "default", name):
+            await self.api.patch("Secret", "default", name, {"data": data})
+        else:
+            await self.api.create({"kind": "Secret", "metadata": {"namespace": "default", "name": name}, "data": data})
 
     async def enable(self, root=ROOT, age=timedelta()):
         self.signed["https/kairos"] = value = {"operator": str(self.operator), "root": root.certificate}
@@ -105,13 +129,21 @@ async def test_an_ingress_without_tls_gets_a_certificate_until_it_is_deleted(mas
     await master.until_listed("http://shop.kairos")
     assert (applications(master)[0].service, applications(master)[0].addresses) == ("default/shop:80", ("10.1.0.1",))
     assert not await master.api.list("Secret")
+    versions = {
+        name: (await master.api.get(KIND, "default", name))["metadata"]["resourceVersion"]
+        for name in ("shop", "public")
+    }
     await master.enable()
     await master.until_listed("https://shop.kairos")
     verify(await master.chain("shop-kairos-tls"), "shop.kairos")
-    assert "tls" not in (await master.api.get(KIND, "default", "public"))["spec"]
+    assert await master.own_tls("shop") == {"shop-kairos-tls": ["shop.kairos"]}
+    for name in ("shop", "public"):
+        assert (await master.api.get(KIND, "default", name))["metadata"]["resourceVersion"] == versions[name]
     await master.api.remove(await master.api.get(KIND, "default", "shop"))
     await master.until_listed()
-    assert [each["metadata"]["name"] for each in await master.api.list("Secret")] == ["kairos-ca"]
+    await master.until_found(lambda: master.names("Secret", ""), ["kairos-ca"])
+    assert await master.names(KIND) == ["public"]
+    await master.until_found(master.holders, {})
 
 
 @pytest.mark.parametrize("days_old", [61, -30])
@@ -165,8 +197,9 @@ async def test_foreign_secrets_and_other_domains_are_left_alone(master):
     await master.api.create(plain)
     await master.add("d", "d.kairos")
     await master.enable()
-    await master.until_listed("https://a.kairos", "http://b.kairos", "http://c.kairos", "https://d.kairos")
+    await master.until_listed("https://a.kairos", "https://b.kairos", "http://c.kairos", "https://d.kairos")
     assert await master.chain("mine") == "x"
+    assert await master.names("Secret") == ["a-kairos-tls", "b-kairos-tls", "d-kairos-tls", "mine"]
     await master.until_reported("c.kairos does not resolve")
 
 
@@ -205,10 +238,132 @@ async def test_the_list_stays_when_kubernetes_stops_and_has_the_web_node_ports(m
     assert responsible_master(master)[1]["ports"] == [30443]
 
 
-def test_too_many_hosts_still_fit_into_a_ledger_entry():
-    names = [f"app-{number}.kairos" for number in range(1000)]
-    ingress = Ingress(namespace="a", name="b", backends=dict.fromkeys(names, "a/b:80"), addresses=("192.0.2.1",))
-    entry = format_entry({}, Hosts(dict.fromkeys(names, ingress)), set(), {"192.0.2.1": "10.1.0.1"})
-    assert len(json.dumps(entry, separators=(",", ":"))) < 16_000
-    assert entry["addresses"] == [["10.1.0.1"]]
-    assert f"{names[len(entry['hosts'])]} has no name" in entry["problems"][0][0]
+@pytest.mark.parametrize("tls", [[{"hosts": ["shop.kairos"]}], [{"hosts": ["shop.example"], "secretName": "public"}]])
+async def test_a_host_that_no_secret_of_the_tls_section_covers_gets_a_certificate(master, tls):
+    await master.add("shop", "shop.kairos", tls=tls)
+    await master.enable()
+    await master.until_listed("https://shop.kairos")
+    assert await master.names("Secret") == ["shop-kairos-tls"]
+
+
+async def test_the_certificate_follows_a_tls_section_that_comes_and_goes(master):
+    await master.add("shop", "shop.kairos", ingressClassName="traefik")
+    await master.enable()
+    await master.until_listed("https://shop.kairos")
+    for tls, secret in (([{"secretName": "chart"}], "chart"), (None, "shop-kairos-tls")):
+        await master.api.patch(KIND, "default", "shop", {"spec": {"tls": tls}})
+        await master.until_found(lambda: master.own_tls("shop"), {secret: ["shop.kairos"]})
+        await master.until_found(lambda: master.names("Secret"), [secret])
+    own = await master.api.get(KIND, "default", "shop-kairos-tls")
+    assert own["spec"]["ingressClassName"] == "traefik"
+    assert not own["metadata"]["annotations"]
+
+
+@pytest.mark.parametrize("secret", ["chart", "shop-kairos-tls"])
+async def test_a_certificate_that_the_user_puts_into_a_secret_of_kairos_stays(master, secret):
+    await master.add("shop", "shop.kairos", **({"tls": [{"secretName": secret}]} if secret == "chart" else {}))
+    await master.enable()
+    await master.until_listed("https://shop.kairos")
+    expired, _ = ROOT.issue(["shop.kairos"], datetime.now(UTC) - timedelta(100))
+    await master.put_secret(secret, expired)
+    await master.until_reported(f"in the Secret default/{secret}, expired on")
+    await master.api.remove(await master.api.get(KIND, "default", "shop"))
+    await master.until_found(lambda: master.names(KIND), [])
+    assert await master.chain(secret) == expired
+
+
+async def test_the_users_own_certificate_replaces_that_of_kairos(master):
+    item = ingress_object("shop", "shop.kairos", tls=[{"secretName": "later"}])
+    item["metadata"]["annotations"] = {"cert-manager.io/issuer": "own"}
+    await master.api.create(item)
+    await master.add("second-path", "shop.kairos")
+    await master.enable()
+    await master.until_found(lambda: master.names("Secret"), ["second-path-kairos-tls", "shop-kairos-tls"])
+    await master.put_secret("later", ROOT.issue(["shop.kairos"], datetime.now(UTC))[0])
+    await master.until_found(lambda: master.names("Secret"), ["later"])
+    assert await master.names(KIND) == ["second-path", "shop"]
+    await master.until_listed("https://shop.kairos")
+
+
+@pytest.mark.parametrize(("managers", "is_removed"), [(["unknown"], True), (["unknown", "helm"], False), ([], False)])
+async def test_only_a_tls_section_that_kairos_alone_has_written_is_removed(master, managers, is_removed):
+    item = ingress_object("shop", "shop.kairos", tls=[{"hosts": ["shop.kairos"], "secretName": "shop-kairos-tls"}])
+    item["metadata"]["managedFields"] = [{"manager": each, "fieldsV1": {"f:spec": {"f:tls": {}}}} for each in managers]
+
+    async def has_tls():
+        return "tls" in (await master.api.get(KIND, "default", "shop"))["spec"]
+
+    await master.api.create(item)
+    await master.enable()
+    await master.until_found(lambda: master.own_tls("shop"), {"shop-kairos-tls": ["shop.kairos"]})
+    chain = await master.chain("shop-kairos-tls")
+    assert await has_tls()  # no controller has seen the new Ingress yet
+    await master.api.patch_status(
+        KIND, "default", "shop-kairos-tls", {"loadBalancer": {"ingress": [{"ip": "10.1.0.1"}]}}
+    )
+    await master.add("wiki", "wiki.kairos")
+    await master.until_listed("https://shop.kairos", "https://wiki.kairos")
+    await master.until_found(has_tls, not is_removed)
+    assert await master.chain("shop-kairos-tls") == chain
+
+
+async def test_an_ingress_of_the_user_with_the_name_that_kairos_needs_is_reported(master):
+    await master.add("shop", "shop.kairos")
+    await master.add("shop-kairos-tls", "other.example")
+    await master.add("wiki", "wiki.kairos")
+    await master.enable()
+    await master.until_reported("the Ingress default/shop-kairos-tls exists, and is not managed by Kairos")
+    await master.until_listed("http://shop.kairos", "https://wiki.kairos")
+    await master.api.remove(await master.api.get(KIND, "default", "shop-kairos-tls"))
+    await master.until_listed("https://shop.kairos", "https://wiki.kairos")
+
+
+async def test_each_namespace_gets_the_root_certificate(master):
+    async def roots():
+        found = await master.api.list("ConfigMap", fields="metadata.name=kairos-root-ca.crt")
+        return {each["metadata"]["namespace"]: each["data"]["ca.crt"] for each in found}
+
+    await master.enable()
+    await master.api.create({"kind": "Namespace", "metadata": {"name": "team"}})
+    await master.until_found(roots, dict.fromkeys(("default", "kube-system", "team"), ROOT.certificate))
+
+
+async def test_a_host_stays_in_its_namespace_when_an_older_ingress_lists_it_after_a_restart(tmp_path):
+    with api_server(tmp_path) as kubeconfig:
+        host = Master(tmp_path, kubeconfig)
+        await host.add("blog", "blog.kairos")  # the older one, or else the first in the alphabet
+        await host.add("shop", "*.shop.kairos", "kube-system")
+        async with running(host.apps, host):
+            await host.until_found(host.holders, {"blog.kairos": "default", "_.shop.kairos": "kube-system"})
+        await host.api.patch(KIND, "default", "blog", {"spec": {"rules": [{"host": "www.shop.kairos"}]}})
+        host = Master(tmp_path, kubeconfig)
+        async with running(host.apps, host):
+            await host.until_reported("the namespace kube-system has *.shop.kairos")
+            await host.api.remove(await host.api.get(KIND, "kube-system", "shop"))
+            await host.until_listed("http://www.shop.kairos")
+            await host.until_found(host.holders, {"www.shop.kairos": "default"})
+
+
+async def test_an_http_route_gets_a_name_and_its_gateway_a_certificate(master):
+    def item(kind, name, **fields):
+        return {"apiVersion": f"{GROUP}/v1", "kind": kind, "metadata": {"namespace": "default", "name": name}, **fields}
+
+    await master.enable()
+    for resource in ("httproutes", "gateways"):
+        definition = {"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition"}
+        spec = {"versions": [{"name": "v1", "served": True}]}
+        await master.api.create({**definition, "metadata": {"name": f"{resource}.{GROUP}"}, "spec": spec})
+    rules = [{"backendRefs": [{"name": "shop", "port": 80}]}]
+    route = item(
+        "HTTPRoute", "shop", spec={"hostnames": ["shop.kairos"], "parentRefs": [{"name": "web"}], "rules": rules}
+    )
+    await master.api.create(route)
+    await master.until_reported("the Gateway default/web of the HTTPRoute default/shop does not exist")
+    listener = {"name": "https", "port": 8443, "protocol": "HTTPS", "tls": {"certificateRefs": [{"name": "web-tls"}]}}
+    await master.api.create(
+        item("Gateway", "web", spec={"listeners": [listener]}, status={"addresses": [{"value": "10.1.0.1"}]})
+    )
+    await master.until_listed("https://shop.kairos")
+    verify(await master.chain("web-tls"), "shop.kairos")
+    assert (applications(master)[0].service, applications(master)[0].addresses) == ("default/shop:80", ("10.1.0.1",))
+    assert not await master.names(KIND)

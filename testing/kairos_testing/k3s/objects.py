@@ -25,16 +25,27 @@ from kairos_testing.k3s.lists import Collection
 from kairos_testing.k3s.store import Store
 
 _PATH = re.compile(
-    r"/(?:api|apis/(?:apps|batch|(?:discovery|networking|rbac\.authorization|storage)\.k8s\.io))/v1"
+    r"/(?:api|apis/(?:apps|batch|(?:admissionregistration|apiextensions|discovery|gateway\.networking|networking"
+    r"|rbac\.authorization|storage)\.k8s\.io))/v1"
     r"(?:/namespaces/([^/]+))?"
-    r"/(clusterrolebindings|configmaps|cronjobs|daemonsets|deployments|endpointslices|events|ingresses|jobs|namespaces"
-    r"|persistentvolumeclaims|persistentvolumes|pods|replicasets|rolebindings|secrets|serviceaccounts|services"
-    r"|statefulsets|storageclasses)"
+    r"/(clusterrolebindings|configmaps|cronjobs|customresourcedefinitions|daemonsets|deployments|endpointslices|events"
+    r"|gateways|httproutes|ingressclasses|ingresses|jobs|namespaces|persistentvolumeclaims|persistentvolumes|pods"
+    r"|replicasets|rolebindings|secrets|serviceaccounts|services|statefulsets|storageclasses"
+    r"|validatingadmissionpolicies|validatingadmissionpolicybindings)"
     r"(?:/([^/]+)(/token|/status)?)?"
 )
 _NAMES = {"services": r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?", "namespaces": r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"}
 _SUBDOMAIN = r"[a-z0-9]([-.a-z0-9]{0,251}[a-z0-9])?"
-_CLUSTER_WIDE = ("namespaces", "clusterrolebindings", "persistentvolumes", "storageclasses")
+_CLUSTER_WIDE = (
+    "namespaces",
+    "clusterrolebindings",
+    "persistentvolumes",
+    "storageclasses",
+    "customresourcedefinitions",
+    "ingressclasses",
+    "validatingadmissionpolicies",
+    "validatingadmissionpolicybindings",
+)
 _BUILT_IN = ("default", "kube-system")
 _CORE = ("configmaps", "namespaces", "nodes", "persistentvolumes", "pods", "secrets", "serviceaccounts", "services")
 _DELETED = "deletionTimestamp"

@@ -1,0 +1,253 @@
+"""Decides which certificate each host gets, and which Secrets and Ingresses Kairos must write for that. No I/O.
+
+An ingress controller loads only the Secrets that an Ingress names. Kairos must not edit the user's Ingress, which
+belongs to Helm or to another tool. So it keeps an Ingress of its own beside it, with the same hosts, no paths, and a
+tls section. That one also keeps the certificate loaded while the user adds or removes a tls section.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from base64 import b64decode
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+
+from kairos_apps.changes import Action, Change, Target
+from kairos_apps.hostnames import is_covered
+from kairos_apps.ingresses import CLASS_ANNOTATION, KIND, MAX_OBJECT_HOSTS, OWNER, Hosts, Ingress, own_name
+from kairos_apps.states import Problem
+from kairos_sdk.kubernetes.client import MANAGED_BY, Object
+
+RENEWAL = timedelta(days=30)
+"""How long before its end a certificate is replaced."""
+
+_END = "-----END CERTIFICATE-----\n"
+_NEVER = datetime.min.replace(tzinfo=UTC)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Certificate:
+    """What a Secret holds. `names` is empty if that is not a certificate. `signer` identifies the rest of the chain.
+
+    It `is_own` if Kairos has created the Secret, and nobody has put a certificate of another CA into it since.
+    """
+
+    is_own: bool = False
+    names: frozenset[str] = frozenset()
+    start: datetime = _NEVER
+    end: datetime = _NEVER
+    signer: str = ""
+
+    def is_current(self, hosts: Iterable[str], signer: str, now: datetime) -> bool:
+        """Return True if a CA has issued it for exactly these hosts, and it is not due for renewal."""
+        return self.signer == signer and self.names == set(hosts) and self.start <= now < self.end - RENEWAL
+
+
+_MISSING = Certificate(is_own=True)  # Kairos may fill a Secret that does not exist
+
+
+def fingerprint(certificate: str) -> str:
+    """Identify the certificate of a CA, in PEM format."""
+    return hashlib.sha256(certificate.encode()).hexdigest()
+
+
+def read_secret(item: Object) -> Certificate:
+    """Summarize a Secret. No private key is kept."""
+    has_label = (item["metadata"].get("labels") or {}).get(MANAGED_BY) == OWNER
+    chain = b64decode((item.get("data") or {}).get("tls.crt") or "").decode(errors="replace")
+    if not chain:
+        return Certificate(is_own=has_label)
+    from kairos_apps import authority  # noqa: PLC0415 - the X.509 library is large
+
+    try:
+        leaf = authority.parse(chain)
+        return Certificate(
+            is_own=has_label and authority.is_from_a_cluster(leaf),
+            names=authority.names_of(leaf),
+            start=leaf.not_valid_before_utc,
+            end=leaf.not_valid_after_utc,
+            signer=fingerprint(chain.partition(_END)[2]) if has_label else "",
+        )
+    except ValueError:
+        return Certificate(is_own=has_label)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Signer:
+    """The state of the cluster's CA. It has a `fingerprint` if it can sign now. Otherwise `problem` says why not."""
+
+    fingerprint: str = ""
+    problem: Problem | None = None
+
+
+@dataclass(kw_only=True)
+class Certificates:
+    """The certificates of a cluster at one moment. `ingresses` has those of the users and those of Kairos."""
+
+    hosts: Hosts
+    ingresses: Sequence[Ingress]
+    secrets: Mapping[str, Certificate]
+    signer: Signer
+    failures: Mapping[Target, str]
+    now: datetime
+    _own: dict[str, Ingress] = field(init=False)
+    _reserved: set[str] = field(init=False)
+    _served: dict[str, str] = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._own = {f"{each.namespace}/{each.name}": each for each in self.ingresses if each.is_own}
+        self._reserved = {key for each in self.ingresses for key, may_fill in each.secrets.items() if not may_fill}
+        self._served = {}  # the Secret that a controller has for each host; one of the user's comes first
+        for ingress in (*self.hosts.ingresses, *self._own.values()):
+            for host in self.hosts.of(ingress):
+                secret = ingress.tls.get(host, "")
+                if self._covers(secret, host) and not self._has_users_certificate(host):
+                    self._served[host] = secret
+
+    def has_certificate(self, host: str) -> bool:
+        """Return True if an Ingress or a Gateway names a Secret with a certificate for an accepted host."""
+        return host in self._served
+
+    def problem_of(self, host: str) -> Problem | None:
+        """Return why an accepted host has no valid certificate. Without a remedy, nothing needs to be done."""
+        if host in self._served:
+            return self._problem_of_expiry(host, self._served[host])
+        ingress = self.hosts.owners[host]
+        if ingress.no_https:
+            return Problem(f"{host} has no certificate: the {ingress} {ingress.no_https}")
+        if self.signer.problem:
+            return self.signer.problem
+        if not (secret := self._secret_for(host, ingress)):
+            return self._problem_of_users_secret(host, ingress)
+        failure = self._failure(host, Target.of("Secret", secret), Target.of(KIND, _own_key(ingress)))
+        if failure is None and len(self.secrets.get(secret, _MISSING).names) >= MAX_OBJECT_HOSTS:
+            message = f"{host} has no certificate: the Secret {secret} is full, with {MAX_OBJECT_HOSTS} hosts"
+            return Problem(message, "use a wildcard host, or another Secret")
+        return failure or Problem(f"the certificate of {host} is not issued yet")
+
+    def changes(self) -> Iterator[Change]:
+        """Yield what Kairos must write. While the CA cannot sign, all certificates stay as they are."""
+        if not self.signer.fingerprint:
+            return
+        wanted = self._wanted_secrets()
+        for key, hosts in wanted.items():
+            if not self.secrets.get(key, _MISSING).is_current(hosts, self.signer.fingerprint, self.now):
+                yield Change(Action.ISSUE, Target.of("Secret", key), {"hosts": sorted(hosts)})
+        yield from self._changes_of_ingresses()
+        named = {key for each in self.ingresses for key in each.secrets}
+        for key, certificate in self.secrets.items():
+            if certificate.is_own and key not in wanted and key not in named:
+                yield Change(Action.DELETE, Target.of("Secret", key))
+
+    def _covers(self, secret: str, host: str) -> bool:
+        return is_covered(host, self.secrets.get(secret, _MISSING).names)
+
+    def _has_users_certificate(self, host: str) -> bool:
+        return host in self._served and not self.secrets[self._served[host]].is_own
+
+    def _secret_for(self, host: str, ingress: Ingress) -> str:
+        """Return the Secret that Kairos fills for a host of an object, or ""."""
+        if ingress.no_https or self._has_users_certificate(host):
+            return ""
+        named = ingress.tls.get(host, "")
+        if named in ingress.secrets and named not in self._reserved and self.secrets.get(named, _MISSING).is_own:
+            return named
+        if ingress.kind == "Ingress" and self.secrets.get(_own_key(ingress), _MISSING).is_own:
+            return _own_key(ingress)
+        return ""
+
+    def _wanted_secrets(self) -> dict[str, list[str]]:
+        """Return the hosts of each Secret. Several namespaces may share that of a Gateway, so its hosts stay."""
+        wanted: dict[str, dict[str, None]] = {}
+        for ingress in self.hosts.ingresses:
+            for host in self.hosts.of(ingress):
+                if secret := self._secret_for(host, ingress):
+                    wanted.setdefault(secret, {})[host] = None
+        return {
+            secret: sorted(hosts, key=lambda host: not self._covers(secret, host))[:MAX_OBJECT_HOSTS]
+            for secret, hosts in wanted.items()
+        }
+
+    def _changes_of_ingresses(self) -> Iterator[Change]:
+        kept = set()
+        for ingress in self.hosts.ingresses:
+            key = _own_key(ingress)
+            if ingress.kind != "Ingress" or key in kept:
+                continue
+            present = self._own.get(key)
+            if tls := self._tls_for(ingress, present):
+                kept.add(key)
+            if tls and not _is_up_to_date(present, ingress, tls):
+                yield Change(Action.APPLY, Target.of(KIND, key), _own_ingress(ingress, tls))
+            elif ingress.has_added_tls and (present.addresses if present else not tls):
+                # An address shows that the controller has loaded the Ingress that replaces the section.
+                yield Change(Action.REMOVE_TLS, Target(KIND, ingress.namespace, ingress.name))
+        for key in self._own.keys() - kept:
+            yield Change(Action.DELETE, Target.of(KIND, key))
+
+    def _tls_for(self, ingress: Ingress, present: Ingress | None) -> dict[str, str]:
+        """Return the Secret of each host in Kairos' own Ingress. A host keeps its Secret until the next is filled."""
+        tls = {}
+        for host in () if ingress.no_https else self.hosts.of(ingress):
+            before = present.tls.get(host, "") if present else ""
+            if wanted := self._secret_for(host, ingress):
+                choices = (wanted, before)
+            else:  # the user may have put a certificate into Kairos' Secret
+                choices = (_own_key(ingress) if self._served.get(host) == _own_key(ingress) else "", "")
+            if secret := next((each for each in choices if self._covers(each, host)), ""):
+                tls[host] = secret
+        return tls
+
+    def _failure(self, host: str, *targets: Target) -> Problem | None:
+        for target in targets:
+            if reason := self.failures.get(target):
+                remedy = f"kubectl describe namespace {target.namespace}"
+                return Problem(f"no certificate was issued for {host}: {reason}", remedy)
+        return None
+
+    def _problem_of_expiry(self, host: str, secret: str) -> Problem | None:
+        certificate = self.secrets[secret]
+        if self.now < certificate.end:
+            return None
+        message = f"the certificate of {host}, in the Secret {secret}, expired on {certificate.end:%F}"
+        if not certificate.is_own:
+            return Problem(message, "renew it, or delete the Secret to get a certificate from Kairos")
+        return self.signer.problem or self._failure(host, Target.of("Secret", secret)) or Problem(message)
+
+    def _problem_of_users_secret(self, host: str, ingress: Ingress) -> Problem:
+        secret = _own_key(ingress) if ingress.kind == "Ingress" else ingress.tls.get(host, "")
+        if not secret:
+            remedy = "add a listener for HTTPS to its Gateway. Kairos creates the Secret that it names"
+            return Problem(f"{host} has no certificate: the {ingress} is attached to no listener for HTTPS", remedy)
+        state = "has none for it" if secret in self.secrets else "does not exist"
+        message = f"{host} has no certificate: the Secret {secret} {state}, and is not managed by Kairos"
+        return Problem(message, f"put a certificate for {host} into it, or see: docs/how-to/run-an-application.md")
+
+
+def _own_key(ingress: Ingress) -> str:
+    return f"{ingress.namespace}/{own_name(ingress.name)}"
+
+
+def _is_up_to_date(own: Ingress | None, ingress: Ingress, tls: Mapping[str, str]) -> bool:
+    if own is None or own.tls != tls or any(own.backends.values()):
+        return False
+    has_class = ingress.class_name in ("", own.class_name)  # the API server gives a new Ingress the default class
+    return has_class and own.class_annotation == ingress.class_annotation and own.owner == ingress.uid
+
+
+def _own_ingress(ingress: Ingress, tls: Mapping[str, str]) -> Object:
+    """Return Kairos' Ingress for one of a user. Kubernetes deletes it with its owner, even while no agent runs."""
+    hosts_of: dict[str, list[str]] = {}
+    for host, secret in tls.items():
+        hosts_of.setdefault(secret.partition("/")[2], []).append(host)
+    owner = {"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "name": ingress.name, "uid": ingress.uid}
+    spec: dict[str, object] = {
+        "defaultBackend": None,
+        "rules": [{"host": host, "http": None} for host in tls],
+        "tls": [{"hosts": hosts, "secretName": secret} for secret, hosts in hosts_of.items()],
+    }
+    if ingress.class_name or ingress.class_annotation:
+        spec["ingressClassName"] = ingress.class_name or None
+    metadata = {"ownerReferences": [owner], "annotations": {CLASS_ANNOTATION: ingress.class_annotation or None}}
+    return {"metadata": metadata, "spec": spec}

@@ -1,0 +1,201 @@
+"""Decides, from one snapshot of the cluster, the state of each host, the ledger entry and the writes. No I/O."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+from typing import Any, TypeVar
+
+from kairos_apps.certificates import Certificate, Certificates, Signer
+from kairos_apps.changes import Action, Change, Target
+from kairos_apps.entry import Rows, with_problems
+from kairos_apps.gateways import Gateway, Route, as_ingress
+from kairos_apps.holders import POLICY, policy_changes, record_changes
+from kairos_apps.ingresses import Hosts, Ingress, assign_hosts, shortest_paths
+from kairos_apps.states import HostState, Problem
+
+KEY_SECRET = Target("Secret", "kube-system", "kairos-ca")
+"""The Secret with the key of the cluster's CA."""
+
+ROOT_NAME = "kairos-root-ca.crt"
+"""The ConfigMap with the root certificate, in each namespace. It is named like Kubernetes' own, kube-root-ca.crt."""
+
+MAX_ADDRESSES = 16
+"""Addresses of the ingress controller that a host lists."""
+
+MAX_PORTS = 128
+"""Node ports that the entry lists."""
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Snapshot:
+    """What a master has observed. Nothing in it changes afterwards, so another thread may read it.
+
+    `recorded` has the namespace of each host in the ConfigMap, and `holders` in the last plan. `listed` has the hosts
+    in the ledger. `internal` maps other addresses of the Nodes to those in the VPN. `roots` has the root certificate
+    that each namespace has, `root` the current one, and `key` the public key of the cluster's CA.
+    """
+
+    ingresses: Sequence[Ingress]
+    routes: Sequence[Route]
+    gateways: Mapping[str, Gateway]
+    classes: Collection[str]
+    secrets: Mapping[str, Certificate]
+    node_ports: Sequence[tuple[str, tuple[int, ...]]]
+    reserved: Collection[str]
+    recorded: Mapping[str, str]
+    holders: Mapping[str, str]
+    listed: Sequence[str]
+    internal: Mapping[str, str]
+    roots: Mapping[str, str]
+    root: str
+    key: str | None
+    signer: Signer
+    problems: Sequence[Problem]
+    failures: Mapping[Target, str]
+    now: datetime
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    """The result of `make_plan`. `holders` has the namespace of each accepted host."""
+
+    states: tuple[HostState, ...]
+    holders: Mapping[str, str]
+    entry: dict[str, Any]
+    changes: Sequence[Change]
+
+
+def make_plan(seen: Snapshot) -> Plan:
+    """Compare what is with what should be. The cost grows in proportion to the number of hosts."""
+    ingresses = [*seen.ingresses, *(as_ingress(each, seen.gateways) for each in seen.routes)]
+    of_users = (each for each in ingresses if not each.is_own)
+    hosts = assign_hosts(of_users, seen.reserved, {**seen.holders, **seen.recorded})
+    certificates = Certificates(
+        hosts=hosts, ingresses=ingresses, secrets=seen.secrets, signer=seen.signer, failures=seen.failures, now=seen.now
+    )
+    accepted = list(_accepted_states(hosts, certificates, seen))
+    rows = Rows(accepted, seen.listed)
+    states = (
+        *(each if each.host in rows.states else _without_name(each) for each in accepted),
+        *_refused_states(hosts),
+    )
+    holders = {host: ingress.namespace for host, ingress in hosts.owners.items()}
+    changes = [*record_changes(seen.recorded, holders), *certificates.changes(), *_changes_for_the_ca(seen)]
+    if holders:
+        changes += policy_changes()
+    return Plan(
+        states=states,
+        holders=holders,
+        entry=with_problems(rows.fields() | _other_fields(seen), _problems_of(states, seen)),
+        changes=_in_turns(changes, lambda change: change.target.namespace),
+    )
+
+
+def _accepted_states(hosts: Hosts, certificates: Certificates, seen: Snapshot) -> Iterator[HostState]:
+    listing: dict[str, list[Ingress]] = {host: [] for host in hosts.owners}
+    for ingress in hosts.ingresses:
+        for host in hosts.of(ingress):
+            listing[host].append(ingress)
+    for host, ingresses in listing.items():
+        problems = [_routing_problem(host, each, seen.classes) for each in ingresses]
+        routed = ingresses[problems.index(None) if None in problems else 0]
+        addresses = {seen.internal.get(each, each) for each in routed.addresses}
+        yield HostState(
+            host=host,
+            kind=ingresses[0].kind,
+            namespace=ingresses[0].namespace,
+            name=ingresses[0].name,
+            backends=shortest_paths(backend for each in ingresses for backend in each.backends[host]),
+            addresses=tuple(sorted(addresses)[:MAX_ADDRESSES]),
+            has_certificate=certificates.has_certificate(host),
+            problem=None if None in problems else problems[0],
+            https_problem=certificates.problem_of(host),
+        )
+
+
+def _routing_problem(host: str, ingress: Ingress, classes: Collection[str]) -> Problem | None:
+    """A controller leaves its addresses in the status when the class changes, so those do not prove much."""
+    if ingress.problem:
+        return Problem(f"{host} is not served: {ingress.problem.message}", ingress.problem.remedy)
+    wanted = ingress.class_name or ("" if ingress.addresses else ingress.class_annotation)
+    if wanted and classes and wanted not in classes:
+        message = f"{host} is not served: the {ingress} has the class {wanted!a}, which does not exist"
+        return Problem(message, f"set ingressClassName to {min(classes)}: {ingress.command('edit')}")
+    if ingress.addresses:
+        return None
+    if ingress.kind != "Ingress":
+        message = f"{host} does not resolve, because the Gateway of the {ingress} has no IP address"
+        return Problem(message, "kubectl describe gateways -A")
+    message = f"{host} does not resolve, because no ingress controller has given the {ingress} an IP address"
+    if classes:
+        return Problem(message, "check that the controller runs, and that its Service has one: kubectl get services -A")
+    return Problem(message, "install one: docs/how-to/run-an-application.md")
+
+
+def _without_name(state: HostState) -> HostState:
+    message = f"there are too many applications, so {state.host} has no name"
+    return replace(state, problem=state.problem or Problem(message, "use a wildcard host"))
+
+
+def _refused_states(hosts: Hosts) -> Iterator[HostState]:
+    for host, ingress, reason in hosts.refused:
+        problem = Problem(f"{host} in the {ingress} is ignored: {reason}", f"rename it: {ingress.command('edit')}")
+        yield HostState(
+            host=host,
+            kind=ingress.kind,
+            namespace=ingress.namespace,
+            name=ingress.name,
+            is_accepted=False,
+            problem=problem,
+        )
+
+
+def _changes_for_the_ca(seen: Snapshot) -> Iterator[Change]:
+    if seen.root and seen.key is None:
+        yield Change(Action.CREATE_KEY, KEY_SECRET)
+    for namespace, root in seen.roots.items():
+        if seen.signer.fingerprint and root != seen.root:
+            yield Change(Action.APPLY, Target("ConfigMap", namespace, ROOT_NAME), {"data": {"ca.crt": seen.root}})
+
+
+def _other_fields(seen: Snapshot) -> dict[str, Any]:
+    fields: dict[str, Any] = {}
+    if ports := [port for _, ports in sorted(seen.node_ports) for port in ports]:
+        fields["ports"] = sorted(set(ports[:MAX_PORTS]))  # those of the oldest Services, such as the controller's
+    if seen.key is not None:
+        fields["key"] = seen.key
+    return fields
+
+
+def _problems_of(states: Iterable[HostState], seen: Snapshot) -> list[Problem]:
+    """Return the problems for the doctor: those of the cluster, and then those of the hosts that need an action."""
+    found = [
+        (state.namespace, problem)
+        for state in states
+        for problem in (state.problem, state.https_problem)
+        if problem and problem.remedy and problem != seen.signer.problem
+    ]
+    for target, reason in seen.failures.items():
+        if target == POLICY:
+            message = f"hosts are not protected against other namespaces: {reason}"
+            found.append(("", Problem(message, "this needs Kubernetes 1.30 or later. See: kubectl version")))
+        elif target.kind == "ConfigMap" or target == KEY_SECRET:
+            remedy = f"kubectl describe namespace {target.namespace}"
+            found.append((target.namespace, Problem(f"cannot write the {target}: {reason}", remedy)))
+    return [*seen.problems, *(problem for _, problem in _in_turns(found, lambda each: each[0]))]
+
+
+def _in_turns(items: Iterable[T], namespace_of: Callable[[T], str]) -> list[T]:
+    """Put the first item of each namespace first, then the second of each, so that a busy one delays no other."""
+    counts: Counter[str] = Counter()
+
+    def turn(item: T) -> int:
+        counts[namespace_of(item)] += 1
+        return counts[namespace_of(item)]
+
+    return sorted(items, key=turn)

@@ -1,0 +1,236 @@
+"""The plan for a snapshot of a cluster: who has which host, what is listed, and what is written."""
+
+import random
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from kairos_apps.certificates import Certificate, Signer
+from kairos_apps.changes import Action
+from kairos_apps.gateways import read_gateway, read_route
+from kairos_apps.ingresses import MAX_NAMESPACE_HOSTS, MAX_OBJECT_HOSTS, assign_hosts, read_ingress
+from kairos_apps.plan import Snapshot, make_plan
+
+from kairos_core.ledger.entry import MAX_VALUE, pack
+from kairos_testing.kubernetes.ingress import ingress_object
+
+NOW = datetime(2026, 6, 1, tzinfo=UTC)
+EMPTY = Snapshot(
+    ingresses=(),
+    routes=(),
+    gateways={},
+    classes=(),
+    secrets={},
+    node_ports=(),
+    reserved=(),
+    recorded={},
+    holders={},
+    listed=(),
+    internal={},
+    roots={},
+    root="root",
+    key="k" * 180,
+    signer=Signer(fingerprint="ca"),
+    problems=(),
+    failures={},
+    now=NOW,
+)
+
+
+def ingress(key, *hosts, created="", address="10.1.0.1", annotations=None, **spec):
+    namespace, name = key.split("/")
+    item = ingress_object(name, "", **spec)
+    item["metadata"] |= {"namespace": namespace, "creationTimestamp": created, "annotations": annotations}
+    item["spec"]["rules"] = [item["spec"]["rules"][0] | {"host": host} for host in hosts]
+    return read_ingress(item | {"status": {"loadBalancer": {"ingress": [{"ip": address}]}}})
+
+
+def route(*hostnames, namespace="default", conditions=(), **parent):
+    spec = {"hostnames": hostnames, "parentRefs": [{"name": "web", "namespace": "default", **parent}]}
+    status = {"parents": [{"conditions": conditions}]}
+    return read_route({"metadata": {"namespace": namespace, "name": "shop"}, "spec": spec, "status": status})
+
+
+def gateway(annotations=None, **fields):
+    listener = {"name": "https", "port": 443, "protocol": "HTTPS", "tls": {"certificateRefs": [{"name": "tls"}]}}
+    item = {
+        "metadata": {"namespace": "default", "annotations": annotations},
+        "spec": {"listeners": [listener | fields]},
+        "status": {"addresses": [{"value": "10.1.0.1"}]},
+    }
+    return {"default/web": read_gateway(item)}
+
+
+def plan_for(*ingresses, **fields):
+    return make_plan(replace(EMPTY, ingresses=ingresses, **fields))
+
+
+def listed(plan):
+    return [row[0] for row in plan.entry.get("hosts", ())]
+
+
+def issued(plan):
+    return {str(each.target): each.body["hosts"] for each in plan.changes if each.action is Action.ISSUE}
+
+
+def numbered(stem, count):
+    return [f"{stem}-{number}.kairos" for number in range(count)]
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_no_two_namespaces_have_overlapping_hosts_and_a_holder_loses_none(seed):
+    def overlap(one, other):
+        return one == other or any(a[0] == "*" and b.endswith(a[1:]) for a, b in ((one, other), (other, one)))
+
+    chance = random.Random(seed)
+    names = [f"{first}{rest}.kairos" for first in ("", "a.", "*.", "*.a.", "b.a.") for rest in "xy"]
+    holders = {}
+    for _ in range(20):
+        hosts_of = {namespace: chance.sample(names, 3) for namespace in "abc"}
+        ingresses = [ingress(f"{each}/web", *hosts, created=str(chance.random())) for each, hosts in hosts_of.items()]
+        hosts = assign_hosts(ingresses, (), holders)
+        owners = {host: each.namespace for host, each in hosts.owners.items()}
+        assert all(owners[host] == namespace for host, namespace in holders.items() if host in hosts_of[namespace])
+        assert not any(overlap(one, other) and owners[one] != owners[other] for one in owners for other in owners)
+        for host, refused, _ in hosts.refused:
+            assert any(overlap(host, other) and owners[other] != refused.namespace for other in owners)
+        holders = owners
+
+
+def test_a_namespace_over_its_limits_affects_only_its_own_hosts():
+    many = [ingress(f"team/web-{each}", *numbered(f"app{each}", 2 * MAX_OBJECT_HOSTS)) for each in range(8)]
+    plan = plan_for(*many, ingress("default/shop", "shop.kairos", created="later"))
+    assert len(plan.holders) == MAX_NAMESPACE_HOSTS + 1
+    assert "shop.kairos" in listed(plan)
+    assert list(issued(plan)).index("Secret default/shop-kairos-tls") <= 1
+    reasons = {each.problem.message.partition("ignored: ")[2] for each in plan.states if not each.is_accepted}
+    assert reasons == {
+        "only the first 500 hosts of an Ingress are used",
+        "the namespace lists more than 2500 hosts below .kairos",
+    }
+
+
+def test_a_listed_host_keeps_its_name_and_its_service_when_others_are_added():
+    shop = ingress("default/shop", *numbered("shop", 250), created="later")
+    before = plan_for(shop)
+    assert [row[2] for row in before.entry["hosts"]] == ["default/shop:80"] * 250
+    older = [ingress(f"team-{each}/web", *numbered(f"app{each}", 300)) for each in range(5)]
+    after = plan_for(shop, *older, listed=listed(before), recorded=before.holders)
+    assert listed(after)[:250] == listed(before)
+    without_name = [each for each in after.states if each.host not in listed(after)]
+    assert len(without_name) > 500
+    assert all(f"{each.host} has no name" in each.problem.message for each in without_name)
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_the_entry_always_fits_into_the_ledger(seed):
+    chance = random.Random(seed)
+    ingresses = [
+        ingress(
+            f"{'n' * chance.randint(1, 60)}/{'s' * chance.randint(1, 60)}{number}",
+            f"{'h' * chance.randint(1, 10 * seed + 1)}{number}.kairos",
+            address=f"10.1.{seed}.{chance.randrange(250)}",
+            ingressClassName="é" * 250,
+        )
+        for number in range(1200)
+    ]
+    ports = [("", (port,)) for port in range(30000, 32768)]
+    hosts = [host for each in ingresses for host in each.backends]
+    plan = plan_for(*ingresses, node_ports=ports, classes=["traefik"], listed=hosts[: seed * 100])
+    assert len(pack(plan.entry | {"is_stale": True})) <= MAX_VALUE
+    assert "more problems" in plan.entry["problems"][-1][0]
+
+
+def test_the_address_of_a_node_is_replaced_by_that_in_the_vpn():
+    plan = plan_for(ingress("a/b", "b.kairos", address="192.0.2.1"), internal={"192.0.2.1": "10.1.0.1"})
+    assert plan.entry["addresses"] == [["10.1.0.1"]]
+
+
+@pytest.mark.parametrize(
+    ("fields", "classes", "reason"),
+    [
+        ({"ingressClassName": "nginx"}, ["traefik"], "has the class 'nginx', which does not exist"),
+        ({"annotations": {"kubernetes.io/ingress.class": "nginx"}, "address": ""}, ["traefik"], "the class 'nginx'"),
+        ({"address": ""}, [], "no ingress controller has given"),
+    ],
+)
+def test_an_ingress_that_no_controller_serves_has_the_reason(fields, classes, reason):
+    [state] = plan_for(ingress("a/b", "b.kairos", **fields), classes=classes).states
+    assert reason in state.problem.message
+
+
+@pytest.mark.parametrize(
+    "annotations", [{"kairos.io/https": "false"}, {"traefik.ingress.kubernetes.io/router.entrypoints": "web"}]
+)
+def test_a_host_that_wants_no_certificate_is_no_problem(annotations):
+    plan = plan_for(ingress("a/b", "b.kairos", annotations=annotations))
+    assert not issued(plan)
+    assert "problems" not in plan.entry
+    assert "b.kairos has no certificate" in plan.states[0].https_problem.message
+
+
+def test_nothing_is_deleted_while_the_ca_cannot_sign():
+    secrets = {"a/unused": Certificate(is_own=True)}
+    assert [each.action for each in plan_for(secrets=secrets).changes] == [Action.DELETE]
+    assert not plan_for(secrets=secrets, signer=Signer()).changes
+
+
+def test_thousands_of_tls_entries_give_one_certificate():
+    tls = [{"secretName": f"tls-{number}"} for number in range(5000)]
+    plan = plan_for(ingress("a/b", *numbered("app", 400), tls=tls))
+    assert list(issued(plan)) == ["Secret a/tls-0"]
+
+
+SHARED = {"allowedRoutes": {"namespaces": {"from": "All"}}}
+REFUSED = [{"type": "Accepted", "status": "False", "reason": "NotAllowedByListeners"}]
+
+
+@pytest.mark.parametrize(
+    ("item", "gateways", "hosts"),
+    [
+        (route("shop.kairos", "shop.example"), gateway(), ["shop.kairos"]),
+        (route(), gateway(hostname="shop.kairos"), ["shop.kairos"]),
+        (route("*.apps.kairos"), gateway(hostname="a.b.apps.kairos"), ["a.b.apps.kairos"]),
+        (route("a.apps.kairos", "b.kairos"), gateway(hostname="*.apps.kairos"), ["a.apps.kairos"]),
+        (route("shop.kairos", namespace="team", sectionName="https"), gateway(**SHARED), ["shop.kairos"]),
+    ],
+)
+def test_a_route_has_the_hosts_that_its_listener_matches(item, gateways, hosts):
+    plan = plan_for(routes=[item], gateways=gateways)
+    assert listed(plan) == hosts
+    assert issued(plan) == {"Secret default/tls": hosts}
+
+
+@pytest.mark.parametrize(
+    ("item", "gateways", "reason"),
+    [
+        (route("shop.kairos", namespace="team"), gateway(), "no listener of a Gateway allows"),
+        (route("shop.kairos", sectionName="other"), gateway(), "no listener of a Gateway allows"),
+        (
+            route("shop.kairos", port=80, conditions=REFUSED),
+            gateway(),
+            "refuses the HTTPRoute default/shop: NotAllowed",
+        ),
+        (route("shop.kairos"), gateway(protocol="HTTP", tls=None), "no listener for HTTPS"),
+        (route("shop.kairos"), gateway({"cert-manager.io/issuer": "own"}), "the Secret default/tls does not exist"),
+        (route("shop.kairos"), gateway(tls={"certificateRefs": [{"namespace": "b", "name": "c"}]}), "b/c does not"),
+    ],
+)
+def test_a_route_without_a_certificate_has_the_reason(item, gateways, reason):
+    plan = plan_for(routes=[item], gateways=gateways)
+    assert not issued(plan)
+    assert reason in plan.entry["problems"][0][0]
+
+
+def test_a_host_stays_in_the_full_certificate_of_a_gateway():
+    certificate = Certificate(is_own=True, names=frozenset({"shop.kairos"}), end=NOW + timedelta(80), signer="ca")
+    routes = [route(*numbered("app", MAX_OBJECT_HOSTS), namespace="aaa"), route("shop.kairos")]
+    plan = plan_for(routes=routes, gateways=gateway(**SHARED), secrets={"default/tls": certificate})
+    assert "shop.kairos" in issued(plan)["Secret default/tls"]
+
+
+def test_an_object_of_another_namespace_cannot_stop_the_renewal_of_a_secret():
+    other = gateway(tls={"certificateRefs": [{"namespace": "shop", "name": "tls"}]})
+    shop = ingress("shop/web", "shop.kairos", tls=[{"secretName": "tls"}])
+    plan = plan_for(shop, routes=[route("other.kairos")], gateways=other)
+    assert issued(plan) == {"Secret shop/tls": ["shop.kairos"]}
