@@ -40,6 +40,7 @@ def examine(root: Path, settings: KubeadmSettings, plans: Sequence[NodePlan]) ->
     if settings.pod_network == "bridge":
         plugins_in = _cni_directory(root)
         yield _cni_plugins(plugins_in)
+        yield from _host_ports(root)
     yield from examine_config(root, read_config(root), settings, plugins_in)
     yield from check_kernel(root, {})
     yield from _host(root, settings)
@@ -79,6 +80,13 @@ def _cni_plugins(directory: str) -> Finding:
         return Finding("CNI plugins", Severity.OK, f"installed in {directory}")
     message = f"/{_CNI_DIRECTORIES[0]} must have {', '.join(CNI_PLUGINS)}"
     return Finding("CNI plugins", Severity.WRONG, message, "install the package kubernetes-cni")
+
+
+def _host_ports(root: Path) -> Iterator[Finding]:
+    # The CNI plugin portmap runs iptables, also if kube-proxy uses nftables. Only its newer versions can do without.
+    if find("iptables", root) is None:
+        message = "iptables is not installed, so a pod with a hostPort may fail to start"
+        yield Finding("host ports", Severity.NOTE, message, "install the package iptables")
 
 
 def _host(root: Path, settings: KubeadmSettings) -> Iterator[Finding]:

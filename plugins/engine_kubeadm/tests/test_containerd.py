@@ -32,3 +32,13 @@ def test_settings_that_break_pods_are_reported(tmp_path: Path, dump: str, kubele
     (tmp_path / "usr/bin/containerd").write_text(f"#!/bin/sh\ncat <<'END'\n{dump}\nEND\n")
     found = [each for each in examine(tmp_path, KubeadmSettings(kubelet=kubelet), []) if each.check == "containerd"]
     assert [advice in each.remedy for each in found] == ([True] if advice else [])
+
+
+def test_missing_iptables_is_a_note_about_host_ports(tmp_path):
+    def notes():
+        return [each.remedy for each in examine(tmp_path, KubeadmSettings(), []) if each.check == "host ports"]
+
+    assert notes() == ["install the package iptables"]
+    (tmp_path / "usr/sbin").mkdir(parents=True)
+    (tmp_path / "usr/sbin/iptables").touch(0o755)
+    assert notes() == []
