@@ -104,10 +104,17 @@ async def check_load_balancers(cluster, addresses):
     await cluster.masters[0].machine.run("kubectl", "edit", "service", "kubelet", "-n", "default", env=editor)
     await until_addresses(cluster, "kubelet", addresses.values())
 
-    # A Service that has addresses takes the API's port for a moment. The other Service then gets its old port.
+    await add_load_balancer(cluster, "front", 8003)  # the older Service
+    await until_finding(cluster, "default/front has no address: the Service default/kubelet has TCP port 8003")
+    await until_addresses(cluster, "front", ())
+    await until_addresses(cluster, "second", addresses.values())  # it has the port that the other has given up
+    await page_from(cluster.laptop, f"{addresses[cluster.workers[0].name]}:8003")
+    await add_load_balancer(cluster, "front", 8004)
+    await until_addresses(cluster, "front", addresses.values())
+
+    # A Service that has addresses takes the API's port for a moment.
     await add_load_balancer(cluster, "front", 6443)
     await until_addresses(cluster, "front", ())
-    await until_addresses(cluster, "second", addresses.values())
 
     node = cluster.workers[0].name
     await cluster.kubectl.run("label", "pod", (await cluster.workload.pods())[node].name, "chosen=yes")

@@ -10,12 +10,17 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from kairos_core import EngineError, Finding, JobHost, Member
-from kairos_sdk.kubernetes.client import KubernetesClient, Object, Watch
+from kairos_sdk.kubernetes.cache import Cache, Query, cache_of
+from kairos_sdk.kubernetes.client import KubernetesClient, Object
+from kairos_sdk.kubernetes.tables import Table
 
 logger = logging.getLogger(__name__)
 
-RETRY, RESYNC = 5.0, 60.0
-"""Seconds until the next reconciliation after an error; and after findings, whose causes are not watched."""
+RETRY = 5.0
+"""Seconds until the next reconciliation after an error."""
+
+RESYNC = 60.0
+"""Seconds until the next reconciliation after findings, whose causes are not watched."""
 
 T = TypeVar("T")
 
@@ -26,8 +31,10 @@ class Controller(ABC):
     def __init__(self, host: JobHost) -> None:
         self.host = host
         self.findings: Sequence[Finding] = ()
-        self._watches: dict[str, Watch[Any]] = {}
-        self._changed, self._tasks = asyncio.Event(), asyncio.TaskGroup()
+        self._tables: dict[Query[Any], Table[Any] | None] = {}
+        self._changed = asyncio.Event()
+        self._tasks = asyncio.TaskGroup()
+        self._must_retry = False
 
     @abstractmethod
     async def reconcile(self, client: KubernetesClient) -> Sequence[Finding]:
@@ -43,31 +50,47 @@ class Controller(ABC):
             self._tasks.create_task(self._follow_members())
             while True:
                 self._changed.clear()
+                self._must_retry = False
                 try:
                     self.findings = await self.reconcile(self._connect()) if self._is_responsible() else ()
-                    pause = RESYNC if self.findings else None
                 except EngineError as error:
                     logger.debug("%s: %s", type(self).__name__, error)
-                    pause = RETRY
+                    self.retry_soon()
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(self._changed.wait(), pause)
+                    async with asyncio.timeout(self._pause()):  # Python 3.11's wait_for can lose a cancellation
+                        await self._changed.wait()
+
+    def retry_soon(self) -> None:
+        """Reconcile again after `RETRY` seconds, even if nothing changes."""
+        self._must_retry = True
 
     def watched(self, kind: str, keep: Callable[[Object], T | None]) -> Mapping[str, T]:
-        """Return the objects of a kind, which is watched from the first call on. Raises EngineError while outdated."""
-        if kind not in self._watches:
-            self._watches[kind] = Watch(kind, keep)
-            self._tasks.create_task(self._watches[kind].run(self._connect, self._changed.set))
-        if error := self._watches[kind].error:
-            raise EngineError(error)
-        return dict(self._watches[kind].objects)
+        """Return the objects of a kind from the agent's shared cache. Raises EngineError while they are outdated."""
+        return dict(self.table(cache_of(self.host), Query(kind, keep)).objects)
+
+    def table(self, cache: Cache, query: Query[T]) -> Table[T]:
+        """Return a table, which is watched from the first call on. Raises EngineError while it is outdated."""
+        if query not in self._tables:
+            self._tables[query] = None
+            self._tasks.create_task(self._follow(cache, query))
+        table = self._tables[query]
+        if table is None or table.error:
+            raise EngineError(table.error if table else f"the kind {query.kind} is not listed yet")
+        return table
 
     def machines(self) -> list[Member]:
         """Return the members of this cluster."""
         cluster = self.host.me.cluster
         return [member for member in self.host.members() if member.cluster == cluster]
 
+    def _pause(self) -> float | None:
+        if self._must_retry:
+            return RETRY
+        return RESYNC if self.findings else None
+
     def _is_responsible(self) -> bool:
-        host, me = self.host, self.host.me.peer
+        host = self.host
+        me = host.me.peer
         masters = host.cluster.masters if host.cluster else ()
         return host.kubeconfig is not None and not any(peer < me and host.is_alive(peer) for peer in masters)
 
@@ -75,6 +98,12 @@ class Controller(ABC):
         if (kubeconfig := self.host.kubeconfig) is None:
             raise EngineError("this machine is not a ready master")
         return KubernetesClient(self.adapt(kubeconfig.get_secret_value()), "kairos-apps")
+
+    async def _follow(self, cache: Cache, query: Query[T]) -> None:
+        async with cache.follow(query, lambda _: self._changed.set()) as table:
+            self._tables[query] = table
+            self._changed.set()  # another reader may have filled it
+            await asyncio.Event().wait()
 
     async def _follow_members(self) -> None:
         last = None

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from kairos_apps.controller import Controller, internal_addresses, is_in_cloud
-from kairos_core import Finding, Member, Severity
+from kairos_core import EngineError, Finding, Member, Severity
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
+from kairos_sdk.text import clean
 
 ZONE = "topology.kubernetes.io/zone"
 
@@ -29,7 +30,8 @@ class Zones(Controller):
     """Keeps the Nodes' zones equal to the sites."""
 
     async def reconcile(self, client: KubernetesClient) -> Sequence[Finding]:
-        machines, findings = self.machines(), []
+        machines = self.machines()
+        findings = []
         for name, node in self.watched("Node", _managed_node).items():
             site = _site_of(name, node, machines)
             if site is None or site == node.zone:
@@ -40,13 +42,22 @@ class Zones(Controller):
                     "Use up to 63 letters, digits, '-', '_' and '.' in p2p.site, with a letter or digit at each end"
                 )
                 findings.append(Finding("zones", Severity.NOTE, message, remedy))
-            elif volume := await _stranded_volume(client, node.zone, machines):
+            elif volume := _stranded_volume(self.watched("PersistentVolume", _tied_zones), node.zone, machines):
                 message = f"the zone of {name} does not follow its site, because the volume {volume} is tied to a zone"
                 remedy = f"If no pod there needs the volume: kubectl label node {name} --overwrite {ZONE}={site}"
                 findings.append(Finding("zones", Severity.NOTE, message, remedy))
-            elif (present := await client.get("Node", "", name)) and _managed_node(present) == node:
-                await client.amend(present, {"metadata": {"labels": dict.fromkeys((ZONE, OWN_ZONE), site or None)}})
+            else:
+                findings += await self._set_zone(client, name, node, site)
         return findings
+
+    async def _set_zone(self, client: KubernetesClient, name: str, node: Node, site: str) -> list[Finding]:
+        try:
+            if (present := await client.get("Node", "", name)) and _managed_node(present) == node:
+                await client.amend(present, {"metadata": {"labels": dict.fromkeys((ZONE, OWN_ZONE), site or None)}})
+        except EngineError as error:
+            self.retry_soon()
+            return [Finding("zones", Severity.NOTE, f"cannot set the zone of {name}: {clean(str(error), 400)}")]
+        return []
 
 
 def _managed_node(node: Object) -> Node | None:
@@ -66,13 +77,17 @@ def _site_of(name: str, node: Node, machines: Sequence[Member]) -> str | None:
     return found[0].site if len(found) == 1 else None
 
 
-async def _stranded_volume(client: KubernetesClient, zone: str, machines: Sequence[Member]) -> str:
+def _stranded_volume(volumes: Mapping[str, set[str]], zone: str, machines: Sequence[Member]) -> str:
     """Return a volume that a Node may lose if it leaves this zone, or "". Without a zone, it may use any volume."""
     sites = {each.site for each in machines}
-    for volume in await client.list("PersistentVolume"):
-        if any(each == zone if zone else each not in sites for each in _zones_of(volume)):
-            return str(volume["metadata"]["name"])
+    for name, zones in volumes.items():
+        if zone in zones if zone else not zones <= sites:
+            return name
     return ""
+
+
+def _tied_zones(volume: Object) -> set[str] | None:
+    return set(_zones_of(volume)) or None
 
 
 def _zones_of(volume: Object) -> Iterator[str]:

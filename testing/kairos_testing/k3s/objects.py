@@ -166,9 +166,9 @@ class _Objects:
         for port in spec.get("ports", ()):
             port.setdefault("protocol", "TCP")
             port.setdefault("targetPort", port["port"])
-            if spec["type"] in ("NodePort", "LoadBalancer"):
+            if spec["type"] in ("NodePort", "LoadBalancer") and "nodePort" not in port:
                 taken = {other.get("nodePort") for each in specs for other in each.get("ports", ())}
-                port.setdefault("nodePort", next(number for number in count(30000) if number not in taken))
+                port["nodePort"] = next(number for number in count(30000) if number not in taken)
 
 
 def _is_held(key: str, item: Any) -> bool:
