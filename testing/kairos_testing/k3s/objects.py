@@ -30,7 +30,7 @@ _PATH = re.compile(
     r"(?:/namespaces/([^/]+))?"
     r"/(clusterrolebindings|configmaps|cronjobs|customresourcedefinitions|daemonsets|deployments|endpointslices|events"
     r"|gateways|httproutes|ingressclasses|ingresses|jobs|namespaces|persistentvolumeclaims|persistentvolumes|pods"
-    r"|replicasets|rolebindings|secrets|serviceaccounts|services|statefulsets|storageclasses"
+    r"|replicasets|rolebindings|secrets|serviceaccounts|services|controllerrevisions|statefulsets|storageclasses"
     r"|validatingadmissionpolicies|validatingadmissionpolicybindings)"
     r"(?:/([^/]+)(/token|/status)?)?"
 )
