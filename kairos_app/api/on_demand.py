@@ -12,11 +12,11 @@ Commands and a bridge that was started on demand share these files in its run di
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import json
 import os
 import shutil
-import socket
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -140,9 +140,6 @@ class ClusterBridge(OnDemandBridge):
         (directory / "bridge.json").write_text(json.dumps([__version__, str(file), file_digest(file)]))
         command = [sys.executable, "-P", "-m", "kairos_core.cli", "bridge", "--on-demand"]
         command += [f"--config={file}", f"--run-dir={directory}"]
-        if not self.cluster.is_default:  # commands without --cluster try port 8080
-            with socket.create_server(("127.0.0.1", 0)) as free:
-                command.append(f"--api=127.0.0.1:{free.getsockname()[1]}")
         environment = {name: value for name, value in os.environ.items() if name not in _OTHER_NETWORK}
         environment |= {VARIABLE: self.cluster.name, **({IDLE_VARIABLE: "0"} if stays else {})}
         with log.open("wb") as stream:
@@ -192,7 +189,8 @@ def _locked(directory: Path) -> Iterator[None]:
             lock(file.fileno(), wait=True)
             yield
     except OSError as error:
-        raise ControlError(f"cannot run a bridge in {directory}: {error.strerror}. Check its owner.") from None
+        advice = "Free some space there" if error.errno in (errno.ENOSPC, errno.EDQUOT) else "Check its owner"
+        raise ControlError(f"cannot run a bridge in {directory}: {error.strerror}. {advice}.") from None
 
 
 def _release(version: str) -> list[int]:

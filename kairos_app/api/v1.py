@@ -28,6 +28,7 @@ from kairos_app.api.schema import (
 )
 from kairos_app.api.sse import EventStream, ledger_events
 from kairos_app.control.interface import MachineStatus
+from kairos_app.load_balancer.failover import PortReadiness
 from kairos_core.cluster.machine_names import unknown_name_message
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId, Role
@@ -103,6 +104,11 @@ async def _kubeconfig(call: Call) -> Response:
     except ControlError as error:
         raise Refusal(404, "no_kubeconfig", str(error)) from None
     return Response(text, media_type="application/yaml")
+
+
+async def _port_readiness(call: Call) -> Response:
+    readiness = call.control.port_readiness() or PortReadiness()
+    return json_response(asdict(readiness) | {"problem": call.control.insert_names(readiness.problem)})
 
 
 async def _set_role(call: Call) -> Response:
@@ -209,6 +215,7 @@ OPERATIONS = (
         is_secret=True,
         media="application/yaml",
     ),
+    Route("GET", "/api/v1/kubectl-port", _port_readiness, "Whether kubectl can use this bridge", PortReadiness),
     Route("PUT", "/api/v1/roles/{node}", _set_role, "Set a node's role", dict[str, str], RoleWish),
     Route("GET", _NETWORK, _network, "The state of a network plugin", dict[str, Any]),
     Route("POST", _NETWORK, _order, "Send a request to a network plugin", dict[str, Any], dict[str, Any]),

@@ -14,11 +14,12 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from kairos_app.api.clusters import selected_cluster
+from kairos_app.cli.bridge_files import files_directory
 from kairos_app.cli.ignored_flags import GoFlags, pass_over
 from kairos_app.cli.local_agent import BRIDGE_RUN, LocalAgent, choose_listening, find_users_bridge, without_tunnel
 from kairos_app.cli.options import cluster_option, config_option
 from kairos_app.cli.rootless import make_run_directory, needs_root, unprivileged
-from kairos_app.cli.run_node import run_node
+from kairos_app.cli.run_node import Listening, run_node
 from kairos_app.cli.start import DEFAULT_RUN, Documents, read_config
 from kairos_core.errors import ConfigError, ControlError
 from kairos_core.system import IS_LINUX
@@ -112,13 +113,18 @@ def bridge(run_dir: Path | None, api: str | None, lease_dir: Path | None, **give
         given["paths"] = (cluster.file,)
     plugins = load_plugins()
     agent, p2p = LocalAgent.find(), dict(_p2p(given))
+    if given["on_demand"] and "p2p.transport" in plugins.sections():
+        p2p["transport"] = {"port": 0}  # an agent, or another cluster's bridge, may need the port of the file
     flags = agent.bridge_flags(p2p, plugins.sections()) if agent else {"p2p": p2p}
     config = read_operator_config("bridge", given, flags, plugins)
     run_dir = make_run_directory(run_dir or (BRIDGE_RUN if agent and agent.status else None))
     if not given["on_demand"]:
         _take_over(config)
     other = find_users_bridge(run_dir)
-    listening = choose_listening(run_dir, api, other)
+    if given["on_demand"] and api is None:
+        listening = Listening.on_free_port(run_dir)
+    else:
+        listening = choose_listening(run_dir, api, other)
     if other and run_dir == DEFAULT_RUN:
         click.echo(f"{_SECOND_BRIDGE} {other.stop_advice}", err=True)
         config = replace(config, hostname=plain_hostname(f"{socket.gethostname().partition('.')[0]}-root"))
@@ -150,6 +156,7 @@ def bridge(run_dir: Path | None, api: str | None, lease_dir: Path | None, **give
             if lease_dir
             else Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bridge-", dir=run_dir)))
         )
+        listening.files_directory = None if lease_dir else stack.enter_context(files_directory())
         run_node(config, plugins, state, "operator", listening)
 
 

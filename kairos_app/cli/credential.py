@@ -12,7 +12,7 @@ from typing import Any
 
 import click
 
-from kairos_app.api.client import ApiClient
+from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.api.clusters import Cluster, selected_cluster
 from kairos_app.api.on_demand import ClusterBridge
 from kairos_app.cli.exec_entry import API_VERSION, load_credential, save_credential
@@ -21,6 +21,12 @@ from kairos_core.errors import ConfigError, ControlError, KairosError
 
 SEARCH_TIMEOUT = 30.0
 """Seconds that kubectl waits for the bridge to find a node."""
+
+PORT_TIMEOUT = 45.0
+"""Seconds for which the bridge may have been without a master. They include its search for the nodes."""
+
+POLL = 0.05
+"""Seconds between two checks of the bridge's port."""
 
 CALL_AGAIN = 60
 """Seconds after which a client that keeps running, such as k9s, calls again, and so restarts a stopped bridge."""
@@ -43,6 +49,7 @@ def credential() -> None:
             f"no node of the cluster {cluster.name} answers. The bridge keeps searching. Check this machine's network, "
             f"or run: kairos doctor --cluster {cluster.name}"
         )
+    _wait_for_port(cluster, endpoint)
     saved = load_credential(cluster)
     if saved is None:
         saved = _fetch(cluster, endpoint)
@@ -52,6 +59,24 @@ def credential() -> None:
     expiry = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + CALL_AGAIN))
     status = {**saved["status"], "expirationTimestamp": expiry}
     click.echo(json.dumps({"apiVersion": API_VERSION, "kind": "ExecCredential", "status": status}))
+
+
+def _wait_for_port(cluster: Cluster, endpoint: str) -> None:
+    """Return when the bridge forwards kubectl's port to a master. Raises ControlError.
+
+    The bridge measures the time, because kubectl runs this command several times before it gives up.
+    """
+    client = ApiClient(endpoint)
+    with suppress(NotFoundError):  # a bridge of version 0.3.0 cannot tell
+        while (port := client.get("kubectl-port"))["problem"]:
+            if port["is_port_taken"]:
+                raise ControlError(port["problem"])
+            if port["seconds"] > PORT_TIMEOUT:
+                raise ControlError(
+                    f"kubectl cannot connect to the cluster {cluster.name}: {port['problem'].rstrip('.')}. The bridge "
+                    f"keeps trying. See: kairos doctor --cluster {cluster.name}"
+                )
+            time.sleep(POLL)
 
 
 def _fetch(cluster: Cluster, endpoint: str) -> dict[str, Any]:

@@ -37,12 +37,20 @@ class Listening:
         """Parse the API addresses. `:PORT` means all IPv4 addresses, as in EdgeVPN scripts. Raises ConfigError."""
         self.run_dir = run_dir
         self.idle_limit: int | None = None  # only for a bridge that was started on demand; see `IdleTimer`
+        self.files_directory: Path | None = None  # where the API stores uploads, if not in the state directory
         if tcp and tcp.startswith(":") and tcp[1:].isdecimal():
             tcp = f"0.0.0.0{tcp}"  # noqa: S104 - requested; beyond loopback each request needs the token
         try:
             self.tcp = Address.parse(tcp) if tcp else None
         except ValueError as error:
             raise ConfigError(f"--api: {error}") from None
+
+    @classmethod
+    def on_free_port(cls, run_dir: Path) -> Listening:
+        """Let the system choose a loopback port, so that no server of the user finds its own port taken."""
+        listening = cls(run_dir, None)
+        listening.tcp = Address("127.0.0.1", 0)
+        return listening
 
 
 def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, listening: Listening) -> None:
@@ -64,7 +72,7 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
     show_names_in_logs(node.driver.replica.names.insert)
     tcp = (listening.tcp.host, listening.tcp.port) if listening.tcp else None
     listen = Listen(listening.run_dir / "api.sock", tcp, listening.run_dir / "api.token")
-    node.job_host.api_socket = (listening.run_dir / "api.sock").absolute()
+    _share_paths(node, listening)
     requests: set[str] = set()
 
     async def serve(running: Node) -> None:
@@ -122,6 +130,13 @@ def _make_node(config: Config, plugins: PluginRegistry, state: Path, kind: str) 
     _enter_network(config, plugins, state, kind)
     keys = operator_keys(config) if kind == "operator" else ()
     return Node(config, plugins, state, kind, keys, is_in_rollout=lambda: Trial(state).is_open)
+
+
+def _share_paths(node: Node, listening: Listening) -> None:
+    """Tell the node's jobs where its API and its uploads are."""
+    node.job_host.api_socket = (listening.run_dir / "api.sock").absolute()
+    if listening.files_directory:
+        node.job_host.files_directory = listening.files_directory
 
 
 def _warn(*messages: str) -> None:

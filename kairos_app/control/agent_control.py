@@ -15,7 +15,7 @@ from kairos_app.control.kubeconfig import admin_kubeconfig
 from kairos_app.control.node_report import NodeReport
 from kairos_app.control.ping import ping
 from kairos_app.control.tunnel_meter import TunnelMeter
-from kairos_app.load_balancer.failover import failover_of
+from kairos_app.load_balancer.failover import PortReadiness, failover_of
 from kairos_core.agent.agent import Node
 from kairos_core.agent.traffic import Traffic, total
 from kairos_core.cluster import leave_requests, roles
@@ -300,6 +300,9 @@ class AgentControl(Control):
 
     def direct_kubeconfig(self) -> str:
         return admin_kubeconfig(self._node, None)
+
+    def port_readiness(self) -> PortReadiness:
+        return self.failover.readiness()
 
 
 def as_json(value: Any) -> Any:

@@ -18,6 +18,7 @@ from kairos_core.ledger import buckets
 from kairos_core.model import Finding, PeerId, Role, Severity
 
 if TYPE_CHECKING:
+    from kairos_app.load_balancer.failover import PortReadiness
     from kairos_core.cluster.continuation import Change
     from kairos_core.interfaces.action import DashboardAction
     from kairos_core.runtime.order_preview import OrderPreview
@@ -231,6 +232,10 @@ class Control(ABC):
     def direct_kubeconfig(self) -> str:
         """Return a kubeconfig for other machines, which never points to a local load balancer. Raises ControlError."""
         return self.kubeconfig()
+
+    def port_readiness(self) -> PortReadiness | None:
+        """Return whether kubectl can reach Kubernetes through this node, or None if it has no load balancer."""
+        return None
 
     def order_book(self) -> OrderBook | None:
         """Return the signed orders (administrator commands), or None if the network has no operator key."""

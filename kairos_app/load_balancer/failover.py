@@ -15,6 +15,7 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import dataclass
 from functools import partial
 from ipaddress import IPv4Network, ip_address
 from typing import Any, TypeAlias
@@ -46,6 +47,15 @@ EAGER, RELAXED_INTERVAL = 60.0, 10.0
 rounds. Once is not enough: k3s' own load balancer dials the dead master again, and older versions have no timeout."""
 
 Forward: TypeAlias = Callable[[socket.socket], Coroutine[Any, Any, None]]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PortReadiness:
+    """`problem` is empty if kubectl can connect through a bridge. Otherwise it has lasted for `seconds`."""
+
+    problem: str = ""
+    seconds: float = 0.0
+    is_port_taken: bool = False  # by another program, so waiting does not help
 
 
 class LocalPort:
@@ -113,7 +123,7 @@ class Failover:
     With `closes_all` it closes every process's connections to a dead master, else only the load balancer's.
     `find_forward` returns a function that serves the listener if this machine has no route to a server, else None.
     With `always_listens` it serves the local port even for a single master, so that a bridge with root can replace a
-    bridge without root, whose kubeconfigs name that port.
+    bridge without root, whose kubeconfigs name that port. `forward_problem` says why the forward does not work, or "".
     """
 
     def __init__(
@@ -123,7 +133,10 @@ class Failover:
         closes_all: bool,
         find_forward: Callable[[ApiServer], Forward | None] = lambda _: None,
         always_listens: bool = False,
+        forward_problem: Callable[[], str] = str,
     ) -> None:
+        self._forward_problem = forward_problem
+        self._worked_at = time.monotonic()
         self._always_listens = always_listens
         self._read_view, self._closes_all, self._find_forward = look, closes_all, find_forward
         self._balancer = Balancer(lambda: [Address(server.endpoint, server.port) for server in self._servers()])
@@ -146,6 +159,34 @@ class Failover:
         """The reason why the required load balancer is not running, or "" if there is no problem."""
         return self._port.error if self._port else ""
 
+    def readiness(self) -> PortReadiness:
+        """Open the local port if the cluster is known, and return whether kubectl on this bridge can connect now."""
+        if self._always_listens:
+            self.refresh()
+        if not (problem := self._problem()):
+            return PortReadiness()
+        seconds = time.monotonic() - self._worked_at
+        return PortReadiness(problem=problem, seconds=seconds, is_port_taken=problem == self.error)
+
+    def _problem(self) -> str:
+        view, decision = self._read_view()
+        if decision is None:
+            return "the nodes have not formed a cluster yet"
+        if not (servers := ranked_servers(view, decision)):
+            return "no master has started Kubernetes yet"
+        if self._find_forward(servers[0]) is None:
+            return ""  # a kubeconfig may name a master's own address
+        if self._port is None or self._port.listener is None:
+            return self.error  # without an error, another bridge of this cluster serves the port
+        problem = self._forward_problem()
+        return problem and f"cannot reach the master: {problem}"
+
+    async def _time_outages(self) -> None:
+        while True:
+            await asyncio.sleep(INTERVAL)
+            if not self._problem():
+                self._worked_at = time.monotonic()
+
     def local_address(self, view: View, decision: Decision) -> Address | None:
         """Return the address of the load balancer; None if the cluster needs none, or its port is taken.
 
@@ -164,6 +205,8 @@ class Failover:
     async def run(self) -> None:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._close_lost())
+            if self._always_listens:
+                tasks.create_task(self._time_outages())
             try:
                 while True:
                     await self._serve()
@@ -264,6 +307,7 @@ def failover_of(node: Node) -> Failover:
         closes_all=node.kind == "node",
         find_forward=partial(_find_forward, node),
         always_listens=node.kind == "operator",
+        forward_problem=lambda: getattr(node.parts.peer_services.get(FORWARD_SERVICE), "client_problem", ""),
     )
 
 

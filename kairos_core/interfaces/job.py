@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -102,6 +103,14 @@ class JobHost(ABC):
 
     wants_firewall: bool = False
     """True if `p2p.vpn.firewall` is on, and Kubernetes uses the VPN."""
+
+    @cached_property
+    def files_directory(self) -> Path:
+        """The directory for large files. On a node, it is `state_directory`.
+
+        A bridge keeps its state in memory, and these files on a disk until it stops. So encrypt those with secrets.
+        """
+        return self.state_directory
 
     @property
     @abstractmethod

@@ -31,6 +31,9 @@ IN_USE = 600.0
 FREE_SHARE, MAX_FREE = 0.1, 5_000_000_000
 """The share of the disk that stays free even if the kubelet needs less, and its limit in bytes."""
 
+BRIDGE_FREE = 100_000_000
+"""The most bytes that a bridge keeps free. It has no pods to protect, and deletes its files when it stops."""
+
 _DIGEST = re.compile(r"[0-9a-f]{64}")
 
 
@@ -61,8 +64,11 @@ class BlobStore:
     after ten minutes if a new file needs the room. Change the directory only through this object, which keeps a total.
     """
 
-    def __init__(self, directory: Path, quota: int, engine: Engine | None = None, *, setting: str = "it") -> None:
+    def __init__(
+        self, directory: Path, quota: int, engine: Engine | None = None, *, setting: str = "it", is_bridge: bool = False
+    ) -> None:
         self.directory, self.quota, self.engine, self.setting = directory, quota, engine, setting
+        self._is_bridge = is_bridge
         self.pins: list[Callable[[], Collection[str]]] = []
         self.arriving: dict[str, tuple[Blob, bool]] = {}
         """By hash, each file that has a reservation, and whether it is temporary."""
@@ -246,6 +252,8 @@ class BlobStore:
         """Like `spare_space`, but reads the kubelet's configuration only once a minute."""
         make_directory(self.directory)
         usage = shutil.disk_usage(self.directory)
+        if self._is_bridge:
+            return usage.free - min(int(usage.total * FREE_SHARE), BRIDGE_FREE)
         key = usage.total, time.monotonic() // 60
         if key not in self._reserves:
             self._reserves = {key: _reserve(self.engine, usage.total)}

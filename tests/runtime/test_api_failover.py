@@ -126,6 +126,31 @@ async def test_the_load_balancer_forwards_all_bytes_and_half_closes(cluster: Clu
     assert (letter, await reader.read() == sent) == (b"a", True)
 
 
+def test_a_bridge_is_ready_only_when_its_port_is_open_and_forwarded() -> None:
+    decision = Decision(free_cluster_id(), A, "disk")
+    server = ApiServer(A, decision.cluster_id, "10.1.0.1", 6443)
+    address = ("127.0.0.1", balancer_port(decision.cluster_id))
+    known: list[tuple[View, Decision | None]] = [(View(WORKER), None)]
+    forward_problems = ["it does not answer"]
+    bridge = Failover(
+        lambda: known[-1],
+        closes_all=False,
+        find_forward=lambda _: asyncio.sleep,
+        always_listens=True,
+        forward_problem=lambda: forward_problems[-1],
+    )
+    with contextlib.ExitStack() as stack:
+        stack.callback(bridge._release)
+        assert "not formed a cluster" in bridge.readiness().problem
+        known.append((View(WORKER, servers=(server,)), decision))
+        with socket.create_server(address):
+            assert bridge.readiness().is_port_taken
+        assert bridge.readiness().problem == "cannot reach the master: it does not answer"
+        forward_problems.append("")
+        assert bridge.readiness().problem == ""
+        socket.create_connection(address).close()
+
+
 def test_a_single_master_is_proxied_locally_only_if_there_is_no_route_to_it() -> None:
     decision = Decision(free_cluster_id(), A, "disk")
     view = View(WORKER, servers=(ApiServer(A, decision.cluster_id, "10.1.0.1", 6443),))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
+import re
 import shlex
 import sys
 
@@ -11,13 +13,20 @@ import pytest
 import yaml
 
 from kairos_testing.agents import Network, install_engine, launch, until
+from kairos_testing.images import oci_archive, pull
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError, Machine
-from kairos_testing.laptop import Laptop
+from kairos_testing.laptop import RUNTIME, Laptop
 
 pytestmark = pytest.mark.system
 
 NODES = "kubectl get --raw /api/v1/nodes"  # the fake k3s has no API discovery
+
+FIREWALL = """table inet laptop { chain input {
+type filter hook input priority 0; policy drop;
+iifname lo accept; ct state established,related accept; meta l4proto ipv6-icmp accept; udp dport 5353 accept
+}; }"""
+"""A laptop's usual firewall, which cannot know the bridge's port."""
 
 
 async def add_cluster(lab: Lab, laptop: Laptop, name: str) -> Machine:
@@ -57,6 +66,44 @@ async def test_kubectl_works_after_a_reboot_with_no_other_command(lab, laptop):
 
     assert all("kairos-1" in answer.stdout for answer in answers)
     assert len(await pids(laptop)) == 1
+
+
+async def test_the_bridge_takes_no_known_port_and_keeps_uploads_on_disk_until_it_ends(lab, laptop):
+    node = await add_cluster(lab, laptop, "kairos")
+    await laptop.machine.run("mount", "-t", "tmpfs", "-o", "size=6M,mode=700,uid=65534", "tmpfs", RUNTIME)
+    await laptop.machine.run("nft", FIREWALL)
+    laptop.file("big.tar").write_bytes(oci_archive("big:1", [{"/model": os.urandom(8_000_000)}]))
+
+    await laptop.sh('mkdir tmp; TMPDIR="$HOME/tmp" kairos image push big.tar')
+    await pull(node, "big:1", 60)
+    listening = (await laptop.machine.run("ss", "-Hlntu")).stdout
+    assert {int(port) for port in re.findall(r":(\d+) ", listening) if int(port) < 32768} == {5353}  # mDNS is shared
+    link = (await laptop.sh("kairos dashboard --no-open")).stdout.strip()
+    assert "<title>" in (await laptop.sh(f"curl -sSf --noproxy '*' '{link}'")).stdout
+
+    await laptop.reboot()
+    cache = laptop.file(".cache/kairos/bridges")
+    assert list(cache.glob("*/images/*"))
+    await laptop.sh("kairos status")
+    assert not list(cache.glob("*/images/*"))
+    [pid] = await pids(laptop)
+    await laptop.sh(f"kill {pid}")
+    await until_stopped(laptop)
+    assert [each.name for each in cache.iterdir()] == ["start.lock"]
+
+
+@pytest.mark.thorough
+async def test_kubectl_gets_no_credential_while_another_program_has_its_port(lab, laptop):
+    await add_cluster(lab, laptop, "kairos")
+    await laptop.sh("kairos get-kubeconfig --merge --wait 60")
+    port = yaml.safe_load(laptop.file(".kube/config").read_text())["clusters"][0]["cluster"]["server"].split(":")[2]
+    await laptop.reboot()
+    other = await laptop.machine.start(sys.executable, "-m", "http.server", "--bind", "127.0.0.1", port)
+    await eventually(lambda: laptop.sh(f"bash -c 'exec 3<>/dev/tcp/127.0.0.1/{port}'"), 60)
+
+    assert f"cannot listen on 127.0.0.1:{port}" in (await laptop.sh(NODES, check=False)).stderr
+    await other.kill()
+    assert "kairos-1" in (await laptop.sh(NODES)).stdout
 
 
 @pytest.mark.thorough

@@ -43,6 +43,13 @@ class ForwardService(PeerService):
         """Whether `run_client` has an open connection."""
         return self._client is not None and self._client.is_in_use
 
+    @property
+    def client_problem(self) -> str:
+        """Why `run_client` cannot forward a connection now, or "" if it can."""
+        if self._client is None:
+            return "the forward is starting"
+        return "" if self._client.is_connected else self._client.last_error
+
     async def serve(self, stream: Stream, host: JobHost) -> None:
         from kairos_app.builtin.forward.server import ForwardServer  # noqa: PLC0415
 

@@ -145,6 +145,11 @@ class ForwardClient:
         """Whether a forwarded connection is open."""
         return self._multiplexer is not None and bool(self._multiplexer.channels)
 
+    @property
+    def is_connected(self) -> bool:
+        """Whether the peer has accepted the forward, so that a new connection would reach it."""
+        return self._multiplexer is not None
+
     async def reach(self, timeout: float | None) -> Stream:
         """Open a stream to the peer and wait until it accepts forwarding. Raises TransportError on `timeout`."""
         pause = FIRST_PAUSE

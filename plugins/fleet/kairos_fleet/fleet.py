@@ -51,7 +51,9 @@ class Fleet:
         with suppress(OSError):  # what this agent has started with; the file may be edited later
             self.loaded_settings = (host.state_directory / APPLIED_SETTINGS).read_bytes()
         self.inventory = Inventory(host, holds_backups=backup.hold, accepts=settings.accepts)
-        self.blobs = Blobs(host, BlobStore(self.directory / "blobs", settings.quota_mb * 1_000_000, host.engine))
+        files = host.files_directory / "fleet" / scope / "blobs"
+        store = BlobStore(files, settings.quota_mb * 1_000_000, host.engine, is_bridge=host.is_bridge)
+        self.blobs = Blobs(host, store)
         self.backups = Backups(Holdings(host, self.blobs, self.directory), self.inventory, backup)
         self.rollouts = Rollouts(host, self.directory, self.blobs, self.backups, Actions(self, settings.accepts))
         self.definitions = Definitions(host, self.directory, self.rollouts, self.inventory)

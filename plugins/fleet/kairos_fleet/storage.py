@@ -23,8 +23,8 @@ BACKGROUND_SPEED = 20_000_000
 class BlobStore(Store):
     """Backups and temporary files each have `quota` bytes. `backups` has the hashes of the backups."""
 
-    def __init__(self, directory: Path, quota: int, engine: Engine | None = None) -> None:
-        super().__init__(directory, quota, engine, setting="p2p.fleet.quota_mb")
+    def __init__(self, directory: Path, quota: int, engine: Engine | None = None, *, is_bridge: bool = False) -> None:
+        super().__init__(directory, quota, engine, setting="p2p.fleet.quota_mb", is_bridge=is_bridge)
         self.backups: Collection[str] = ()
 
     def over_quota(self, blob: Blob) -> int:

@@ -32,7 +32,9 @@ class Fetcher:
     def __init__(self, host: JobHost, tasks: asyncio.TaskGroup, quota: int, placement: Callable[[], Placement]) -> None:
         self._host, self._tasks, self._placement = host, tasks, placement
         self.files: dict[Blob, list[Image]] = {}
-        self.store = BlobStore(host.state_directory / NAME, quota, host.engine, setting="p2p.images.quota_mb")
+        self.store = BlobStore(
+            host.files_directory / NAME, quota, host.engine, setting="p2p.images.quota_mb", is_bridge=host.is_bridge
+        )
         self.blobs = Blobs(host, self.store, service=NAME, may_read=lambda _, blob: blob in self.files)
         self._running: dict[Blob, asyncio.Task[str]] = {}
 

@@ -84,7 +84,8 @@ class Parts:
         from kairos_sdk.blobs.store import BlobStore  # noqa: PLC0415 - a master may never need them
         from kairos_sdk.blobs.transfer import Blobs  # noqa: PLC0415
 
-        store = BlobStore(directory, quota, self.host.engine, setting="p2p.volumes.quota_mb")
+        host = self.host
+        store = BlobStore(directory, quota, host.engine, setting="p2p.volumes.quota_mb", is_bridge=host.is_bridge)
         self.stores.append(Blobs(self.host, store, service=NAME, may_read=lambda *_: True))
         return self.stores[-1]
 

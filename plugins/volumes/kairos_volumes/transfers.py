@@ -10,6 +10,7 @@ from kairos_core import KairosError, PeerId, ProtocolError, safe_name
 from kairos_volumes.holding.listing import pages
 from kairos_volumes.parts import Parts
 from kairos_volumes.record import Record
+from kairos_volumes.settings import NAME
 from kairos_volumes.topics import is_online
 
 PATIENCE = 8.0
@@ -24,7 +25,7 @@ class Transfers:
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
-        self.blobs = parts.open_store(parts.directory / "transfers")
+        self.blobs = parts.open_store(parts.host.files_directory / NAME / "transfers")
 
     async def run(self) -> None:
         await self.blobs.run()
