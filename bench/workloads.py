@@ -72,20 +72,20 @@ async def change(api: KubernetesClient, what: str) -> None:
 
 class Master:
     def __init__(self, agent: Agent, pid: int) -> None:
-        self._agent = agent
+        self.agent = agent
         self._process = Path(f"/proc/{pid}")
         self.kubectl = Kubectl(agent.machine, ADMIN)
 
     async def act(self, *arguments: str) -> None:
         """Run this file in the machine's network, where the API server is."""
-        await self._agent.machine.run(sys.executable, __file__, *arguments, timeout=3600)
+        await self.agent.machine.run(sys.executable, __file__, *arguments, timeout=3600)
 
     async def volumes(self, **query: str) -> list[Any]:
-        api = ApiClient(f"unix://{self._agent.machine.path(SOCKET)}")
+        api = ApiClient(f"unix://{self.agent.machine.path(SOCKET)}")
         return list(json.loads(await asyncio.to_thread(api.text, "volumes", query=query))["volumes"])
 
     async def peer(self) -> str:
-        [status] = await until([self._agent], all, 60, "the agent answers")
+        [status] = await until([self.agent], all, 60, "the agent answers")
         return str(status["me"]["peer"])
 
     def cpu(self) -> float:
@@ -109,7 +109,7 @@ class Master:
         return time.monotonic() - began, self.cpu() - cpu, await self.lists() - lists
 
 
-async def start(lab: Lab) -> Master:
+async def start(lab: Lab, network: Network) -> Master:
     distribution = await asyncio.to_thread(fetch_kubernetes)
     agent = Agent(await lab.add(NODE))
     await distribution.install(agent.machine)
@@ -118,7 +118,7 @@ async def start(lab: Lab) -> Master:
     settings["cluster"]["scheduler"] = {"extraArgs": [alone]}
     settings["cluster"]["controllerManager"] = {"extraArgs": [alone, {"name": "kube-api-qps", "value": "100"}]}
     p2p: dict[str, Any] = {"role": "master", "plugins": {"engine": "kubeadm"}, "volumes": {"enable": False}}
-    agent.configure(Network.new(1, operator=True).cloud_config(sections={"kubeadm": settings}, **p2p))
+    agent.configure(network.cloud_config(sections={"kubeadm": settings}, **p2p))
     await agent.start()
     await until([agent], lambda seen: seen[0]["me"]["engine"] == "ready", 400, "Kubernetes is ready")
     assert agent.process is not None
@@ -127,7 +127,7 @@ async def start(lab: Lab) -> Master:
 
 async def measure(count: int, own: int, idle: int) -> None:
     async with Lab(containers=True) as lab:
-        master = await start(lab)
+        master = await start(lab, Network.new(1, operator=True))
         empty = master.memory()
         await master.act("--inside=create", f"--count={count}", f"--own={own}", f"--machine={await master.peer()}")
         await master.kubectl.run(

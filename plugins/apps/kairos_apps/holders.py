@@ -24,12 +24,16 @@ _HOSTS_OF = """{0} == null ? [] : request.kind.kind == 'Ingress'
     ? (has({0}.spec.rules) ? {0}.spec.rules.filter(rule, has(rule.host)).map(rule, rule.host) : [])
     : (has({0}.spec.hostnames) ? {0}.spec.hostnames : [])"""
 
+# A lookup is cheap, but a search in all hosts could pass the API server's limit of cost. So it is only for wildcards.
 # A host that the object already has is let through, so that a conflict from earlier times stops no upgrade.
 _TAKEN = """variables.hosts.filter(host, host.endsWith('.kairos') && (host.startsWith('*.')
     ? variables.holders.exists(key, key.endsWith(host.substring(1)) && variables.holders[key] != request.namespace)
-    : [host, '_' + host.substring(host.indexOf('.'))].exists(key,
+    : [string(host), '_' + host.substring(host.indexOf('.'))].exists(key,
         key in variables.holders && variables.holders[key] != request.namespace))
     && !(host in variables.before))"""
+
+# The API server needs seconds of CPU time to go through tens of thousands of rules.
+_IS_SMALL = "request.kind.kind != 'Ingress' || !has(object.spec.rules) || size(object.spec.rules) <= 2000"
 
 # Administrators often serve several namespaces under one host, and could change the other namespace anyway.
 _IS_ADMINISTRATOR = "authorizer.group('networking.k8s.io').resource('ingresses').check('create').allowed()"
@@ -68,6 +72,7 @@ def policy_changes() -> list[Change]:
         "failurePolicy": "Ignore",
         "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
         "matchConstraints": {"resourceRules": rules},
+        "matchConditions": [{"name": "small", "expression": _IS_SMALL}],
         "variables": [{"name": name, "expression": expression} for name, expression in variables.items()],
         "validations": [validation],
     }

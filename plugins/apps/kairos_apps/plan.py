@@ -183,7 +183,7 @@ def _problems_of(states: Iterable[HostState], seen: Snapshot) -> list[Problem]:
     for target, reason in seen.failures.items():
         if target == POLICY:
             message = f"hosts are not protected against other namespaces: {reason}"
-            found.append(("", Problem(message, "this needs Kubernetes 1.30 or later. See: kubectl version")))
+            found.append(("", Problem(message, "check that `kubectl version` shows 1.30 or later")))
         elif target.kind == "ConfigMap" or target == KEY_SECRET:
             remedy = f"kubectl describe namespace {target.namespace}"
             found.append((target.namespace, Problem(f"cannot write the {target}: {reason}", remedy)))
