@@ -135,9 +135,10 @@ class Certificates:
             if not self.secrets.get(key, _MISSING).is_current(hosts, self.signer.fingerprint, self.now):
                 yield Change(Action.ISSUE, Target.of("Secret", key), {"hosts": sorted(hosts)})
         yield from self._changes_of_ingresses()
-        named = {key for each in self.ingresses for key in each.secrets}
+        # A controller could keep serving a certificate that is no longer renewed, so it goes even if a user names it.
+        in_use = {key for each in self._own.values() for key in each.secrets}
         for key, certificate in self.secrets.items():
-            if certificate.is_own and key not in wanted and key not in named:
+            if certificate.is_own and key not in wanted and key not in in_use:
                 yield Change(Action.DELETE, Target.of("Secret", key))
 
     def _covers(self, secret: str, host: str) -> bool:

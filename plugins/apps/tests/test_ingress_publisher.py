@@ -259,6 +259,17 @@ async def test_the_certificate_follows_a_tls_section_that_comes_and_goes(master)
     assert not own["metadata"]["annotations"]
 
 
+@pytest.mark.parametrize(
+    ("annotation", "left"), [({"kairos.io/https": "false"}, []), ({"cert-manager.io/issuer": "a"}, ["shop-kairos-tls"])]
+)
+async def test_an_annotation_frees_the_name_of_a_secret_that_kairos_has_filled(master, annotation, left):
+    await master.add("shop", "shop.kairos", tls=[{"secretName": "chart"}])
+    await master.enable()
+    await master.chain("chart")
+    await master.api.patch(KIND, "default", "shop", {"metadata": {"annotations": annotation}})
+    await master.until_found(lambda: master.names("Secret"), left)
+
+
 @pytest.mark.parametrize("secret", ["chart", "shop-kairos-tls"])
 async def test_a_certificate_that_the_user_puts_into_a_secret_of_kairos_stays(master, secret):
     await master.add("shop", "shop.kairos", **({"tls": [{"secretName": secret}]} if secret == "chart" else {}))
