@@ -19,7 +19,10 @@ CABLE = "cable"
 """The `check` name of the summary when this machine is disconnected."""
 
 ACTIVITIES = ("rollout", "restart", "reboot")
-"""The labels of `Job.facts` that describe work in progress, or due. The short status shows only these facts."""
+"""The labels of `Job.facts` that describe work in progress, or due. The short status shows these facts."""
+
+DOWN = "down"
+"""The label of `Job.facts` that names what does not work although the machines do. The short status shows it too."""
 
 MAX_MESSAGES = 8
 """The maximum number of machine messages below the short table."""
@@ -37,9 +40,10 @@ def format_status(status: Document) -> str:
     """Return the health summary and the table of machines. Problems and work in progress add their own lines."""
     facts = status.get("facts", {})
     activities = (printable(f"{label.capitalize()}: {facts[label]}") for label in ACTIVITIES if label in facts)
+    down = [Colored(f"Down: {facts[DOWN]}", "red").render()] if DOWN in facts else []
     messages = list(_machine_messages(status))
     table = format_machines(status)
-    return "\n".join([*_findings(status), *activities, table, *([""] if messages else []), *messages])
+    return "\n".join([*_findings(status), *down, *activities, table, *([""] if messages else []), *messages])
 
 
 def _findings(status: Document) -> Iterator[str]:

@@ -299,7 +299,8 @@ class Job(ABC):
     def facts(self) -> Mapping[str, str]:
         """Return lines for `kairos status --verbose` and the dashboard, by label (one lower-case word). Must be cheap.
 
-        The labels "rollout" and "restart" describe work in progress, and also appear without `--verbose`.
+        The labels "rollout" and "restart" describe work in progress, and also appear without `--verbose`. So does
+        "down", which names what does not work in the cluster. It does not change the summary.
         """
         return {}
 

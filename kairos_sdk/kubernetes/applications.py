@@ -83,8 +83,11 @@ class Applications:
         """Return the workloads that name an image. Without a tag or a digest, it stands for all of its versions."""
         return self._find(("image", full_image_name(image, default_tag="")))
 
-    def with_labels(self, namespace: str, labels: Mapping[str, str]) -> list[Workload]:
-        """Return the workloads whose pods have all these labels. No labels select nothing, as in a Service."""
+    def with_labels(self, namespace: str, labels: Mapping[str, str], limit: int | None = None) -> list[Workload]:
+        """Return the workloads whose pods have all these labels. No labels select nothing, as in a Service.
+
+        With a limit, look at only that many of each kind.
+        """
         if not labels:
             return []
         wanted = {name: value for name, value in labels.items() if name not in _SET_BY_CONTROLLERS}
@@ -92,7 +95,8 @@ class Applications:
             found = self.workload("StatefulSet", namespace, split_ordinal(pod)[0])
             candidates = [found] if found else []
         else:
-            candidates = self._find(("label", namespace, *min((wanted or labels).items())))
+            terms = [("label", namespace, *each) for each in (wanted or labels).items()]
+            candidates = self._find(min(terms, key=self._count), limit)  # a chart gives one label to all its parts
         return [each for each in candidates if wanted.items() <= each.template.labels.items()]
 
     async def behind_service(self, namespace: str, name: str) -> list[Workload]:
@@ -112,8 +116,7 @@ class Applications:
         return list(found.values())
 
     def _count_users(self, claim: str) -> int:
-        count = self._pods.count(("claim", claim))
-        count += sum(table.count(("claim", claim)) for table in self._workloads.values())
+        count = self._count(("claim", claim))
         for workload in self._workloads["StatefulSet"].find(("claim", claim), MAX_USERS).values():
             count += max(map(self._numbered_claims.count, workload.claim_templates), default=0)
         return count
@@ -136,9 +139,12 @@ class Applications:
         found = self.workload(pod.owner[0], pod.namespace, pod.owner[1]) if pod.owner else None
         return found or pod_as_workload(pod)
 
-    def _find(self, term: Hashable) -> list[Workload]:
-        found = [each for table in self._workloads.values() for each in table.find(term).values()]
-        found += [self._workload_of(pod) for pod in self._pods.find(term).values() if not pod.is_finished]
+    def _count(self, term: Hashable) -> int:
+        return self._pods.count(term) + sum(table.count(term) for table in self._workloads.values())
+
+    def _find(self, term: Hashable, limit: int | None = None) -> list[Workload]:
+        found = [each for table in self._workloads.values() for each in table.find(term, limit).values()]
+        found += [self._workload_of(pod) for pod in self._pods.find(term, limit).values() if not pod.is_finished]
         return list({str(each): each for each in found}.values())
 
     def _claims_of(self, record: Workload | Pod | str | None) -> Iterable[str]:
@@ -196,12 +202,23 @@ _NUMBERED_CLAIMS = Query("PersistentVolumeClaim", _keep_stem, index=lambda stem:
 
 
 @asynccontextmanager
-async def follow_applications(cache: Cache, changed: Callable[[set[str]], None]) -> AsyncIterator[Applications]:
-    """Watch the workloads. After each change, `changed` gets the claims for which `uses_of` may have changed."""
+async def follow_applications(
+    cache: Cache,
+    changed: Callable[[set[str]], None],
+    *,
+    labels_changed: Callable[[str, Mapping[str, str]], None] | None = None,
+) -> AsyncIterator[Applications]:
+    """Watch the workloads. After each change, `changed` gets the claims for which `uses_of` may have changed.
+
+    Before that, `labels_changed` gets the namespace and the labels, old and new, of each changed workload's pods.
+    """
     tables: dict[Query[Any], Table[Any]] = {}
 
     def on_change(query: Query[Any], changes: Mapping[str, Any]) -> None:
         records = [*changes.values(), *map(tables[query].objects.get, changes)]
+        for record in records:
+            if labels_changed and isinstance(record, Workload | Pod):
+                labels_changed(record.namespace, record.template.labels)
         changed({claim for record in records for claim in applications._claims_of(record)})
 
     async with AsyncExitStack() as stack:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from datetime import datetime
 from typing import NamedTuple
 
 from kairos_sdk.kubernetes.client import Object
@@ -23,11 +24,17 @@ MAX_CONTAINERS = 256
 MAX_LABELS = 256
 """Labels of one pod, which stay in memory."""
 
+MAX_PORTS = 256
+"""Ports of one pod that stay in memory. The lowest are kept."""
+
 MAX_MESSAGE = 500
 """Characters of an image's name or of a message from Kubernetes."""
 
 _STARTING = ("ContainerCreating", "PodInitializing")
 """The only reasons for which a container waits without an error."""
+
+_NOT_STARTED = ("StartError", "ContainerCannotRun")
+"""The reasons with which containerd and Docker end a container whose command they could not run."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,12 +42,14 @@ class Template:
     """What a pod has in common with a pod template. `claims` says for each NAMESPACE/NAME whether it is read-only.
 
     `pause_limit` is the time in seconds after which a liveness probe may restart a container that does not answer.
+    `ports` are those that its containers declare. They may listen on others too.
     """
 
     labels: Mapping[str, str]
     claims: Mapping[str, bool]
     images: tuple[str, ...]
     pause_limit: float | None
+    ports: tuple[int, ...] = ()
 
 
 class Trouble(NamedTuple):
@@ -70,6 +79,7 @@ class Pod:
     has_sandbox: bool
     is_terminating: bool
     trouble: Trouble | None
+    unix_created: float = 0.0
 
     @property
     def is_finished(self) -> bool:
@@ -86,6 +96,7 @@ def read_pod(item: Object) -> Pod:
     """Return the record of a pod. Raises ValueError if the pod is over a limit."""
     metadata = item["metadata"]
     annotations = [name for name in metadata.get("annotations") or () if name.startswith("kairos.io/")]
+    created = metadata.get("creationTimestamp")
     return Pod(
         namespace=metadata["namespace"],
         name=metadata["name"],
@@ -99,6 +110,7 @@ def read_pod(item: Object) -> Pod:
         has_sandbox=_conditions(item.get("status", {})).get("PodReadyToStartContainers", {}).get("status") == "True",
         is_terminating="deletionTimestamp" in metadata,
         trouble=_trouble_of(item.get("status", {})),
+        unix_created=datetime.fromisoformat(created).timestamp() if created else 0.0,
     )
 
 
@@ -117,11 +129,13 @@ def read_template(item: Object, namespace: str) -> Template:
         claim = f"{namespace}/{source['claimName'][:MAX_MESSAGE]}"
         claims[claim] = claims.get(claim, True) and (source.get("readOnly") is True or volume in read_only)
     probes = [each["livenessProbe"] for each in containers if each.get("livenessProbe")]
+    ports = {int(port["containerPort"]) for each in containers for port in each.get("ports") or ()}
     return Template(
         labels=dict(labels),
         claims=claims,
         images=tuple(sorted({each["image"][:MAX_MESSAGE] for each in containers if each.get("image")})),
         pause_limit=min(map(_pause_limit, probes), default=None),
+        ports=tuple(sorted(ports)[:MAX_PORTS]),
     )
 
 
@@ -204,11 +218,25 @@ def _trouble_of(status: Object) -> Trouble | None:
 def _error_of(container: Object) -> str:
     state = container.get("state", {})
     if "waiting" in state and state["waiting"].get("reason", _STARTING[0]) not in _STARTING:
-        return words_of(state["waiting"])
+        return words_of(state["waiting"]) + _last_exit(container)
     # Between its restarts, a crashing container is not always shown as waiting.
     if (code := state.get("terminated", {}).get("exitCode")) and container.get("restartCount"):
-        return f"{words_of(state['terminated'])} (container {clean(container.get('name'))}, exit code {int(code)})"
+        name = clean(container.get("name"))
+        return f"{_words_of_exit(state['terminated'])} (container {name}, exit code {int(code)})"
     return ""
+
+
+def _last_exit(container: Object) -> str:
+    """CrashLoopBackOff alone does not tell a lack of memory from a bug."""
+    last = container.get("lastState", {}).get("terminated")
+    if not last or container["state"]["waiting"]["reason"] != "CrashLoopBackOff":
+        return ""
+    return f" (last state: {_words_of_exit(last)}, exit code {int(last.get('exitCode', 0))})"
+
+
+def _words_of_exit(state: Object) -> str:
+    """The message is the runtime's if the container could not start. Otherwise it may be the application's log."""
+    return words_of(state) if state.get("reason") in _NOT_STARTED else clean(state.get("reason"))
 
 
 def words_of(item: Object) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from kairos_core import EngineError
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
@@ -12,10 +13,30 @@ from kairos_sdk.kubernetes.pods import Pod, Trouble, owner_of, read_pod, words_o
 from kairos_sdk.kubernetes.tables import key_of
 from kairos_sdk.kubernetes.workloads import Use, Workload
 
-__all__ = ["Readiness", "read_use", "readiness_of"]
+__all__ = [
+    "Readiness",
+    "WarningEvent",
+    "explain_missing_pod",
+    "explain_pod",
+    "read_use",
+    "read_warning",
+    "readiness_of",
+]
 
 _BEFORE_START = ("FailedMount", "FailedAttachVolume", "FailedMapVolume", "FailedCreatePodSandBox")
 """The events that say why a pod stays in ContainerCreating, which its status does not."""
+
+_PROBE_FAILED = ("Unhealthy",)
+_NOT_CREATED = ("FailedCreate",)
+
+
+class WarningEvent(NamedTuple):
+    """An event that explains why the object with the `uid` is not ready. `words` has the reason and the message."""
+
+    time: str
+    uid: str
+    reason: str
+    words: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,11 +66,14 @@ async def readiness_of(api: KubernetesClient, uses: Sequence[Use]) -> Readiness:
     if stuck or (waiting and not lacking):
         pod, trouble = (stuck or waiting)[0]
         name = pod.name
-        trouble = await _explain_pod(api, pod, trouble)
+        if pod.node and not trouble.is_stuck:
+            trouble = explain_pod(pod, await _read_warnings(api, pod.namespace, pod.uid))
     elif lacking:
         use = max(lacking, key=lambda each: bool(each.workload.failure))
         name = str(use.workload)
-        trouble = await _explain_missing_pod(api, use)
+        trouble = explain_missing_pod(use, ())
+        if not trouble.is_stuck:
+            trouble = explain_missing_pod(use, await _read_warnings(api, use.workload.namespace, use.workload.uid))
     else:
         return Readiness(is_ready=False, is_scheduled=False, reason="there is no pod")
     reason = f"{name}: {trouble.message}"
@@ -72,20 +96,33 @@ async def read_use(api: KubernetesClient, workload: Workload) -> Use:
     return Use(workload=workload, template=None if workload.kind == "Pod" else workload.template, pods=tuple(pods))
 
 
-async def _explain_pod(api: KubernetesClient, pod: Pod, trouble: Trouble) -> Trouble:
+def read_warning(event: Object) -> WarningEvent | None:
+    """Return the record of an Event of the type Warning, or None if it explains nothing that a status does not."""
+    if event.get("reason") not in (*_BEFORE_START, *_PROBE_FAILED, *_NOT_CREATED):
+        return None
+    time = event.get("lastTimestamp") or event.get("eventTime") or ""
+    return WarningEvent(time, event.get("involvedObject", {}).get("uid", ""), event["reason"], words_of(event))
+
+
+def explain_pod(pod: Pod, warnings: Sequence[WarningEvent]) -> Trouble:
+    """Say why a pod is not ready, given its events. No I/O."""
+    trouble = pod.trouble or Trouble("it is ready")
+    if trouble.message.startswith("CrashLoopBackOff"):  # the status does not say that a probe has ended the container
+        fatal = [each for each in warnings if each.words.startswith(("Unhealthy: Liveness", "Unhealthy: Startup"))]
+        return Trouble(f"{trouble.message}; {max(fatal).words}", is_stuck=True) if fatal else trouble
     if trouble.is_stuck or not pod.node:
         return trouble
     if pod.phase == "Running":  # a probe also fails during a normal start, so the pod is not stuck
-        event = await _last_warning(api, pod.namespace, pod.uid, ("Unhealthy",))
-        return Trouble(words_of(event)) if event else trouble
-    event = None if pod.has_sandbox else await _last_warning(api, pod.namespace, pod.uid, _BEFORE_START)
-    return Trouble(words_of(event), is_stuck=True) if event else trouble
+        words = _last(warnings, _PROBE_FAILED)
+        return Trouble(words) if words else trouble
+    words = "" if pod.has_sandbox else _last(warnings, _BEFORE_START)
+    return Trouble(words, is_stuck=True) if words else trouble
 
 
-async def _explain_missing_pod(api: KubernetesClient, use: Use) -> Trouble:
-    workload = use.workload
-    if workload.failure:
-        return Trouble(workload.failure, is_stuck=True)
+def explain_missing_pod(use: Use, warnings: Sequence[WarningEvent]) -> Trouble:
+    """Say why a workload has no active pod, given its events. No I/O."""
+    if use.workload.failure:
+        return Trouble(use.workload.failure, is_stuck=True)
     if use.pods:
         pod = use.pods[-1]
         if pod.is_terminating:
@@ -93,14 +130,18 @@ async def _explain_missing_pod(api: KubernetesClient, use: Use) -> Trouble:
         if pod.trouble and pod.trouble.is_stuck:
             return Trouble(f"{pod.name}: {pod.trouble.message}", is_stuck=True)
     # A StatefulSet and a DaemonSet have no condition for this.
-    if event := await _last_warning(api, workload.namespace, workload.uid, ("FailedCreate",)):
-        return Trouble(words_of(event), is_stuck=True)
+    if words := _last(warnings, _NOT_CREATED):
+        return Trouble(words, is_stuck=True)
     return Trouble("its pod is not created yet")
 
 
-async def _last_warning(api: KubernetesClient, namespace: str, uid: str, reasons: Sequence[str]) -> Object | None:
-    events = []
+def _last(warnings: Sequence[WarningEvent], reasons: Sequence[str]) -> str:
+    found = [each for each in warnings if each.reason in reasons]
+    return max(found).words if found else ""
+
+
+async def _read_warnings(api: KubernetesClient, namespace: str, uid: str) -> list[WarningEvent]:
     with suppress(EngineError):
         found = api.scan("Event", namespace=namespace, fields=f"involvedObject.uid={uid},type=Warning")
-        events = [each async for each in found if each.get("reason") in reasons]
-    return max(events, key=lambda each: each.get("lastTimestamp") or each.get("eventTime") or "", default=None)
+        return [warning async for each in found if (warning := read_warning(each))]
+    return []

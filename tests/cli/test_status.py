@@ -66,6 +66,11 @@ def test_a_running_rollout_adds_one_line_to_the_status(agent: ServedNode) -> Non
     assert status(agent).partition("NAME")[0] == "all 2 machines are ready\nRollout: restart: running\n"
 
 
+def test_what_is_down_adds_one_line_but_changes_neither_the_summary_nor_the_exit_code(agent: ServedNode) -> None:
+    agent.control.change(facts={"down": "shop.kairos\x1b[2J"})
+    assert status(agent).partition("NAME")[0] == "all 2 machines are ready\nDown: shop.kairos\\x1b[2J\n"
+
+
 def test_machines_that_wait_for_the_same_reason_share_one_message_line(agent: ServedNode) -> None:
     waiting = (replace(fake_machine(n), state=MachineState.WAITING, message="downloading k3s") for n in range(3, 8))
     agent.control.change(machines=(ONE, replace(TWO, message="k3s runs"), *waiting))

@@ -40,10 +40,14 @@ class FakeCluster:
         """Create objects in one transaction and without a size limit, and return them."""
         with self.store.records() as records:
             stored = objects._Objects(records)
-            return [stored.create(f"{it['kind'].lower()}s", it["metadata"].get("namespace", ""), it) for it in items]
+            return [stored.create(_plural(it["kind"]), it["metadata"].get("namespace", ""), it) for it in items]
 
     async def delete(self, kind, name, namespace="default"):
         await self.api.remove(await self.api.get(kind, namespace, name))
+
+
+def _plural(kind):
+    return kind.lower() + ("es" if kind.endswith("s") else "s")
 
 
 @contextmanager

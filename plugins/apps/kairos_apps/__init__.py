@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from importlib import import_module
 
 from kairos_apps.controller_jobs import LoadBalancersJob, ZonesJob
-from kairos_apps.job import AppsJob, PrivatePortsJob
+from kairos_apps.job import AppsJob, AppsService, PrivatePortsJob
 from kairos_apps.settings import AppSettings
-from kairos_core import Job, Register, VpnSettings, hookimpl
+from kairos_core import Job, PeerService, Register, VpnSettings, hookimpl
 
 
 @hookimpl
@@ -17,6 +17,11 @@ def register_job(register: Register[Job]) -> None:
     register("private-ports", PrivatePortsJob, settings=AppSettings, section="p2p.apps")
     register("load-balancers", LoadBalancersJob, settings=VpnSettings, section="p2p.vpn")
     register("zones", ZonesJob)
+
+
+@hookimpl
+def register_peer_service(register: Register[PeerService]) -> None:
+    register("apps", AppsService)
 
 
 @hookimpl

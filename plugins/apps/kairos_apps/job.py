@@ -1,28 +1,38 @@
-"""The jobs `apps` and `private-ports`. They load their code only on the machines that need it."""
+"""The jobs `apps` and `private-ports`, and the peer service `apps`. They load their code only where it is needed."""
 # ruff: noqa: PLC0415
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from kairos_apps.listing import applications, responsible_master
+from kairos_apps.listing import HEALTH, TOPIC, applications, health_entry, outages_in, responsible_master
 from kairos_apps.settings import AppSettings
-from kairos_core import ControlError, Finding, Job, JobHost, Severity
+from kairos_core import ControlError, Finding, Job, JobHost, PeerService, Severity, Stream
 from kairos_core.host.lan_addresses import lan_addresses
 from kairos_sdk.text import clean
+
+if TYPE_CHECKING:
+    from kairos_apps.master import IngressPublisher
+    from kairos_apps.monitor import Monitor
 
 MARKER = "private-ports"
 """A file in the state directory: the nftables table may be loaded. Without it, a start never runs nft."""
 
 
 class AppsJob(Job):
-    """On a master, publishes the Ingresses and renews their certificates. Every member reports the problems."""
+    """On a master, publishes the Ingresses, renews their certificates and watches their pods.
+
+    Every member reports the problems.
+    """
 
     def __init__(self) -> None:
         self._host: JobHost | None = None
+        self._publisher: IngressPublisher | None = None
+        self._monitor: Monitor | None = None
 
     async def run(self, host: JobHost) -> None:
         self._host = host
@@ -31,19 +41,86 @@ class AppsJob(Job):
         await host.wait_until(lambda: host.kubeconfig)
         from kairos_apps.master import IngressPublisher
 
-        await IngressPublisher(host).run()
+        self._publisher = IngressPublisher(host)
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._publisher.run())
+                await self._monitor_hosts(host, self._publisher)
+        finally:
+            self._publisher = None
+            self._monitor = None
+
+    async def _monitor_hosts(self, host: JobHost, publisher: IngressPublisher) -> None:
+        """Run the monitor while the cluster has hosts. Its watches and its code would cost the others memory."""
+        changed = asyncio.Event()
+        publisher.listeners.append(changed.set)
+        while True:
+            changed.clear()
+            if publisher.states:
+                from kairos_apps.monitor import Monitor
+
+                self._monitor = Monitor(host, publisher)
+                await self._monitor.run()
+                self._monitor = None
+            if host.me.peer in host.published(HEALTH) and publisher.is_current:
+                host.publish(HEALTH, None)
+            await changed.wait()
+
+    async def reports(self, after: str, name: str) -> Mapping[str, Any]:
+        """Return a page of the reports on the applications. Raises KairosError."""
+        if self._monitor is not None:
+            return await self._monitor.page(after, name)
+        if self._publisher is None or not self._publisher.is_current or self._publisher.states:
+            raise ControlError("it has not listed the Ingresses yet")
+        return {"reports": [], "next": ""}
 
     def examine(self) -> Sequence[Finding]:
+        if self._host is None:
+            return ()
+        entry = health_entry(self._host)
+        outages = outages_in(entry)
+        found = [(f"{each.host} is {each.state}: {each.reason}", each.remedy) for each in outages]
+        if (more := _count(entry, "down") + _count(entry, "degraded") - len(outages)) > 0:
+            found.append((f"{more} more applications are down or degraded", "kairos open"))
+        findings = [Finding("outages", Severity.NOTE, message, remedy) for message, remedy in found]
         with suppress(TypeError, ValueError):
-            problems = responsible_master(self._host)[1].get("problems", ()) if self._host else ()
-            texts = ((clean(message, 400), clean(remedy, 400)) for message, remedy in problems)
-            return [Finding("applications", Severity.NOTE, message, remedy) for message, remedy in texts]
-        return ()
+            for message, remedy in responsible_master(self._host)[1].get("problems", ()):
+                if not any(clean(message, 400) in each.reason for each in outages):
+                    findings.append(Finding("applications", Severity.NOTE, clean(message, 400), clean(remedy, 400)))
+        return findings
+
+    def facts(self) -> Mapping[str, str]:
+        entry = health_entry(self._host) if self._host else {}
+        names = [each.host for each in outages_in(entry) if each.state == "down"]
+        if not names:
+            return {}
+        more = _count(entry, "down") - len(names)
+        rest = f" and {more} more" if more > 0 else ""
+        return {"down": f"{', '.join(names)}{rest} (for the reasons, run: kairos open)"}
+
+
+def _count(entry: Mapping[str, Any], state: str) -> int:
+    value = entry.get(state)
+    return value if isinstance(value, int) else 0
 
 
 async def answer_request(host: JobHost, request: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Answer a request for the reports on the applications. Raises KairosError."""
-    raise ControlError("it does not watch the applications")
+    """Answer a request that `report_requests.py` describes. Raises KairosError."""
+    job = host.job(TOPIC)
+    if not isinstance(job, AppsJob):
+        raise ControlError(f"it does not run the job {TOPIC!r}")
+    if request.get("request") != "reports":
+        raise ControlError("the Kairos version on this machine does not know the request. Upgrade Kairos")
+    return await job.reports(clean(request.get("after"), 1000), clean(request.get("host"), 300))
+
+
+class AppsService(PeerService):
+    """Gives every member the reports on the applications, as the plugin `volumes` gives it the claims."""
+
+    async def serve(self, stream: Stream, host: JobHost) -> None:
+        from kairos_sdk.peers.messages import answer
+
+        await answer(stream, lambda request: answer_request(host, request))
 
 
 class PrivatePortsJob(Job):

@@ -5,11 +5,18 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from kairos_core import JobHost, PeerId
+from kairos_sdk.text import clean
 
 TOPIC = "apps"
+
+HEALTH = "app-health"
+"""The topic in which each master names the broken applications. It has no entry while there are none."""
+
+MAX_OUTAGES = 12
+"""Broken applications that such an entry names. It counts the others."""
 
 AUTHORITIES = "https/"
 """The prefix of the signed values that hold each cluster's CA certificates. The cluster's name follows it."""
@@ -63,4 +70,29 @@ def applications(host: JobHost) -> list[Application]:
             )
             for name, index, service, has_certificate in entry["hosts"]
         ]
+    return []
+
+
+class Outage(NamedTuple):
+    """An application whose `state` is "down" or "degraded"."""
+
+    host: str
+    state: str
+    reason: str
+    remedy: str
+
+
+def health_entry(host: JobHost) -> Mapping[str, Any]:
+    """Return a master's entry on the broken applications. That of an offline master may no longer be true."""
+    entries = host.published(HEALTH)
+    cluster = host.cluster if entries else None
+    masters = cluster.masters & entries.keys() if cluster else ()
+    online = [peer for peer in masters if peer == host.me.peer or host.is_alive(peer)]
+    return entries[min(online)] if online else {}
+
+
+def outages_in(entry: Mapping[str, Any]) -> list[Outage]:
+    """Return the applications that an entry names. A later version may add fields."""
+    with suppress(LookupError, TypeError):
+        return [Outage(*(clean(text, 500) for text in row[:4])) for row in entry["hosts"][:MAX_OUTAGES]]
     return []

@@ -139,7 +139,7 @@ def _routing_problem(host: str, ingress: Ingress, classes: Collection[str]) -> P
 
 def _without_name(state: HostState) -> HostState:
     message = f"there are too many applications, so {state.host} has no name"
-    return replace(state, problem=state.problem or Problem(message, "use a wildcard host"))
+    return replace(state, problem=state.problem or Problem(message, "use a wildcard host"), is_routed=not state.problem)
 
 
 def _refused_states(hosts: Hosts) -> Iterator[HostState]:

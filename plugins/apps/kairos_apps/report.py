@@ -19,6 +19,9 @@ MAX_ITEMS = 16
 MAX_CLAIMS = 64
 """Claims in one report. It is higher than `MAX_ITEMS`, because any of them may be the one without a backup."""
 
+PAGE = 200
+"""Reports in one answer of a master. Reading them takes some milliseconds of the event loop."""
+
 
 class State(StrEnum):
     """Whether an application answers, as far as Kubernetes knows. The worst state comes first."""

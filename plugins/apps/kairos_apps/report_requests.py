@@ -12,7 +12,7 @@ from typing import Any
 
 from kairos_apps.job import answer_request
 from kairos_apps.listing import TOPIC, applications, responsible_master
-from kairos_apps.report import Report, matching
+from kairos_apps.report import PAGE, Report, matching
 from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError, safe_name
 from kairos_sdk.errors import OperationError
 from kairos_sdk.peers.messages import ServiceClient
@@ -25,9 +25,6 @@ PAGE_TIME = 3.5
 
 MAX_PAGES = 200
 """Pages of one list. They hold about 20,000 hosts."""
-
-PAGE = 200
-"""Reports in one page. Reading them takes some milliseconds of the event loop."""
 
 
 async def read_reports(host: JobHost, name: str = "") -> list[Report]:

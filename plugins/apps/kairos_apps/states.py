@@ -49,3 +49,5 @@ class HostState:
     has_certificate: bool = False
     problem: Problem | None = None
     https_problem: Problem | None = None
+    is_routed: bool = False
+    """True if its `problem` is only that it has no name."""

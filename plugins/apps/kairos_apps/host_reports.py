@@ -1,0 +1,109 @@
+"""Combines what is known about a host, its paths and its ingress controller into one report. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from kairos_apps.backends import Service, Verdict, first_names
+from kairos_apps.report import MAX_CLAIMS, MAX_ITEMS, MAX_TEXT, PathReport, Report, State
+from kairos_apps.states import Backend, HostState, Problem
+from kairos_sdk.text import clean
+
+WEB_PORTS = (80, 443)
+
+_CONTROLLERS = ("traefik", "ingress-nginx", "rke2-ingress-nginx", "nginx-ingress", "kubernetes-ingress", "kong")
+"""The names that the charts of some ingress controllers give to their pods."""
+
+_ANSWERING = (State.READY, State.DEGRADED, State.UNKNOWN)
+
+_NO_SERVICE = Verdict(state=State.UNKNOWN, reason="it leads to no Service, so Kairos cannot check it")
+
+
+def web_port(service: Service) -> int | None:
+    """Return the port on which a Service could be that of an ingress controller."""
+    return next((each.number for each in service.ports if each.number in WEB_PORTS), None)
+
+
+def is_known_controller(service: Service) -> bool:
+    """Return True if a Service selects the pods of a well-known ingress controller, and not their webhook."""
+    is_named = service.selector.get("app.kubernetes.io/name") in _CONTROLLERS
+    return is_named and any(each.number == WEB_PORTS[0] for each in service.ports)
+
+
+def judge_controller(verdicts: Sequence[Verdict]) -> Verdict:
+    """Return the state of a host's ingress controller, given the Services that may be it. One that answers will do."""
+    if not verdicts or any(each.state in _ANSWERING for each in verdicts):
+        return Verdict(state=State.READY)
+    best = max(verdicts, key=lambda each: each.state.rank)
+    state = State.STARTING if best.state is State.STARTING else State.DOWN
+    return Verdict(state=state, reason=f"the ingress controller has no ready pod: {best.reason}", remedy=best.remedy)
+
+
+def report_of(host: HostState, verdicts: Mapping[Backend, Verdict], controller: Verdict) -> Report:
+    """Return the report on a host, given the verdict on each of its backends."""
+    verdict = _judge_host(host, verdicts, controller)
+    https = host.https_problem or Problem("")
+    worst = set(sorted(verdicts, key=lambda each: verdicts[each].state.rank)[:MAX_ITEMS])
+    found = verdicts.values()
+    return Report(
+        host=host.host,
+        state=verdict.state,
+        reason=clean(verdict.reason, MAX_TEXT),
+        remedy=verdict.remedy,
+        kind=host.kind,
+        namespace=host.namespace,
+        name=host.name,
+        service=str(host.backends[0]) if host.backends else "",
+        addresses=host.addresses[:MAX_ITEMS],
+        has_certificate=host.has_certificate,
+        https_problem=https.message,
+        https_remedy=https.remedy,
+        paths=tuple(_path(backend, each) for backend, each in verdicts.items() if backend in worst),
+        workloads=first_names(name for each in found for name in each.workloads),
+        nodes=first_names(name for each in found for name in each.nodes),
+        images=first_names(name for each in found for name in each.images),
+        claims=first_names((name for each in found for name in each.claims), MAX_CLAIMS),
+    )
+
+
+def _path(backend: Backend, verdict: Verdict) -> PathReport:
+    return PathReport(clean(backend.path, 200), str(backend), verdict.state, clean(verdict.reason, MAX_TEXT))
+
+
+def _judge_host(host: HostState, verdicts: Mapping[Backend, Verdict], controller: Verdict) -> Verdict:
+    problem = host.problem or Problem("")
+    if not host.is_accepted:
+        return Verdict(state=State.IGNORED, reason=problem.message, remedy=problem.remedy)
+    paths = _judge_paths(verdicts)
+    if paths.state is State.STOPPED:  # nobody expects an answer
+        return paths
+    entrance = controller
+    if host.problem and (host.addresses or controller.state is State.READY):  # else it only lacks the controller
+        # A host that is routed, but has no name, still answers a client that knows its address.
+        state = State.DEGRADED if host.is_routed else State.DOWN
+        entrance = _worse(Verdict(state=state, reason=problem.message, remedy=problem.remedy), controller)
+    return _worse(entrance, paths)
+
+
+def _worse(first: Verdict, second: Verdict) -> Verdict:
+    """Return the worse of two verdicts, with the reasons of both."""
+    if first.state is State.READY:
+        return second
+    if second.state is State.READY:
+        return first
+    worse, other = sorted((first, second), key=lambda each: each.state.rank)
+    return replace(worse, reason=f"{worse.reason}; {other.reason}")
+
+
+def _judge_paths(verdicts: Mapping[Backend, Verdict]) -> Verdict:
+    if not verdicts:
+        return _NO_SERVICE
+    # A path that is scaled to zero is worse than one that may answer.
+    backend, worst = min(verdicts.items(), key=lambda each: (each[1].state in _ANSWERING, each[1].state.rank))
+    if all(each == worst for each in verdicts.values()) or worst.state is State.READY:
+        return worst
+    state = worst.state
+    if state in (State.DOWN, State.STOPPED) and any(each.state in _ANSWERING for each in verdicts.values()):
+        state = State.DEGRADED
+    return replace(worst, state=state, reason=f"the path {backend.path} is {worst.state}: {worst.reason}")

@@ -1,0 +1,235 @@
+"""Keeps the report on each host up to date on a master, and names the broken applications in the ledger."""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import json
+import logging
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from kairos_apps.backends import Verdict, judge
+from kairos_apps.derived import Derived
+from kairos_apps.host_reports import judge_controller, report_of, web_port
+from kairos_apps.listing import HEALTH
+from kairos_apps.observations import Observations
+from kairos_apps.outages import Outages
+from kairos_apps.report import PAGE, Report, State, matching
+from kairos_apps.states import HostState
+from kairos_core import JobHost
+from kairos_sdk.errors import OperationError
+
+if TYPE_CHECKING:
+    from kairos_apps.master import IngressPublisher
+
+ANSWER_TIME = 2.5
+"""Seconds that a request waits for the lists and the reports. Its caller gives up a second later."""
+
+PAGE_BYTES = 200_000
+"""Bytes of JSON in a page of reports. A message may have 256 KiB."""
+
+SLICE = 0.005
+"""Seconds of work after which the agent's other tasks get their turn."""
+
+ROUNDS = 5
+"""Rounds of work that a new host needs: for itself, its controller and a port, and then back again."""
+
+BLIND_TIME = 30.0
+"""Seconds without current lists after which a master withdraws its entry, because it may no longer be true."""
+
+_UNCHECKED = Verdict(state=State.UNKNOWN, reason="the master has not checked it yet")
+
+logger = logging.getLogger(__name__)
+
+
+class _Port(NamedTuple):
+    namespace: str
+    service: str
+    port: str
+
+
+class _Controller(NamedTuple):
+    addresses: tuple[str, ...]
+
+
+class Monitor:
+    """Derives a `Verdict` for each `_Port` and each `_Controller`, and from them a `Report` for each host's key."""
+
+    def __init__(self, host: JobHost, publisher: IngressPublisher) -> None:
+        self._host = host
+        self._publisher = publisher
+        self._changed = asyncio.Event()
+        self._settled = asyncio.Event()
+        self._derived = Derived(self._compute)
+        self._observations = Observations(host, self._derived, self._wake)
+        self._outages = Outages(host.published(HEALTH).get(host.me.peer), time.monotonic())
+        self._states: Sequence[HostState] = ()
+        self._hosts: dict[str, HostState] = {}
+        self._expiries: dict[_Port, float] = {}
+        self._blind_since: float | None = None
+        self._redact = lru_cache(256)(host.redact)  # a probe's output may have a secret, and all members may ask
+
+    async def run(self) -> None:
+        """Work until the cluster has no hosts."""
+        async with AsyncExitStack() as stack:
+            await self._observations.start(stack)
+            self._publisher.listeners.append(self._wake)
+            stack.callback(self._publisher.listeners.remove, self._wake)
+            tasks = await stack.enter_async_context(asyncio.TaskGroup())
+            stack.callback(tasks.create_task(self._follow_members()).cancel)
+            while self._publisher.states:
+                self._changed.clear()
+                pause = await self._update()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(pause):
+                        await self._changed.wait()
+
+    async def page(self, after: str, name: str) -> dict[str, Any]:
+        """Return the reports after a key, or those that match a name. Raises OperationError if they are outdated."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(ANSWER_TIME):
+                await self._settled.wait()
+        if error := self._error:
+            raise OperationError(error)
+        keys = [key for key in self._hosts if key > after]
+        if name:
+            hosts = {each.host for each in matching(map(self._report, keys), name)}
+            keys = [key for key in keys if self._hosts[key].host in hosts]
+        rows: list[dict[str, Any]] = []
+        size = 0
+        last = after
+        for key in heapq.nsmallest(PAGE, keys):
+            row = self._report(key).to_json()
+            size += len(json.dumps(row))
+            if rows and size > PAGE_BYTES:
+                break
+            rows.append(row)
+            last = key
+        return {"reports": rows, "next": last if len(rows) < len(keys) else ""}
+
+    @property
+    def _error(self) -> str:
+        return self._observations.error if self._publisher.is_current else "it cannot list the Ingresses"
+
+    def _wake(self) -> None:
+        self._settled.clear()
+        self._changed.set()
+
+    async def _follow_members(self) -> None:
+        async for _ in self._host.changes():
+            self._observations.find_silent_nodes()
+
+    async def _update(self) -> float | None:
+        """Catch up with the changes, and return the seconds until the next update is due without one."""
+        if self._error:
+            return self._wait_for_lists()
+        self._blind_since = None
+        self._take_in_hosts()
+        self._expire()
+        for _ in range(ROUNDS):
+            await self._work_off_backlog()
+        self._outages.update(time.monotonic())
+        self._publish(self._outages.entry)
+        if self._derived.backlog:
+            return 0
+        if not self._changed.is_set():
+            self._settled.set()
+        pauses = [each - time.time() for each in self._expiries.values()]
+        if (deadline := self._outages.deadline) is not None:
+            pauses.append(deadline - time.monotonic())
+        return min(pauses, default=None)
+
+    def _wait_for_lists(self) -> float | None:
+        if self._blind_since is None:
+            self._blind_since = time.monotonic()
+        left = self._blind_since + BLIND_TIME - time.monotonic()
+        if left > 0:
+            return left
+        self._publish(None)
+        return None
+
+    def _publish(self, entry: Mapping[str, Any] | None) -> None:
+        if entry != self._host.published(HEALTH).get(self._host.me.peer):
+            self._host.publish(HEALTH, entry)
+
+    def _take_in_hosts(self) -> None:
+        if self._publisher.states is self._states:
+            return
+        self._states = self._publisher.states
+        before = self._hosts
+        self._hosts = {_key_of(each): each for each in self._states}
+        for key in before.keys() - self._hosts.keys():
+            self._derived.remove(key)
+            self._outages.observe(key, None, time.monotonic())
+        for key, state in self._hosts.items():
+            if before.get(key) != state:
+                self._derived.add(key)
+
+    def _expire(self) -> None:
+        unix_now = time.time()
+        for key in [key for key, expiry in self._expiries.items() if expiry <= unix_now]:
+            del self._expiries[key]
+            if key in self._derived.values:  # a host still leads to it
+                self._derived.add(key)
+
+    async def _work_off_backlog(self) -> None:
+        """Compute the values that are outdated now. In a busy cluster, the backlog may never be empty."""
+        pause_at = time.monotonic() + SLICE
+        for _ in range(self._derived.backlog):
+            if not self._derived.backlog:
+                break
+            key = self._derived.step()
+            if isinstance(key, str):
+                self._outages.observe(key, self._report(key), time.monotonic())
+            if time.monotonic() >= pause_at:
+                await asyncio.sleep(0)
+                pause_at = time.monotonic() + SLICE
+
+    def _report(self, key: str) -> Report:
+        report: Report | None = self._derived.values.get(key)
+        return report or Report(host=self._hosts[key].host, reason=_UNCHECKED.reason)
+
+    def _compute(self, key: str | _Port | _Controller) -> Report | Verdict:
+        if isinstance(key, _Port):
+            return self._judge_port(key)
+        if isinstance(key, _Controller):
+            services = self._observations.controllers_at(key.addresses)
+            ports = (_port_of(name, web_port(service)) for name, service in services.items())
+            return judge_controller([self._verdict(each) for each in ports])
+        host = self._hosts[key]
+        verdicts = {each: self._verdict(_Port(each.namespace, each.service, each.port)) for each in host.backends}
+        return report_of(host, verdicts, self._verdict(_Controller(host.addresses)))
+
+    def _verdict(self, key: _Port | _Controller) -> Verdict:
+        verdict: Verdict | None = self._derived.value_of(key)
+        return verdict or _UNCHECKED
+
+    def _judge_port(self, key: _Port) -> Verdict:
+        unix_now = time.time()
+        unix_since = self._derived.values.get(key, _UNCHECKED).unix_since or unix_now
+        try:
+            verdict = judge(self._observations.facts_of(*key, (unix_since, unix_now)))
+        except Exception:  # any user can write these objects, and they must not affect the other applications
+            logger.exception("cannot check the Service %s/%s", key.namespace, key.service)
+            verdict = Verdict(state=State.UNKNOWN, reason="the master cannot check it; see the log of its agent")
+        self._expiries.pop(key, None)
+        if verdict.unix_expiry is not None:
+            self._expiries[key] = verdict.unix_expiry
+        if verdict.state in (State.STARTING, State.DOWN):
+            verdict = replace(verdict, unix_since=unix_since)
+        return replace(verdict, reason=self._redact(verdict.reason))
+
+
+def _key_of(state: HostState) -> str:
+    """Several objects may be refused the same host."""
+    return state.host if state.is_accepted else f"{state.host} {state.kind} {state.namespace}/{state.name}"
+
+
+def _port_of(service: str, number: int | None) -> _Port:
+    namespace, _, name = service.partition("/")
+    return _Port(namespace, name, str(number))

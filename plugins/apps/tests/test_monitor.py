@@ -1,0 +1,344 @@
+"""A master gives each host a state and a reason. The fake API server has no controllers, so the tests play them."""
+
+import asyncio
+import time
+from dataclasses import replace
+
+import pytest
+from kairos_apps import backends, monitor, outages
+from kairos_apps.job import AppsJob, AppsService
+from kairos_apps.listing import HEALTH
+from kairos_apps.report_requests import read_reports
+
+from kairos_core import ClusterInfo, Member, PeerId, Severity
+from kairos_core.cluster.node_sync import Record
+from kairos_core.kubernetes.node_records import NodeRecords
+from kairos_testing.jobs import FakeJobHost, running
+from kairos_testing.kubernetes.ingress import ingress_object
+from kairos_testing.peer_services import FakeStream, check_peer_service
+from tests.kubernetes.fake_cluster import deployment, fake_cluster, pod, stateful_set, template, until
+
+ADDRESS = {"loadBalancer": {"ingress": [{"ip": "10.1.0.1"}]}}
+WORKER = Member(PeerId(b"\1" * 32), "node-2", "kairos", "10.1.0.2")
+UNREADY = {"type": "Ready", "status": "False", "reason": "ContainersNotReady"}
+PULL_ERROR = {"waiting": {"reason": "ErrImagePull", "message": "not found"}}
+
+
+class Laptop(FakeJobHost):
+    """A bridge that shares the master's ledger, and reaches its peer service."""
+
+    me = Member(PeerId(b"\3" * 32), "laptop", "kairos")
+    is_bridge = True
+
+    def __init__(self, master):
+        super().__init__(master.state_directory)
+        self.others = [master.me]
+        self.cluster = master.cluster
+        self.topics = master.topics
+        self._master = master
+
+    async def open_stream(self, peer, service):
+        return ServiceStream(self._master)
+
+
+class ServiceStream(FakeStream):
+    """Passes each message to the peer service of a master, and receives its answer."""
+
+    def __init__(self, master):
+        super().__init__()
+        self._master = master
+
+    async def send(self, message):
+        far = FakeStream([message])
+        await AppsService().serve(far, self._master)
+        self._incoming += far.sent
+
+
+@pytest.fixture
+async def cluster(tmp_path, monkeypatch):
+    with fake_cluster(tmp_path, monkeypatch) as cluster:
+        host = cluster.host
+        host.cluster = ClusterInfo(id="c", generation=0, masters=frozenset({host.me.peer}))
+        host.others = [WORKER]
+        host.jobs["apps"] = AppsJob()
+        cluster.add_node("node-1")
+        cluster.add_node("node-2")
+        async with running(host.jobs["apps"], host):
+            yield cluster
+
+
+def ingress(name, **spec):
+    return {**ingress_object(name, f"{name}.kairos", **spec), "status": ADDRESS}
+
+
+def service(name, **spec):
+    spec = {"selector": {"app": name}, "ports": [{"name": "web", "port": 80, "targetPort": 8080}], **spec}
+    return {"kind": "Service", "metadata": {"namespace": "default", "name": name}, "spec": spec}
+
+
+def endpoints(name, *nodes, port="web", **conditions):
+    metadata = {"namespace": "default", "name": name, "labels": {"kubernetes.io/service-name": name}}
+    listed = [
+        {"addresses": ["10.42.0.9"], "nodeName": node, "targetRef": {"name": f"{name}-{n}"}, "conditions": conditions}
+        for n, node in enumerate(nodes)
+    ]
+    ports = [{"name": port}] if port else None
+    return {"kind": "EndpointSlice", "metadata": metadata, "endpoints": listed, "ports": ports}
+
+
+def working(name, *claims, node="node-1", **options):
+    return [ingress(name), service(name), deployment(name, *claims, **options), endpoints(name, node)]
+
+
+def unready_pod(name, state=None, *, node="node-1", phase="Running", condition=UNREADY, **container):
+    containers = [{"name": "main", "state": state or {"running": {}}, **container}]
+    status = {"phase": phase, "conditions": [condition], "containerStatuses": containers}
+    return pod(f"{name}-abc-x", template(name, nodeName=node), f"ReplicaSet {name}-abc", status)
+
+
+def broken(name, *arguments, **options):
+    return [ingress(name), service(name), deployment(name), unready_pod(name, *arguments, **options)]
+
+
+def warning(about, reason, message):
+    metadata = {"namespace": "default", "name": f"{about['metadata']['name']}.1"}
+    involved = {"uid": about["metadata"]["uid"]}
+    fields = {"type": "Warning", "reason": reason, "message": message, "involvedObject": involved}
+    return {"apiVersion": "v1", "kind": "Event", "metadata": metadata, **fields}
+
+
+async def until_state(host, name, state, words="", is_complete=bool):
+    deadline = time.monotonic() + 60
+    while True:
+        found = await read_reports(host, f"{name}.kairos")
+        if found and found[0].state == state and words in found[0].reason and is_complete(found[0]):
+            return found[0]
+        assert time.monotonic() < deadline, found
+        await asyncio.sleep(0.02)
+
+
+async def test_the_peer_service_conforms():
+    await check_peer_service(AppsService)
+
+
+async def test_a_master_without_applications_watches_nothing_for_them(cluster):
+    await until(lambda: cluster.watches["ingresses"])
+    await until(lambda: cluster.host.jobs["apps"]._publisher.is_current)
+    assert await read_reports(cluster.host) == []
+    assert not cluster.lists.keys() & {"pods", "endpointslices", "events", "deployments"}
+    assert HEALTH not in cluster.host.topics
+
+
+async def test_a_ready_application_has_its_workloads_nodes_images_and_claims(cluster):
+    await cluster.add(ingress("shop"), service("shop"), endpoints("shop", "node-2", "node-1"))
+    await cluster.add(stateful_set("shop", ["data"], "shared", replicas=2))
+    report = await until_state(cluster.host, "shop", "ready", is_complete=lambda report: report.claims)
+    assert (report.reason, report.kind, report.service) == ("", "Ingress", "default/shop:80")
+    assert report.workloads == ("StatefulSet default/shop",)
+    assert report.nodes == ("node-1", "node-2")
+    assert report.images == ("shop:1",)
+    assert report.claims == ("default/data-shop-0", "default/data-shop-1", "default/shared")
+    assert report.https_problem == "HTTPS is not enabled"
+
+
+CRASH = {"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 10s"}}
+OUT_OF_MEMORY = {"terminated": {"reason": "OOMKilled", "exitCode": 137, "message": "the log"}}
+UNSCHEDULABLE = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/2 nodes"}
+QUOTA = {"conditions": [{"type": "ReplicaFailure", "status": "True", "reason": "FailedCreate", "message": "quota"}]}
+NAMED_TARGET = [{"name": "web", "port": 80, "targetPort": "http"}]
+
+CASES = {
+    "lost": ([ingress("lost")], "down", "the Service default/lost does not exist"),
+    "port": (
+        [ingress("port"), service("port", ports=[{"name": "api", "port": 81}, {"port": 80, "protocol": "UDP"}])],
+        "down",
+        "has no TCP port 80, only 81 (api)",
+    ),
+    "typo": ([ingress("typo"), service("typo"), deployment("tpyo")], "down", "the selector app=typo of the Service"),
+    "named": (
+        [ingress("named"), service("named", ports=NAMED_TARGET), endpoints("named", "node-1", port="")],
+        "down",
+        "has the targetPort 'http', but no ready pod has a port of that name",
+    ),
+    "resolved": (
+        [ingress("resolved"), service("resolved", ports=NAMED_TARGET), endpoints("resolved", "")],
+        "ready",
+        "",
+    ),
+    "target": (
+        working("target", container={"ports": [{"containerPort": 3000}]}),
+        "unknown",
+        "has the targetPort 8080, but its pods declare only 3000",
+    ),
+    "external": (
+        [ingress("external"), service("external", type="ExternalName", externalName="nas.example", ports=[])],
+        "ready",
+        "ExternalName for nas.example",
+    ),
+    "manual": ([ingress("manual"), service("manual", selector=None), endpoints("manual", "")], "ready", ""),
+    "empty": ([ingress("empty"), service("empty", selector=None)], "down", "has no selector, and no EndpointSlice"),
+    "pull": (broken("pull", PULL_ERROR), "down", "pod pull-abc-x: ErrImagePull: not found"),
+    "memory": (
+        broken("memory", CRASH, lastState=OUT_OF_MEMORY),
+        "down",
+        "CrashLoopBackOff: back-off 10s (last state: OOMKilled, exit code 137)",
+    ),
+    "large": (broken("large", node="", condition=UNSCHEDULABLE), "down", "Unschedulable: 0/2 nodes"),
+    "quota": ([ingress("quota"), service("quota"), {**deployment("quota"), "status": QUOTA}], "down", "quota"),
+    "new": (broken("new", {"waiting": {"reason": "ContainerCreating"}}, phase="Pending"), "starting", "Creating"),
+    "zero": ([ingress("zero"), service("zero"), deployment("zero", replicas=0)], "stopped", "scaled to zero"),
+    "rollout": ([*working("rollout"), unready_pod("rollout")], "ready", ""),
+    "update": ([*working("update"), unready_pod("update", PULL_ERROR)], "degraded", "1 pod is ready, but not pod"),
+    "evicted": ([*working("evicted"), unready_pod("evicted", OUT_OF_MEMORY, phase="Failed")], "ready", ""),
+    "published": (
+        [*broken("published", CRASH), endpoints("published", "node-1", ready=True, serving=False)],
+        "down",
+        "CrashLoopBackOff",
+    ),
+    "pending": ([{**ingress("pending"), "status": {}}, *working("pending")[1:]], "down", "no ingress controller"),
+    "node-2": (working("node-2"), "ignored", "a machine or a signed record has this name"),
+}
+
+
+async def test_each_application_has_its_own_state_and_reason(cluster):
+    for items, _, _ in CASES.values():
+        await cluster.add(*items)
+    for name, (_, state, words) in CASES.items():
+        report = await until_state(cluster.host, name, state, words)
+        assert report.remedy or state == "ready"
+    assert {each.host: each.state for each in await read_reports(cluster.host)} == {
+        f"{name}.kairos": state for name, (_, state, _) in CASES.items()
+    }
+
+
+async def test_the_state_follows_each_step_of_a_repair(cluster):
+    host = cluster.host
+    await cluster.add(ingress("shop"))
+    await until_state(host, "shop", "down", "does not exist")
+    await cluster.add(service("shop"))
+    await until_state(host, "shop", "down", "matches no running pod")
+    await cluster.add(deployment("shop", replicas=0))
+    await until_state(host, "shop", "stopped")
+    await cluster.api.patch("apps/v1/Deployment", "default", "shop", {"spec": {"replicas": 1}})
+    await until_state(host, "shop", "starting", "its pod is not created yet")
+    [created] = await cluster.add(unready_pod("shop", {"waiting": {"reason": "ContainerCreating"}}, phase="Pending"))
+    await until_state(host, "shop", "starting", "ContainerCreating")
+    await cluster.add(warning(created, "FailedMount", 'secret "tls" not found'))
+    await until_state(host, "shop", "down", 'FailedMount: secret "tls" not found')
+    await cluster.delete("Pod", "shop-abc-x")
+    await cluster.add(endpoints("shop", "node-1"))
+    await until_state(host, "shop", "ready")
+
+
+async def test_a_probe_that_keeps_failing_turns_starting_into_down_without_any_change(cluster, monkeypatch):
+    monkeypatch.setattr(backends, "START_TIME", 4.0)
+    *_, created = await cluster.add(*broken("shop"))
+    await cluster.add(warning(created, "Unhealthy", "Readiness probe failed: password=hunter2 is wrong"))
+    report = await until_state(cluster.host, "shop", "down", "Readiness probe failed")
+    assert "hunter2" not in report.reason
+
+
+async def test_a_crash_names_the_liveness_probe_that_has_caused_it(cluster):
+    *_, created = await cluster.add(*broken("shop", CRASH))
+    await cluster.add(warning(created, "Unhealthy", "Liveness probe failed: 404"))
+    await until_state(cluster.host, "shop", "down", "back-off 10s; Unhealthy: Liveness probe failed: 404")
+
+
+async def test_one_broken_path_of_two_degrades_the_host(cluster):
+    second = ingress_object("api", "shop.kairos")
+    second["spec"]["rules"][0]["http"]["paths"][0]["path"] = "/api"
+    await cluster.add(*working("shop"), {**second, "status": ADDRESS})
+    report = await until_state(cluster.host, "shop", "degraded", "the path /api is down: the Service default/api")
+    assert [(each.path, each.state) for each in report.paths] == [("/", "ready"), ("/api", "down")]
+    await cluster.delete("EndpointSlice", "shop")
+    await cluster.delete("apps/v1/Deployment", "shop")
+    await until_state(cluster.host, "shop", "down")
+
+
+async def test_a_ready_pod_on_a_dead_node_does_not_count(cluster):
+    host = cluster.host
+    await cluster.add(*working("shop", node="node-2"), *working("blog")[:3], endpoints("blog", "node-1", "node-2"))
+    node = await cluster.api.get("Node", "", "node-2")
+    records = NodeRecords(host.kubeconfig.get_secret_value())
+    await records.store({"node-2": Record(uid=node["metadata"]["uid"], machine=WORKER.peer)})
+    await until_state(host, "shop", "ready")
+
+    host.others = [replace(WORKER, alive=False)]
+    host.wake()
+    await until_state(host, "shop", "unknown", "the machine of its node node-2 does not answer")
+    await until_state(host, "blog", "ready")
+
+    cluster.store._advanced["node-2"] -= 7200  # its last heartbeat
+    await until_state(host, "shop", "down", "its node node-2 is not ready: Kubelet stopped posting")
+    await until_state(host, "blog", "degraded", "1 pod is ready, but not pod blog-1")
+
+
+@pytest.mark.parametrize("status", [ADDRESS, {}])
+async def test_no_application_works_while_the_ingress_controller_has_no_ready_pod(cluster, status):
+    labels = {"app.kubernetes.io/name": "traefik"}
+    controller = unready_pod("traefik", PULL_ERROR)
+    controller["metadata"]["labels"] |= labels
+    await cluster.add(*working("shop"), {**service("traefik", selector=labels), "status": status}, controller)
+    report = await until_state(cluster.host, "shop", "down", "the ingress controller has no ready pod: pod traefik")
+    assert report.remedy == "kubectl describe pod -n default traefik-abc-x"
+    await cluster.add(endpoints("traefik", "node-1"))
+    await until_state(cluster.host, "shop", "ready")
+
+
+async def test_a_broken_load_balancer_with_another_address_is_not_the_controller(cluster):
+    elsewhere = {"loadBalancer": {"ingress": [{"ip": "10.1.0.9"}]}}
+    await cluster.add({**service("game", type="LoadBalancer"), "status": elsewhere}, ingress("game"), *working("shop"))
+    await until_state(cluster.host, "game", "down")
+    await until_state(cluster.host, "shop", "ready")
+
+
+async def test_every_member_names_what_is_down_until_it_works_again(cluster, monkeypatch):
+    monkeypatch.setattr(outages, "GRACE", 0.2)
+    monkeypatch.setattr(outages, "RECOVERY", 0.1)
+    monkeypatch.setattr(outages, "REWORD", 0.1)
+    laptop = Laptop(cluster.host)
+    job = AppsJob()
+    await job.run(laptop)
+    await cluster.add(*working("blog"), *broken("shop", PULL_ERROR))
+    report = await until_state(laptop, "shop", "down", "ErrImagePull")
+    expected = [(Severity.NOTE, f"shop.kairos is down: {report.reason}", report.remedy)]
+    await until(lambda: [(each.verdict, each.message, each.remedy) for each in job.examine()] == expected)
+    assert job.facts() == {"down": "shop.kairos (for the reasons, run: kairos open)"}
+
+    laptop.others = [replace(cluster.host.me, alive=False)]
+    assert job.facts() == {}, "an offline master's entry may no longer be true"
+
+    await cluster.delete("networking.k8s.io/v1/Ingress", "blog")
+    await cluster.delete("networking.k8s.io/v1/Ingress", "shop")
+    await until(lambda: not cluster.host.published(HEALTH))
+
+
+async def test_a_master_that_cannot_list_the_pods_claims_nothing(cluster, monkeypatch):
+    monkeypatch.setattr(monitor, "BLIND_TIME", 0.1)
+    monkeypatch.setattr(monitor, "ANSWER_TIME", 0.1)
+    cluster.host.publish(HEALTH, {"hosts": [["shop.kairos", "down", "", ""]], "down": 1})
+    cluster.broken.add("pods")
+    await cluster.add(*working("shop"))
+    await until_state(cluster.host, "shop", "unknown", "it cannot list the objects of the kind Pod")
+    await until(lambda: not cluster.host.published(HEALTH))
+    cluster.broken.clear()
+    await until_state(cluster.host, "shop", "ready")
+
+
+async def test_questions_cost_no_request_and_a_change_only_its_own_work(cluster, monkeypatch):
+    names = [f"app-{n}" for n in range(250)]
+    judged = []
+    monkeypatch.setattr(monitor, "judge", lambda facts: judged.append(facts.name) or backends.judge(facts))
+    cluster.add_at_once([item for name in names for item in working(name)])
+    laptop = Laptop(cluster.host)
+    await until_state(laptop, names[-1], "ready")
+    await until(lambda: cluster.watches["events"])
+    before = cluster.lists.copy(), cluster.watches.copy()
+    judged.clear()
+
+    await cluster.add(unready_pod("app-7", PULL_ERROR))
+    await until_state(laptop, "app-7", "degraded")
+    reports = await read_reports(laptop)
+    assert sorted(each.host for each in reports) == sorted(f"{name}.kairos" for name in names)
+    assert judged == ["app-7"]
+    assert (cluster.lists, cluster.watches) == before
