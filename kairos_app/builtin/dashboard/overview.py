@@ -29,6 +29,7 @@ Document = dict[str, Any]
 CABLE = "cable"  # the check that fails when this machine reaches no other
 WATCH, RESTORE = "kairos status --watch", "kairos restore"
 
+_OUTAGES = "outages"  # the table of applications shows these findings
 _MOODS = {Severity.OK: "well", Severity.NOTE: "forming", Severity.WRONG: "wrong"}
 
 _COMMAND = re.compile(r"(?:^|(?<=: ))(?:kairos|kubectl|timedatectl|journalctl|systemctl|ip) [\w ./=-]+\Z", re.ASCII)
@@ -98,7 +99,7 @@ def _todo(verdict: Finding, findings: Sequence[Finding]) -> list[Document]:
         each
         for each in findings
         if each.verdict is not Severity.OK
-        and each.check != verdict.check
+        and each.check not in (verdict.check, _OUTAGES)
         and not verdict.message.startswith(each.message)
     ]
     others.sort(key=lambda each: each.verdict is not Severity.WRONG)

@@ -1,36 +1,59 @@
-// Shows the applications, volumes and pushed images. Plugins provide these routes of the API, so they may not exist.
+// Fetches the applications, volumes and pushed images. Plugins provide these routes of the API, so they may not exist.
 import { getOptional, throttle } from "./api.js";
-import { $, copyable, h, showList } from "./dom.js";
+import { showApplicationTable } from "./application-table.js";
+import { $, h, setText, showList } from "./dom.js";
 import { bytes, joinNames, shorten } from "./format.js";
 
-const INTERVAL = 15_000; // ms between two requests; the agent asks a master for the volumes
-const LINK = /^https?:\/\/([a-z\d][a-z\d.-]*)\.kairos$/; // another machine reports it, so validate it before it is a link
+export const DOWN_FACT = "Down";
+const INTERVAL = 15_000; // ms between two requests; the agent asks a master
+const SHORT_INTERVAL = 5000; // the same for up to FEW applications, whose list is small
+const FEW = 200;
+let overview = null, applications = [], volumes = null, imageCount = 0;
 
-const LISTS = {
-  apps: { path: "apps", items: (answer) => answer, show: application, empty: "no Ingress has a host below .kairos" },
-  volumes: { path: "volumes?cached=1", items: (answer) => answer.volumes, show: volume, empty: "none" },
-  images: { path: "images", items: (answer) => answer.filter(({ state }) => state === "current"), show: image, empty: "none pushed" },
-};
-const counts = new Map();
+const refreshFew = throttle(SHORT_INTERVAL, fetchApplications), refreshMany = throttle(INTERVAL, fetchApplications);
+const refreshVolumes = throttle(INTERVAL, fetchVolumes), refreshImages = throttle(INTERVAL, fetchImages);
 
-export const showApplications = throttle(INTERVAL, () => Promise.all(Object.entries(LISTS).map(refresh)));
+/** Shows which applications are down, as `kairos status` does, and fetches the lists if they are old. */
+export function showApplications(current) {
+  overview = current;
+  const down = overview.job_facts.find(([label]) => label === DOWN_FACT)?.[1];
+  $("down").hidden = !down;
+  if (down) setText($("down-link"), `Down: ${down.replace(/ \(.*\)$/, "")}`);
+  (applications.length > FEW ? refreshMany : refreshFew)();
+  refreshVolumes();
+  refreshImages();
+}
 
-async function refresh([id, { path, items, show, empty }]) {
-  const answer = await getOptional(path);
+async function fetchApplications() {
+  const answer = await getOptional("apps?details=1");
+  if (answer === undefined) applications = applications.map((each) => ({ ...each, state: "unknown", reason: "the request for its state has failed", remedy: "" }));
+  else applications = answer ?? [];
+  showApplicationTable(applications, volumes, overview);
+}
+
+async function fetchVolumes() {
+  const answer = await getOptional("volumes?cached=1");
   if (answer === undefined) return;
-  const found = answer ? items(answer) : [];
-  counts.set(id, found.length);
-  showList($(id), found, show, empty);
-  $("application-box").hidden = ![...counts.values()].some(Boolean);
+  volumes = answer && new Map(answer.volumes.map((each) => [each.claim, each]));
+  showList($("volumes"), answer?.volumes ?? [], volume, "none");
+  showApplicationTable(applications, volumes, overview);
+  showStorage();
+}
+
+async function fetchImages() {
+  const answer = await getOptional("images");
+  if (answer === undefined) return;
+  const current = (answer ?? []).filter(({ state }) => state === "current");
+  imageCount = current.length;
+  showList($("images"), current, image, "none pushed");
+  showStorage();
+}
+
+function showStorage() {
+  $("storage-box").hidden = !volumes?.size && !imageCount;
 }
 
 const note = (text) => h("span", { class: "none" }, shorten(text, 200));
-
-function application({ host, url }) {
-  const name = LINK.exec(url)?.[1];
-  if (!name) return [h("code", null, shorten(host, 80))];
-  return [h("a", { href: url, target: "_blank", rel: "noreferrer" }, url), " ", note("or without the VPN: "), copyable(`kairos open ${name}`)];
-}
 
 function volume({ claim, node, mode, problem, progress, is_stranded }) {
   const state = progress || (is_stranded && "stranded") || (mode === "no" && "excluded from backups") || problem?.reason;

@@ -1,10 +1,11 @@
 // Shows the lower part of the dashboard: phones and other guests, recent events, and details.
+import { DOWN_FACT } from "./applications.js";
 import { BACKUP_FACT } from "./backups.js";
 import { $, definitions, h, render } from "./dom.js";
 import { bytes, clock, plural } from "./format.js";
 
 const EVENTS = 12;
-const SHOWN_ELSEWHERE = [BACKUP_FACT, "Rollout"];
+const SHOWN_ELSEWHERE = [BACKUP_FACT, DOWN_FACT, "Rollout"];
 
 export function showDetails(overview, openGuest) {
   const { guests } = overview, events = overview.history.slice(-EVENTS).reverse(), pairs = facts(overview);

@@ -39,7 +39,7 @@ function onEvent(changed, isFirst) {
   if (Object.keys(changed).length) applyChanges(changed, isFirst);
   showRollout(overview);
   refreshUsage();
-  showApplications();
+  showApplications(overview);
   showBackups(overview);
   showNetwork(overview);
 }
