@@ -8,7 +8,7 @@ import select
 import socket
 import sys
 from collections.abc import Generator, Iterator, Mapping
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from pathlib import Path
 from typing import Any, NoReturn
@@ -100,6 +100,8 @@ class ApiClient:
         self._environment = os.environ if environment is None else environment
         self._endpoints = find_endpoints(api, self._environment)
         self._denied: PermissionError | None = None
+        self._event_sockets: set[socket.socket] = set()
+        self._is_closed = False
         self._may_start = environment is None and os.environ.get("KAIROS_AUTOSTART") != "off"
         self._is_default = not named_endpoint(api, self._environment)
         self._uses_bridge = self._is_default and bool(self._environment.get(VARIABLE) or is_laptop())
@@ -151,9 +153,20 @@ class ApiClient:
         """Send a JSON value in a POST request, and yield the server-sent events until closed. Raises ControlError."""
         return self._events("POST", _path(segments), json.dumps(value).encode())
 
+    def close(self) -> None:
+        """End this client's event streams, which other threads may be reading. They raise ControlError."""
+        self._is_closed = True
+        for each in list(self._event_sockets):
+            with suppress(OSError):
+                each.shutdown(socket.SHUT_RDWR)
+
     def _events(self, method: str, path: str, body: bytes | None = None) -> Generator[dict[str, Any], None, None]:
         connection, endpoint = self._open(EVENTS_TIMEOUT)
-        with closing(connection):
+        with closing(connection), ExitStack() as stack:
+            self._event_sockets.add(connection.sock)
+            stack.callback(self._event_sockets.discard, connection.sock)
+            if self._is_closed:
+                raise ControlError("this client was closed")
             try:
                 for line in self._send(connection, endpoint, method, path, body):
                     if line.startswith(b"data: "):

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TextIO, TypeVar
 
 import click
+from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from kairos_app.api.client import ApiClient
@@ -21,6 +22,7 @@ from kairos_app.cli.progress import Progress
 from kairos_app.cli.signing import Signer
 from kairos_apps.authority import INTERMEDIATE_RENEWAL, ONLY_KAIROS, Authority, is_valid, parse, public_key_of
 from kairos_apps.listing import AUTHORITIES
+from kairos_apps.report import Report, matching
 from kairos_apps.trust_stores import TrustStore, trust_stores
 from kairos_core import ControlError
 
@@ -78,7 +80,7 @@ def ensure_https(client: ApiClient, host: str, *, yes: bool = False) -> None:
     """Get an application a certificate if it can have one, and offer to trust the root. Failures are only printed."""
 
     def has_certificate() -> bool:
-        return any(each["host"] == host and each["has_certificate"] for each in client.get("apps"))
+        return any(each.has_certificate for each in matching(map(Report.from_json, client.get("apps")), host)[:1])
 
     with _errors_as_notes():
         if has_certificate() and not _certificates(client):  # from another CA
@@ -88,6 +90,12 @@ def ensure_https(client: ApiClient, host: str, *, yes: bool = False) -> None:
                 _sign_authority(client)
                 _wait_for(has_certificate, f"the certificate of {host}")
         _offer_trust(client, yes=yes)
+
+
+def root_certificate(client: ApiClient) -> str:
+    """Return the cluster's root certificate, or "" if HTTPS is not enabled. Raises ControlError."""
+    root = _certificates(client).get("root")
+    return _parse_root(root).public_bytes(Encoding.PEM).decode() if root else ""
 
 
 @contextmanager
@@ -144,9 +152,8 @@ def _wait_for(find: Callable[[], T], what: str) -> T:
     return found
 
 
-@contextmanager
-def _stores(root: str) -> Iterator[list[TrustStore]]:
-    """Yield the trust stores for a root. It must be limited to .kairos, so that a user need not trust the operator."""
+def _parse_root(root: str) -> x509.Certificate:
+    """Parse a root. It must be limited to .kairos, so that a user need not trust the operator."""
     try:
         parsed = parse(root)
         name = parsed.subject.rfc4514_string().removeprefix("CN=")
@@ -154,6 +161,14 @@ def _stores(root: str) -> Iterator[list[TrustStore]]:
             raise ValueError(name)
     except ValueError:
         raise ControlError("this is not a root certificate of Kairos. Expected: kairos https certificate") from None
+    return parsed
+
+
+@contextmanager
+def _stores(root: str) -> Iterator[list[TrustStore]]:
+    """Yield the trust stores for a root."""
+    parsed = _parse_root(root)
+    name = parsed.subject.rfc4514_string().removeprefix("CN=")
     with tempfile.TemporaryDirectory() as directory:
         file = Path(directory, "kairos-ca.crt")
         file.write_bytes(parsed.public_bytes(Encoding.PEM))

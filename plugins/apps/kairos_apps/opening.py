@@ -1,13 +1,10 @@
-"""`kairos open` shows an application in the browser: by its name in the VPN, or else through a local port."""
+"""`kairos open` shows an application in the browser: by its name in the VPN, or else through a local proxy."""
 
 from __future__ import annotations
 
-import http.client
-import socket
-import ssl
-import zlib
+import asyncio
+import hashlib
 from contextlib import closing, suppress
-from typing import Any
 
 import click
 
@@ -16,21 +13,23 @@ from kairos_app.cli.browser import open_browser
 from kairos_app.cli.options import api_option
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress, wait_option
-from kairos_apps.https import ensure_https
+from kairos_apps.https import ensure_https, root_certificate
+from kairos_apps.proxy.browsers import Visit, find_browser, start_browser
+from kairos_apps.proxy.connector import Connector
+from kairos_apps.proxy.links import look_up
+from kairos_apps.proxy.names import SUFFIX, Wanted, parse_wanted
+from kairos_apps.proxy.server import LocalProxy
+from kairos_apps.proxy.sites import UNVERIFIED, VERIFIED, Sites
+from kairos_apps.table import show_applications
+from kairos_apps.waiting import Page, Waiter
 from kairos_core import ControlError
+from kairos_core.system import event_loop
 
 NAME_TIMEOUT = 20.0
-"""Seconds that a machine in the VPN waits for a new name. It then uses a local port, which needs no controller."""
+"""Seconds that a machine which resolves the names of nodes waits for a new name. It then uses the local proxy."""
 
-REQUEST_TIMEOUT = 3.0
-"""Seconds that the ingress controller may take to answer."""
-
-LOCAL_PORTS = range(20000, 30000)
-"""Each application prefers one of these, because browsers store a page's data by its port."""
-
-_NO_BACKEND = (502, 503, 504)
-_NO_ROUTE = b"404 page not found\n"  # Traefik's answer until a Service has a ready pod
-_CREATE = "kubectl create ingress {0} --rule='{0}.kairos/*=SERVICE:PORT'"
+CONNECT_TIMEOUT = 2.0
+"""Seconds in which the address of a name must accept a connection."""
 
 
 @click.command("open")
@@ -38,122 +37,129 @@ _CREATE = "kubectl create ingress {0} --rule='{0}.kairos/*=SERVICE:PORT'"
 @click.option("--open/--no-open", "should_open", default=True, help="Start the browser, or only print the link.")
 @wait_option("2m", "How long to wait for the name, the certificate and a ready pod.")
 @click.option("--yes", is_flag=True, help="Trust the cluster's root certificate without asking.")
+@click.option("--json", "as_json", is_flag=True, help="List the applications as JSON.")
 @api_option
-def open_application(name: str | None, should_open: bool, wait: float, yes: bool, api: str | None) -> None:
+def open_application(  # noqa: PLR0913, PLR0917 - one for each option
+    name: str | None, should_open: bool, wait: float, yes: bool, api: str | None, as_json: bool = False
+) -> None:
     """Open an application in a browser, or list the applications.
 
-    An application is an Ingress with the host NAME.kairos. Without the VPN, this command keeps running, and forwards a
-    local port to the Ingress' Service.
+    An application is an Ingress or an HTTPRoute with the host NAME.kairos. NAME may also be a host or a URL. Without
+    the VPN, this command keeps running as a local proxy for the cluster's ingress controller.
     """
-    client, progress = ApiClient(api), Progress(wait)
+    client = ApiClient(api)
     if name is None:
-        urls = [printable(each["url"]) for each in client.get("apps")]
-        click.echo("\n".join(urls) or f"There are no applications. To add one: {_CREATE.format('shop')}")
+        show_applications(client, as_json)
         return
-    host = f"{name.lower().removesuffix('.kairos')}.kairos"
-    application = _until_listed(client, host, progress)
-    if _is_reachable_by_name(client, host, progress):
-        ensure_https(client, host, yes=yes)
-        url = _until_served(client, host, Progress(wait))  # the user may have taken long to answer
-        click.echo(printable(url))
-        if should_open:
-            open_browser(url)
-    else:
-        _forward(client, application, wait, should_open=should_open)
+    if as_json:
+        raise click.UsageError("--json lists all applications, so it takes no NAME.")
+    try:
+        wanted = parse_wanted(name)
+    except ValueError as error:
+        raise click.UsageError(printable(str(error))) from None
+    progress = Progress(wait)
+    with closing(client):
+        if not event_loop.run(_is_reachable_by_name(client, wanted, progress)):
+            _run_proxy(client, wanted, progress, should_open=should_open)
+            return
+        ensure_https(client, wanted.host, yes=yes)
+        # The user may have taken long to answer.
+        page = event_loop.run(Waiter(Sites(Connector(client)), wanted).until_served(Progress(wait), may_bypass=False))
+    _show_notes(page)
+    click.echo(page.url)
+    if should_open:
+        open_browser(page.url)
 
 
-def _until_listed(client: ApiClient, host: str, progress: Progress) -> dict[str, Any]:
-    """Return an application as the API lists it. Raises ControlError."""
-    while host not in (listed := {each["host"]: each for each in client.get("apps")}):
-        others = f" (found: {', '.join(listed)})" if listed else ""
-        if progress.is_over:
-            advice = _CREATE.format(host.removesuffix(".kairos"))
-            raise ControlError(printable(f"no Ingress has the host {host}{others}. To add one: {advice}"))
-        progress.report(f"Waiting for an Ingress with the host {host}{others}")
-        progress.pause()
-    return dict(listed[host])
-
-
-def _is_reachable_by_name(client: ApiClient, host: str, progress: Progress) -> bool:
-    """Return True if the name leads to the ingress controller. A member of the VPN waits for that."""
-    patience = Progress(NAME_TIMEOUT if client.get("status")["me"]["address"] else 0)
+async def _is_reachable_by_name(client: ApiClient, wanted: Wanted, progress: Progress) -> bool:
+    """Wait for the application, and return True if its name leads to the ingress controller. Raises ControlError."""
+    connector = Connector(client)
+    waiter = Waiter(Sites(connector), wanted)
+    await waiter.until_listed(progress)
+    patience = Progress(NAME_TIMEOUT)
     while True:
-        application = _until_listed(client, host, progress)
-        with suppress(OSError, UnicodeError):
-            if (address := socket.gethostbyname(host)) in application["addresses"]:
-                port = 443 if application["has_certificate"] else 80
-                socket.create_connection((address, port), REQUEST_TIMEOUT).close()
-                return True
-        if patience.is_over or progress.is_over:
+        application = await waiter.until_listed(progress)
+        address = await look_up(wanted.host)
+        if address in application.addresses and await _accepts(address, 443 if application.has_certificate else 80):
+            return True
+        is_wildcard = application.host != wanted.host  # /etc/hosts cannot hold one
+        if patience.is_over or progress.is_over or is_wildcard or not await _has_names(connector):
             return False
-        progress.report(f"Waiting for {'the name' if application['addresses'] else 'an ingress controller for'} {host}")
-        progress.pause()
+        is_name_missing = application.addresses and not address
+        progress.report(f"Waiting for {'the name' if is_name_missing else 'an ingress controller for'} {wanted.host}")
+        await asyncio.to_thread(progress.pause)
 
 
-def _until_served(client: ApiClient, host: str, progress: Progress) -> str:
-    """Return the application's URL, as soon as a browser would get its page. Raises ControlError."""
-    while True:
-        application = _until_listed(client, host, progress)
-        if not (missing := _missing_part(host, is_secure=application["has_certificate"])):
-            return str(application["url"])
-        if progress.is_over:
-            raise ControlError(f"{application['url']} still lacks {missing}. See: kubectl get pods,ingresses -A")
-        progress.report(f"Waiting for {missing}")
-        progress.pause()
+async def _has_names(connector: Connector) -> bool:
+    """Return True if this machine is in the VPN, and resolves the names of its nodes."""
+    network = connector.network
+    if not network.is_in_vpn:
+        return False
+    addresses = await asyncio.gather(*(look_up(name + SUFFIX) for name in network.names[:3]))
+    return any(address in network.vpn for address in addresses)
 
 
-def _missing_part(host: str, *, is_secure: bool) -> str:
-    """Request the first page, and return what keeps the ingress controller from serving it, or ""."""
-    connection = http.client.HTTPConnection(host, timeout=REQUEST_TIMEOUT)
-    if is_secure:
-        # The browser verifies the certificate. This request has no secret, and Python may not know the authority.
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        connection = http.client.HTTPSConnection(host, timeout=REQUEST_TIMEOUT, context=context)
+async def _accepts(address: str, port: int) -> bool:
     try:
-        with closing(connection):
-            connection.connect()
-            sock = connection.sock
-            if isinstance(sock, ssl.SSLSocket) and host.encode() not in (sock.getpeercert(binary_form=True) or b""):
-                return "its certificate"
-            connection.request("GET", "/")
-            with connection.getresponse() as response:
-                is_unrouted = response.status == http.client.NOT_FOUND and response.read(64) == _NO_ROUTE
-                return "a ready pod" if is_unrouted or response.status in _NO_BACKEND else ""
-    except (OSError, http.client.HTTPException):
-        return "an answer from the ingress controller"
-
-
-def _forward(client: ApiClient, application: dict[str, Any], wait: float, *, should_open: bool) -> None:
-    """Forward a local port to the application's Service until Ctrl-C. Raises ControlError."""
-    host = application["host"]
-    if not application["service"]:
-        raise ControlError(f"{host} is not reachable from this machine, and its Ingress names no Service to forward to")
-    namespace, _, service = application["service"].partition("/")
-    remote, port = f"svc/{service.replace(':', f'.{namespace}:')}", _free_port(host)
-    request = {"remote": remote, "listen": f"127.0.0.1:{port}", "wait": min(max(wait, 5), 1e9)}
-    progress = Progress()
-    with suppress(KeyboardInterrupt):
-        for event in client.events(request, "forwards"):
-            if event["kind"] == "error":
-                raise ControlError(event["message"])
-            if event["kind"] != "forwarding":
-                progress.report(event["message"])
-                continue
-            note = (
-                f"This link works until you press Ctrl-C. It leads straight to {remote}, because this machine cannot "
-                f"reach {host} through the VPN. So the rules of the Ingress, and its HTTPS, do not apply."
-            )
-            click.echo(printable(note), err=True)
-            click.echo(url := f"http://localhost:{port}")
-            if should_open:
-                open_browser(url)
-
-
-def _free_port(host: str) -> int:
-    try:
-        listener = socket.create_server(("127.0.0.1", LOCAL_PORTS[zlib.crc32(host.encode()) % len(LOCAL_PORTS)]))
+        _, writer = await asyncio.wait_for(asyncio.open_connection(address, port), CONNECT_TIMEOUT)
     except OSError:
-        listener = socket.create_server(("127.0.0.1", 0))
-    with listener:
-        return int(listener.getsockname()[1])
+        return False
+    writer.transport.abort()
+    return True
+
+
+def _run_proxy(client: ApiClient, wanted: Wanted, progress: Progress, *, should_open: bool) -> None:
+    """Serve a local port until Ctrl-C. Raises ControlError."""
+
+    async def serve() -> None:
+        sites = Sites(Connector(client))
+        page = await Waiter(sites, wanted).until_served(progress, may_bypass=True)
+        proxy = LocalProxy(sites, page.host)
+        async with proxy.serving():
+            _show_notes(page)
+            _explain(proxy, page)
+            click.echo(proxy.url + page.path)
+            if should_open:
+                await asyncio.to_thread(_show, proxy, page)
+            with suppress(asyncio.CancelledError):  # Ctrl-C is the usual end, and no error
+                await asyncio.Event().wait()
+
+    event_loop.run(serve())
+
+
+def _show_notes(page: Page) -> None:
+    for note in page.notes:
+        click.echo(printable(f"Note: {note.rstrip('.')}."), err=True)
+
+
+def _explain(proxy: LocalProxy, page: Page) -> None:
+    lines = [
+        f"This machine cannot reach {page.host} by its name, so Kairos runs a proxy until you press Ctrl-C.",
+        f"The link below works in any browser, but absolute links to {page.host} inside its pages do not.",
+    ]
+    if page.site == UNVERIFIED:
+        lines.append(f"The certificate of {page.host} is not from Kairos, so the link does not verify it.")
+    if page.host not in proxy.sites.connector.bypassed:
+        option = " --cacert kairos-ca.crt" if page.site == VERIFIED else ""
+        lines.append("Other programs can use the real name:")
+        if page.site == VERIFIED:
+            lines.append("  kairos https certificate > kairos-ca.crt")
+        lines.append(f"  curl --proxy http://127.0.0.1:{proxy.port}{option} {page.site.scheme}://{page.host}")
+    click.echo("\n".join(lines), err=True)
+
+
+def _show(proxy: LocalProxy, page: Page) -> None:
+    """Show the page under its real name if a suitable browser is installed, and otherwise the local link."""
+    connector = proxy.sites.connector
+    program = None if page.host in connector.bypassed else find_browser()
+    if program is not None:
+        cluster = hashlib.sha256(connector.network.cluster_id.encode()).hexdigest()[:8]
+        try:
+            root = root_certificate(connector.client)
+            start_browser(program, Visit(url=page.url, profile=f"{page.host}-{cluster}", pac=proxy.pac, root=root))
+        except ControlError as error:
+            click.echo(printable(f"Note: {error}"), err=True)
+        else:
+            click.echo(f"Started {program.stem} for {page.url}, with a profile of its own.", err=True)
+            return
+    open_browser(proxy.url + page.path)

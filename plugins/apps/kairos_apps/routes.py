@@ -19,6 +19,12 @@ async def _applications(call: Call) -> Any:
     return json_response([each.to_json() for each in await read_reports(host, call.query.get("host", ""))])
 
 
+async def _link(call: Call) -> Any:
+    from kairos_apps.proxy.links import create_link  # noqa: PLC0415 - an idle agent never needs it
+
+    return await create_link(call)
+
+
 async def _authority_key(call: Call) -> Any:
     host = call.control.job_host()
     return json_response({"key": str(responsible_master(host)[1].get("key", "")) if host else ""})
@@ -26,5 +32,6 @@ async def _authority_key(call: Call) -> Any:
 
 ROUTES = (
     Route("GET", "/api/v1/apps", _applications, "The applications below .kairos", list[dict[str, Any]]),
+    Route("POST", "/api/v1/apps/{host}/link", _link, "Get a link that works on this machine", dict[str, str]),
     Route("GET", "/api/v1/https", _authority_key, "The public key of the cluster's CA", dict[str, str]),
 )

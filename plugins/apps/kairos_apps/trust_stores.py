@@ -50,14 +50,15 @@ def trust_stores(name: str, file: Path) -> list[TrustStore]:
         add = ("security", "add-trusted-cert", "-r", "trustRoot", "-k", keychain, str(file))
         return [TrustStore("your keychain", find, add, ("security", "delete-certificate", "-t", "-c", name, keychain))]
     chromium, firefox = _databases(_CHROMIUM), _databases(_FIREFOX)
-    return [_nss_store(each, name, file) for each in (*(chromium or [Path.home() / _CHROMIUM[0]]), *firefox)]
+    return [nss_store(each, name, file) for each in (*(chromium or [Path.home() / _CHROMIUM[0]]), *firefox)]
 
 
 def _databases(patterns: tuple[str, ...]) -> list[Path]:
     return [found.parent for pattern in patterns for found in sorted(Path.home().glob(f"{pattern}/cert9.db"))]
 
 
-def _nss_store(directory: Path, name: str, file: Path) -> TrustStore:
+def nss_store(directory: Path, name: str, file: Path) -> TrustStore:
+    """Return the NSS database in a directory, such as a profile of Firefox."""
     command = ("certutil", "-d", f"sql:{directory}", "-n", name)
     add = (*command, "-A", "-t", "C,,", "-i", str(file))
     return TrustStore(str(directory), (*command, "-L"), add, (*command, "-D"), directory)

@@ -1,0 +1,1 @@
+"""The local proxy, which shows applications on a machine without the VPN."""

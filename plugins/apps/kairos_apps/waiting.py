@@ -1,0 +1,152 @@
+"""Waits until the ingress controller serves an application, and says what is missing meanwhile.
+
+An error page alone proves nothing, because an application may send the same one. So the reason comes from the master.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from dataclasses import dataclass
+
+from kairos_app.cli.progress import Progress
+from kairos_apps.proxy.names import SUFFIX, Wanted, first_path
+from kairos_apps.proxy.sites import HTTP, Answer, Site, Sites, UnreachableError
+from kairos_apps.report import Report, State, matching
+from kairos_apps.table import get_reports
+from kairos_core import ControlError
+
+CONTROLLER_TIMEOUT = 10.0
+"""Seconds without an ingress controller after which the link leads straight to the Service."""
+
+SHORT_GRACE = 1.5
+"""Seconds for which an error page is tried again although the pods are ready. Then it counts as the application's."""
+
+LONG_GRACE = 10.0
+"""The same, if the application has only just become ready. Traefik loads changes every two seconds."""
+
+SERVICE_TIMEOUT = 1.0
+"""Seconds for a master of version 0.3.0 to say whether a Service has a ready pod."""
+
+MAX_LISTED = 8
+"""Other hosts that an error message names."""
+
+_SERVICE_PROBLEMS = ("no ready pod", "no such Service", "no such TCP port")
+_NOT_SERVING = (State.DOWN, State.STARTING, State.STOPPED)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Page:
+    """A page that can be shown, and what the user should know about it."""
+
+    host: str
+    path: str
+    site: Site
+    notes: tuple[str, ...] = ()
+
+    @property
+    def url(self) -> str:
+        """The address in the VPN."""
+        return f"{self.site.scheme}://{self.host}{self.path}"
+
+
+class Waiter:
+    """Waits for one page. Methods raise ControlError when `progress` is over, with the last reason."""
+
+    def __init__(self, sites: Sites, wanted: Wanted) -> None:
+        self._sites = sites
+        self._connector = sites.connector
+        self._wanted = wanted
+        self._has_waited = False
+        self._unreachable_since: float | None = None
+        self._ready_since: float | None = None
+
+    async def until_listed(self, progress: Progress) -> Report:
+        """Return the application, as the ledger has it."""
+        while True:
+            self._connector.expire()
+            if application := await self._connector.find(self._wanted.host):
+                return application
+            await self._pause(progress, *await self._why_unlisted())
+
+    async def until_served(self, progress: Progress, *, may_bypass: bool) -> Page:
+        """Return the page. With `may_bypass`, it may come straight from the Service."""
+        while True:
+            application = await self.until_listed(progress)
+            report = await self._report() or application
+            try:
+                if page := await self._try(report, is_last=progress.is_over, may_bypass=may_bypass):
+                    return page
+            except ControlError as error:
+                self._ready_since = None
+                advice = f"See: {report.remedy}" if report.remedy and report.state in _NOT_SERVING else ""
+                await self._pause(progress, str(error), advice or "See: kairos open")
+            else:
+                await asyncio.to_thread(progress.pause)
+
+    async def _pause(self, progress: Progress, reason: str, advice: str) -> None:
+        self._has_waited = True
+        reason = reason.rstrip(".")
+        if progress.is_over:
+            raise ControlError(reason if ". See" in reason else f"{reason}. {advice}")
+        progress.report(f"Waiting: {reason}")
+        await asyncio.to_thread(progress.pause)
+
+    async def _report(self) -> Report | None:
+        host = self._wanted.host
+        reports = await asyncio.to_thread(get_reports, self._connector.client, host)
+        return next(iter(matching(reports, host)), None)
+
+    async def _why_unlisted(self) -> tuple[str, str]:
+        """Return a reason and advice."""
+        host = self._wanted.host
+        if report := await self._report():
+            return report.reason or f"{host} has no name yet", f"See: {report.remedy or 'kairos open'}"
+        others = [each.host for each in self._connector.network.applications]
+        found = f" (found: {', '.join(others[:MAX_LISTED])}{', …' * (len(others) > MAX_LISTED)})" if others else ""
+        create = f"kubectl create ingress {host.removesuffix(SUFFIX)} --rule='{host}/*=SERVICE:PORT'"
+        return f"no Ingress has the host {host}{found}", f"To add one: {create}"
+
+    async def _try(self, report: Report, *, is_last: bool, may_bypass: bool) -> Page | None:
+        """Return the page, or None while the controller may still be loading it. Raises ControlError with a reason."""
+        host = self._wanted.host
+        path = self._wanted.path or first_path(report)
+        try:
+            site, response = await self._sites.test(host, path, is_broken=bool(report.https_problem))
+        except UnreachableError as error:
+            return await self._without_controller(report, path, error, may_bypass=may_bypass)
+        self._unreachable_since = None
+        notes = [report.reason] if report.state is State.DEGRADED else []
+        # Other controllers than Traefik have other error pages, and a dead pod makes them wait.
+        is_doubtful = report.state in _NOT_SERVING and response.status in (0, 404, 500)
+        if response.answer in (Answer.NO_ROUTE, Answer.NO_BACKEND) or is_doubtful:
+            await self._require_pod(report)
+            self._ready_since = self._ready_since or time.monotonic()
+            grace = LONG_GRACE if self._has_waited else SHORT_GRACE
+            if time.monotonic() - self._ready_since < grace and not is_last:
+                return None
+            notes.append(f"{host}{path or '/'} answers with the status {response.status}")
+        return Page(host=host, path=path, site=site, notes=tuple(notes))
+
+    async def _require_pod(self, report: Report) -> None:
+        """Raise ControlError if the master says that nothing can answer."""
+        if report.state in _NOT_SERVING:
+            raise ControlError(f"{self._wanted.host} is {report.state}: {report.reason}")
+        if report.state is State.UNKNOWN and report.service:  # an old master answers only requests for forwards
+            forward = self._connector.service_forward(report)
+            if not await forward.wait(SERVICE_TIMEOUT) and any(each in forward.problem for each in _SERVICE_PROBLEMS):
+                raise ControlError(forward.problem)
+
+    async def _without_controller(self, report: Report, path: str, error: ControlError, *, may_bypass: bool) -> Page:
+        self._unreachable_since = self._unreachable_since or time.monotonic()
+        if not may_bypass or not report.service or time.monotonic() - self._unreachable_since < CONTROLLER_TIMEOUT:
+            raise error
+        forward = self._connector.service_forward(report)
+        if not await forward.wait(SERVICE_TIMEOUT):
+            raise ControlError(f"{str(error).rstrip('.')}; {forward.problem}")
+        self._connector.bypassed.add(self._wanted.host)
+        note = (
+            f"{str(error).rstrip('.')}. So the link leads straight to the Service {report.service}, and the rules of "
+            "the Ingress and its HTTPS do not apply"
+        )
+        return Page(host=self._wanted.host, path=path, site=HTTP, notes=(note,))
