@@ -162,7 +162,7 @@ async def check_without_root(laptop, computer):
     opening = await computer.start(*WITHOUT_ROOT, *OPEN, env=session, log="open")
 
     async def find_link():
-        if not (links := re.findall(r"http://localhost:\d+", opening.last_lines())):
+        if not (links := re.findall(r"http://shop\.localhost:\d+", opening.last_lines())):
             raise LabError(opening.last_lines())
         return links[0]
 

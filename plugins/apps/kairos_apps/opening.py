@@ -23,7 +23,7 @@ from kairos_apps.proxy.sites import UNVERIFIED, VERIFIED, Sites
 from kairos_apps.table import show_applications
 from kairos_apps.waiting import Page, Waiter
 from kairos_core import ControlError
-from kairos_core.system import event_loop
+from kairos_core.system.event_loop import run as run_loop
 
 NAME_TIMEOUT = 20.0
 """Seconds that a machine which resolves the names of nodes waits for a new name. It then uses the local proxy."""
@@ -59,12 +59,12 @@ def open_application(  # noqa: PLR0913, PLR0917 - one for each option
         raise click.UsageError(printable(str(error))) from None
     progress = Progress(wait)
     with closing(client):
-        if not event_loop.run(_is_reachable_by_name(client, wanted, progress)):
+        if not run_loop(_is_reachable_by_name(client, wanted, progress)):
             _run_proxy(client, wanted, progress, should_open=should_open)
             return
         ensure_https(client, wanted.host, yes=yes)
         # The user may have taken long to answer.
-        page = event_loop.run(Waiter(Sites(Connector(client)), wanted).until_served(Progress(wait), may_bypass=False))
+        page = run_loop(Waiter(Sites(Connector(client)), wanted).until_served(Progress(wait), may_bypass=False))
     _show_notes(page)
     click.echo(page.url)
     if should_open:
@@ -124,7 +124,7 @@ def _run_proxy(client: ApiClient, wanted: Wanted, progress: Progress, *, should_
             with suppress(asyncio.CancelledError):  # Ctrl-C is the usual end, and no error
                 await asyncio.Event().wait()
 
-    event_loop.run(serve())
+    run_loop(serve())
 
 
 def _show_notes(page: Page) -> None:

@@ -85,7 +85,7 @@ async def test_the_tutorial_ends_with_the_restored_shop_on_a_phone(site):
     opening = await site.start(f"{reader.next_command('kairos open')} --no-open")
 
     async def link():
-        if not (found := re.search(r"http://localhost:\d+", opening.last_lines())):
+        if not (found := re.search(r"http://shop\.localhost:\d+", opening.last_lines())):
             raise LabError(opening.last_lines())
         return found[0]
 
