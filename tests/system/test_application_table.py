@@ -180,9 +180,11 @@ async def test_each_broken_application_has_its_true_reason(forks, tmp_path):
         print(await kairos(worker.machine, "status"))
         doctor = (await laptop.run("kairos", "doctor", check=False)).stdout
         assert f"lost.kairos is down: {rows['lost']['reason']}" in " ".join(doctor.split())
-        await check_dashboard(laptop, tmp_path)
 
-        await kubectl.run("delete", "ingress", "api", *down)
+        await kubectl.run("delete", "ingress", "external", *(down - {"lost", "pull"}))
+        await until_down(laptop, lambda names: names == {"lost", "pull"})
+        await check_dashboard(laptop, tmp_path)
+        await kubectl.run("delete", "ingress", "api", "lost", "pull")
         await until_down(laptop, lambda names: not names)
         await check_rollout(cluster)
         await check_controller_and_node(cluster)
@@ -194,10 +196,10 @@ async def check_dashboard(laptop, directory):
         await operator.sees(r"^Down: .*pull\.kairos", "#down")
         await operator.sees("down.*the Service default/lost does not exist", "#app-rows tr[data-tone=wrong]")
         await operator.inspect_variants("broken-applications")
-        await operator.page.get_by_label("Find an application").fill("shop")
         await operator.sees("^(never|just now|.* ago)$", "#apps td.backup")
+        await operator.page.locator("#apps").screenshot(path=operator.shots / "applications.png")
         async with operator.page.context.expect_page() as opened:
-            await operator.page.locator("#app-rows a").click()
+            await operator.page.get_by_role("link", name="http://shop.kairos").click()
         await (await opened.value).get_by_text("Hello").wait_for()
 
 

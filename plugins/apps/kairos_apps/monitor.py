@@ -33,6 +33,9 @@ ANSWER_TIME = 2.5
 PAGE_BYTES = 200_000
 """Bytes of JSON in a page of reports. A message may have 256 KiB."""
 
+ROW_BYTES = 16_000
+"""Bytes of JSON above which a report loses its lists. With long names, one could fill more than a message."""
+
 SLICE = 0.005
 """Seconds of work after which the agent's other tasks get their turn."""
 
@@ -104,9 +107,9 @@ class Monitor:
         size = 0
         last = after
         for key in heapq.nsmallest(PAGE, keys):
-            row = self._report(key).to_json()
-            size += len(json.dumps(row))
-            if rows and size > PAGE_BYTES:
+            row, length = _encode(self._report(key))
+            size += length
+            if size > PAGE_BYTES:
                 break
             rows.append(row)
             last = key
@@ -223,6 +226,16 @@ class Monitor:
         if verdict.state in (State.STARTING, State.DOWN):
             verdict = replace(verdict, unix_since=unix_since)
         return replace(verdict, reason=self._redact(verdict.reason))
+
+
+def _encode(report: Report) -> tuple[dict[str, Any], int]:
+    """Return a report for a page, and its length in JSON."""
+    row = report.to_json()
+    for name in ("paths", "images", "claims", "workloads", "nodes"):
+        if (length := len(json.dumps(row))) <= ROW_BYTES:
+            return row, length
+        row[name] = []
+    return row, len(json.dumps(row))
 
 
 def _key_of(state: HostState) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 from kairos_app.api.route import Call, Route, json_response
@@ -16,7 +17,9 @@ async def _applications(call: Call) -> Any:
         return json_response([each.to_json() for each in applications(host)])
     from kairos_apps.report_requests import read_reports  # noqa: PLC0415 - an idle agent never needs it
 
-    return json_response([each.to_json() for each in await read_reports(host, call.query.get("host", ""))])
+    reports = await read_reports(host, call.query.get("host", ""))
+    # Encoding 2,000 reports takes 40 ms.
+    return await asyncio.to_thread(lambda: json_response([each.to_json() for each in reports]))
 
 
 async def _link(call: Call) -> Any:

@@ -146,6 +146,13 @@ OUT_OF_MEMORY = {"terminated": {"reason": "OOMKilled", "exitCode": 137, "message
 UNSCHEDULABLE = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/2 nodes"}
 QUOTA = {"conditions": [{"type": "ReplicaFailure", "status": "True", "reason": "FailedCreate", "message": "quota"}]}
 NAMED_TARGET = [{"name": "web", "port": 80, "targetPort": "http"}]
+TWO_PORTS = [*NAMED_TARGET, {"name": "metrics", "port": 9090}]
+WITH_SIDECAR = {
+    "phase": "Running",
+    "conditions": [UNREADY],
+    "initContainerStatuses": [{"name": "proxy", "state": {"running": {}}}],
+    "containerStatuses": [{"name": "log", "state": {"running": {}}}, {"name": "main", "state": CRASH}],
+}
 
 CASES = {
     "lost": ([ingress("lost")], "down", "the Service default/lost does not exist"),
@@ -194,6 +201,16 @@ CASES = {
         [*broken("published", CRASH), endpoints("published", "node-1", ready=True, serving=False)],
         "down",
         "CrashLoopBackOff",
+    ),
+    "sidecar": (
+        [*working("sidecar")[:3], pod("sidecar-abc-x", template("sidecar"), "ReplicaSet sidecar-abc", WITH_SIDECAR)],
+        "down",
+        "CrashLoopBackOff: back-off 10s",
+    ),
+    "ports": (
+        [ingress("ports"), service("ports", ports=TWO_PORTS), endpoints("ports", "node-1", port="metrics")],
+        "down",
+        "targetPort 'http'",
     ),
     "pending": ([{**ingress("pending"), "status": {}}, *working("pending")[1:]], "down", "no ingress controller"),
     "node-2": (working("node-2"), "ignored", "a machine or a signed record has this name"),
@@ -323,6 +340,24 @@ async def test_a_master_that_cannot_list_the_pods_claims_nothing(cluster, monkey
     await until(lambda: not cluster.host.published(HEALTH))
     cluster.broken.clear()
     await until_state(cluster.host, "shop", "ready")
+
+
+async def test_an_application_with_huge_names_hides_no_other(cluster):
+    claims = [f"{n}{'🐘' * 490}" for n in range(60)]
+    cluster.add_at_once([*working("blog"), *working("huge", *claims)])
+    laptop = Laptop(cluster.host)
+    await until_state(laptop, "huge", "ready", is_complete=lambda report: report.workloads)
+    await until_state(laptop, "blog", "ready")
+    assert [each.state for each in await read_reports(laptop)] == ["ready", "ready"]
+
+
+async def test_a_pod_that_an_operator_has_labelled_still_shows_its_claim(cluster):
+    primary = pod("db-0", template("db", "data"), "StatefulSet db")
+    primary["metadata"]["labels"]["role"] = "primary"
+    await cluster.add(stateful_set("db", [], "data"), primary)
+    await cluster.add(ingress("db"), service("db", selector={"role": "primary"}), endpoints("db", "node-1"))
+    report = await until_state(cluster.host, "db", "ready", is_complete=lambda report: report.claims)
+    assert (report.workloads, report.claims) == (("StatefulSet default/db",), ("default/data",))
 
 
 async def test_questions_cost_no_request_and_a_change_only_its_own_work(cluster, monkeypatch):
