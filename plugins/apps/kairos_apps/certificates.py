@@ -94,16 +94,23 @@ class Certificates:
     _own: dict[str, Ingress] = field(init=False)
     _reserved: set[str] = field(init=False)
     _served: dict[str, str] = field(init=False)
+    _with_users_certificate: set[str] = field(init=False)
 
     def __post_init__(self) -> None:
         self._own = {f"{each.namespace}/{each.name}": each for each in self.ingresses if each.is_own}
         self._reserved = {key for each in self.ingresses for key, may_fill in each.secrets.items() if not may_fill}
         self._served = {}  # the Secret that a controller has for each host; one of the user's comes first
+        self._with_users_certificate = set()
         for ingress in (*self.hosts.ingresses, *self._own.values()):
             for host in self.hosts.of(ingress):
                 secret = ingress.tls.get(host, "")
-                if self._covers(secret, host) and not self._has_users_certificate(host):
-                    self._served[host] = secret
+                if not self._covers(secret, host) or self._has_users_certificate(host):
+                    continue
+                self._served[host] = secret
+                # A user's Secret that only Kairos' Ingress still names is about to be replaced.
+                is_chosen = not ingress.is_own or secret == f"{ingress.namespace}/{ingress.name}"
+                if is_chosen and not self.secrets[secret].is_own:
+                    self._with_users_certificate.add(host)
 
     def has_certificate(self, host: str) -> bool:
         """Return True if an Ingress or a Gateway names a Secret with a certificate for an accepted host."""
@@ -145,7 +152,7 @@ class Certificates:
         return is_covered(host, self.secrets.get(secret, _MISSING).names)
 
     def _has_users_certificate(self, host: str) -> bool:
-        return host in self._served and not self.secrets[self._served[host]].is_own
+        return host in self._with_users_certificate
 
     def _secret_for(self, host: str, ingress: Ingress) -> str:
         """Return the Secret that Kairos fills for a host of an object, or ""."""
@@ -194,8 +201,10 @@ class Certificates:
             before = present.tls.get(host, "") if present else ""
             if wanted := self._secret_for(host, ingress):
                 choices = (wanted, before)
-            else:  # the user may have put a certificate into Kairos' Secret
-                choices = (_own_key(ingress) if self._served.get(host) == _own_key(ingress) else "", "")
+            elif self._has_users_certificate(host) and self._served[host].startswith(f"{ingress.namespace}/"):
+                choices = (self._served[host], "")  # it stays loaded when the user removes the tls section
+            else:
+                continue
             if secret := next((each for each in choices if self._covers(each, host)), ""):
                 tls[host] = secret
         return tls

@@ -292,8 +292,12 @@ async def test_the_users_own_certificate_replaces_that_of_kairos(master):
     await master.until_found(lambda: master.names("Secret"), ["second-path-kairos-tls", "shop-kairos-tls"])
     await master.put_secret("later", ROOT.issue(["shop.kairos"], datetime.now(UTC))[0])
     await master.until_found(lambda: master.names("Secret"), ["later"])
-    assert await master.names(KIND) == ["second-path", "shop"]
+    for name in ("second-path", "shop"):
+        assert await master.own_tls(name) == {"later": ["shop.kairos"]}
     await master.until_listed("https://shop.kairos")
+
+    await master.api.patch(KIND, "default", "shop", {"spec": {"tls": None}})
+    await master.until_found(lambda: master.own_tls("shop"), {"shop-kairos-tls": ["shop.kairos"]})
 
 
 @pytest.mark.parametrize(("managers", "is_removed"), [(["unknown"], True), (["unknown", "helm"], False), ([], False)])
