@@ -47,6 +47,7 @@ CLEARED_BY = {
     **dict.fromkeys(("kairos rollout abort", "kairos rollout resume"), _ROLLOUT),
     "kairos bridge": "test_first_advice.py::test_the_doctor_on_a_laptop_starts_a_bridge_or_advises_one",
     "kairos image": "test_images.py::test_holders_are_replaced_and_the_advice_of_the_doctor_works",
+    "kubectl set": "test_images_in_use.py::test_workloads_get_a_new_image_without_a_conflict_and_the_advice_of_the_doctor_works",  # noqa: E501
     "kubectl edit": "test_kubernetes_reach.py::test_applications_are_reached_by_load_balancer_forward_and_exposing_pod",
     "kairos backup create": _BACKUPS,
     "kairos cluster defragment": "test_kubernetes_bad_days.py::test_a_full_etcd_is_reported_and_repaired",

@@ -4,6 +4,9 @@
 
 CLUSTER and NAME are hashes, because a key has at most 128 characters. One value has all states of a tag, so that a push
 changes them at once. It lists every file, so that a node never parses a manifest.
+
+Each still earlier image has a value of its own, an *extra slot*, with only the state "previous". So any number of them
+fit, and nodes with Kairos 0.3.0 hold and serve them too. Slots are reused, because a deleted value leaves a record.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from kairos_core import ControlError, PeerId, ProtocolError
 from kairos_images.settings import prefix
@@ -24,13 +27,17 @@ PORT = 376
 
 REGISTRY = f"localhost:{PORT}"
 
-INCOMPLETE, CURRENT, PREVIOUS = STATES = "incomplete", "current", "previous"
-"""An image is incomplete until nodes hold it. Then the tag names it, and the one before stays available by digest."""
+INCOMPLETE = "incomplete"
+CURRENT = "current"
+PREVIOUS = "previous"
+STATES = (INCOMPLETE, CURRENT, PREVIOUS)
+"""An image is incomplete until nodes hold it. Then the tag names it, and earlier ones stay available by digest."""
 
 MAX_FILES = 120
 """Files of an image. Three such images fit into a signed value."""
 
-INDEX, MANIFEST = "application/vnd.oci.image.index.v1+json", "application/vnd.oci.image.manifest.v1+json"
+INDEX = "application/vnd.oci.image.index.v1+json"
+MANIFEST = "application/vnd.oci.image.manifest.v1+json"
 
 _PART = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*"  # OCI Distribution Specification, "Pulling manifests"
 _NAME = re.compile(rf"{_PART}(?:/{_PART})*(?P<tag>:\w[\w.-]{{0,127}})?", re.ASCII)
@@ -53,6 +60,10 @@ class Image:
         return f"sha256:{self.files[0].digest}"
 
     @property
+    def repository(self) -> str:
+        return self.name.partition(":")[0]
+
+    @property
     def id(self) -> str:
         return self.files[0].digest[:12]
 
@@ -66,6 +77,28 @@ class Image:
         return f"{REGISTRY}/{self.name}@{self.digest}"
 
 
+class Reference(NamedTuple):
+    """How a container names a pushed image. It has a tag or a digest, or both."""
+
+    repository: str
+    tag: str
+    digest: str
+
+    @property
+    def name(self) -> str:
+        return f"{self.repository}:{self.tag}"
+
+
+def parse_reference(text: str) -> Reference | None:
+    """Return the parts of a container's image, or None if it is in another registry."""
+    host, _, path = text.partition("/")
+    if host not in (REGISTRY, f"127.0.0.1:{PORT}"):
+        return None
+    name, _, digest = path.partition("@")
+    repository, _, tag = name.partition(":")
+    return Reference(repository, tag if tag or digest else "latest", digest)
+
+
 def parse_name(text: str) -> str:
     """Return NAME:TAG for an image's name as Docker or Podman write it, without its registry. Raises ControlError."""
     match = _NAME.fullmatch(_HOST.sub("", text)) if len(text) <= 200 else None
@@ -74,9 +107,10 @@ def parse_name(text: str) -> str:
     return match[0] if match["tag"] else f"{match[0]}:latest"
 
 
-def key(network_id: str, name: str) -> str:
-    """Return the key of a tag's signed value."""
-    return prefix(network_id) + hashlib.sha256(name.encode()).hexdigest()[:24]
+def key(network_id: str, name: str, slot: int = 0) -> str:
+    """Return the key of a tag's signed value, or of one of its extra slots, which count from 1."""
+    text = f"{name} {slot}" if slot else name
+    return prefix(network_id) + hashlib.sha256(text.encode()).hexdigest()[:24]
 
 
 def write_tag(name: str, images: Mapping[str, Image]) -> dict[str, Any] | None:
@@ -94,7 +128,7 @@ def write_tag(name: str, images: Mapping[str, Image]) -> dict[str, Any] | None:
 
 
 def read_images(values: Iterable[Any]) -> list[Image]:
-    """Return the images in signed values, sorted by name. Skips those in an unknown format."""
+    """Return the images in signed values, sorted by name, state and age. Skips those in an unknown format."""
     images = []
     for value in values:
         for state in STATES:
@@ -109,4 +143,12 @@ def read_images(values: Iterable[Any]) -> list[Image]:
                     files=tuple(Blob(digest.hex(), size) for digest, size in version["files"]),
                 )
                 images += [image] if image.files else []
-    return sorted(images, key=lambda image: image.name)
+    return sorted(images, key=lambda image: (image.name, STATES.index(image.state), -image.time))
+
+
+def distinct(images: Iterable[Image]) -> list[Image]:
+    """Return the first of each complete image. One can be in a tag's value and in an extra slot at the same time."""
+    first: dict[tuple[str, bool], Image] = {}
+    for image in images:
+        first.setdefault((image.reference, image.state == INCOMPLETE), image)
+    return list(first.values())

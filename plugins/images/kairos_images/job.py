@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from kairos_core import ControlError, Finding, Job, JobHost, Metric, PeerService, Stream
-from kairos_images.settings import NAME, ImageSettings, prefix
+from kairos_images.settings import NAME, USES, ImageSettings, prefix
 
 if TYPE_CHECKING:
     from kairos_images.library import Library
@@ -24,9 +24,10 @@ class ImagesJob(Job):
     async def run(self, host: JobHost) -> None:
         try:
             async with asyncio.TaskGroup() as tasks:
-                self._running, keys = (host, tasks), prefix(host.me.cluster)
+                self._running = host, tasks
+                keys = prefix(host.me.cluster)
                 if not (host.state_directory / NAME).exists():
-                    await host.wait_until(lambda: bool(host.signed_values(keys)))
+                    await host.wait_until(lambda: host.signed_values(keys) or _has_report(host))
                 self.library()
         finally:
             self._running = self._library = None
@@ -55,6 +56,11 @@ class ImagesJob(Job):
         return self._library.metrics() if self._library else ()
 
 
+def _has_report(host: JobHost) -> bool:
+    """Workloads may still name images after the last one was removed."""
+    return host.cluster is not None and not host.cluster.masters.isdisjoint(host.published(USES))
+
+
 def images_job(job: Job | None) -> ImagesJob:
     """Return a node's job `images`. Raises ControlError if the node does not run it."""
     if not isinstance(job, ImagesJob):
@@ -68,4 +74,4 @@ class ImagesService(PeerService):
     async def serve(self, stream: Stream, host: JobHost) -> None:
         from kairos_sdk.peers.messages import answer  # noqa: PLC0415 - many clusters never need it
 
-        await answer(stream, lambda request: images_job(host.job(NAME)).library().fetcher.handle(stream, request))
+        await answer(stream, lambda request: images_job(host.job(NAME)).library().handle(stream, request))

@@ -6,14 +6,21 @@ import asyncio
 import itertools
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from kairos_core import Finding, JobHost, KairosError, Metric, Severity
-from kairos_images.catalog import CURRENT, Image, read_images
+from kairos_core import Finding, JobHost, KairosError, Metric, Severity, Stream
+from kairos_images.catalog import CURRENT, Image, distinct, read_images
 from kairos_images.fetcher import Fetcher
+from kairos_images.masters import ask_masters, pull_findings
 from kairos_images.placement import COPIES, Placement
 from kairos_images.registry import Registry
 from kairos_images.settings import NAME, prefix
+from kairos_images.uses import Users
+from kairos_sdk.errors import OperationError
+from kairos_sdk.peers.messages import Message
+
+if TYPE_CHECKING:
+    from kairos_images.survey import Survey
 
 SETTLE = 1.5
 """Seconds to wait for the entries of all nodes after the first push. With less, more nodes start to copy."""
@@ -21,18 +28,26 @@ SETTLE = 1.5
 RETRY = 20.0
 """Seconds between two attempts to hold an image, and between two checks that its files exist."""
 
-HOURLY, DAILY = 180, 4320
-"""Checks after which a node that has failed to hold an image may try again, and after which it verifies its files."""
+HOURLY = 180
+"""Checks after which a node that has failed to hold an image may try again."""
 
-MAX_HELD, MAX_PROBLEMS = 700, 15
-"""Images and problems that fit into a ledger entry."""
+DAILY = 4320
+"""Checks after which a node verifies its files."""
+
+MAX_HELD = 700
+"""Images that fit into a ledger entry."""
+
+MAX_PROBLEMS = 15
+"""Problems that fit into the rest of it."""
 
 
 class Library:
     """The images of one machine. A bridge only offers its uploads, and holds nothing."""
 
     def __init__(self, host: JobHost, tasks: asyncio.TaskGroup, quota: int) -> None:
-        self._host, self._tasks = host, tasks
+        self._host = host
+        self._tasks = tasks
+        self._survey: Survey | None = None
         self.fetcher = Fetcher(host, tasks, quota, self._placement)
         self._store = self.fetcher.store
         self._registry = Registry(self.fetcher)
@@ -52,6 +67,7 @@ class Library:
             self._duties = []
             async for _ in self._host.changes():
                 self._read_tags()
+        self._tasks.create_task(self._survey_as_a_master())
         while True:
             await self._serve_while_needed()
             await self._host.wait_until(self._read_tags)
@@ -62,10 +78,21 @@ class Library:
         placement = self._placement()
         return [_describe(image, placement) for image in self._images]
 
+    async def users(self) -> dict[str, Users]:
+        """Ask the masters which workloads use each image. Return them by reference. Raises KairosError."""
+        return await ask_masters(self._host, self._current_images(), self._answer_uses)
+
+    async def handle(self, stream: Stream, request: Message) -> Message | None:
+        """Answer a peer's request. Raises KairosError."""
+        if request.get("request") == "uses":
+            return await self._answer_uses(request)
+        return await self.fetcher.handle(stream, request)
+
     def findings(self) -> Iterator[Finding]:
         """Yield the problems of this node's registry, and of the cluster's tags."""
         if self._registry.problem:
             yield Finding(NAME, Severity.WRONG, self._registry.problem, "ss -ltnp")
+        yield from pull_findings(self._host, self._images)
         placement = self._placement()
         for image in (each for each in self._images if each.state == CURRENT):
             holders, push = placement.holders(image), f"kairos image push {image.name}"
@@ -88,6 +115,22 @@ class Library:
             Metric("image_store_bytes", "Disk space of pushed images on this machine", self._store.used),
         )
 
+    async def _survey_as_a_master(self) -> None:
+        await self._host.wait_until(lambda: self._host.kubeconfig is not None)
+        from kairos_images.survey import Survey  # noqa: PLC0415 - workers never need it
+
+        self._survey = Survey(self._host, self._current_images)
+        await self._survey.run()
+
+    async def _answer_uses(self, request: Message) -> Message:
+        if self._survey is None:
+            raise OperationError("Kubernetes is not ready")
+        return await self._survey.answer(request)
+
+    def _current_images(self) -> list[Image]:
+        self._read_tags()
+        return self._images
+
     def _placement(self) -> Placement:
         cluster = self._host.me.cluster
         return Placement((each for each in self._host.members() if each.cluster == cluster), self._host.published(NAME))
@@ -96,8 +139,10 @@ class Library:
         """Take over the signed tags, and delete the files that they no longer name. Return True if there are images."""
         values = self._host.signed_values(prefix(self._host.me.cluster))
         if values != self._values:
-            self._values, self._images = values, read_images(values.values())
-            before, self.fetcher.files = self.fetcher.files, {}
+            self._values = values
+            self._images = distinct(read_images(values.values()))
+            before = self.fetcher.files
+            self.fetcher.files = {}
             for image in self._images:
                 for blob in image.files:
                     self.fetcher.files.setdefault(blob, []).append(image)

@@ -20,6 +20,19 @@ async def _images(call: Call) -> Response:
     return json_response([] if job.is_unused else job.library().listing())
 
 
+async def _uses(call: Call) -> Response:
+    job = images_job(call.control.job(NAME))
+    if job.is_unused:
+        return json_response({})
+    from kairos_images.masters import OldMastersError  # noqa: PLC0415 - keeps the agent's start fast
+
+    try:
+        users = await job.library().users()
+    except OldMastersError as error:
+        raise Refusal(404, "not_found", str(error)) from None
+    return json_response({reference: each.to_json() for reference, each in users.items()})
+
+
 async def _upload(call: Call) -> Response:
     from kairos_sdk.blobs.store import Blob  # noqa: PLC0415 - keeps the agent's start fast
 
@@ -33,5 +46,6 @@ async def _upload(call: Call) -> Response:
 
 ROUTES = (
     Route("GET", "/api/v1/images", _images, "The pushed images, and the nodes that hold them", list[_Document]),
+    Route("GET", "/api/v1/image-uses", _uses, "The workloads that use each pushed image", _Document),
     Route("PUT", _FILE, _upload, "Upload a piece of a file of an image", _Document, bytes, max_body=4 << 20),
 )

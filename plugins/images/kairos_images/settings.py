@@ -9,6 +9,9 @@ from kairos_core import Settings, setting
 NAME = "images"
 """The name of the job, of the peer service, of the topic, and of the directory in the agent's state."""
 
+USES = "image-uses"
+"""The topic in which each master names the workloads that cannot pull their image."""
+
 
 class ImageSettings(Settings):
     """The section `p2p.images`."""

@@ -1,21 +1,26 @@
 """Reading archives of images, and packing them into the files that nodes serve."""
 
+import bz2
 import gzip
 import hashlib
 import io
 import json
+import lzma
 import random
+import subprocess
 import tarfile
 import tempfile
+import tracemalloc
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
+from kairos_images.cli import spool
 from kairos_images.cli.archive import open_archive
 from kairos_images.cli.packing import BLOCK, Packer, compress
-from kairos_images.cli.sources import choose_image, choose_variants, open_source
+from kairos_images.cli.sources import choose_image, choose_variants
 
 from kairos_core import ControlError
 from kairos_testing.images import oci_archive
@@ -27,6 +32,11 @@ JSON = st.recursive(
     lambda inner: st.lists(inner, max_size=2) | st.dictionaries(st.text(max_size=5), inner, max_size=2),
     max_leaves=4,
 )
+
+
+@pytest.fixture(autouse=True)
+def own_cache(tmp_path_factory, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path_factory.getbasetemp()))
 
 
 def digest(data):
@@ -69,7 +79,8 @@ def add_blob(members, document):
 
 def pack(data, name=None, nodes=PC, *, partial=False):
     """Return the name and the files by digest, as `kairos image push` makes them."""
-    with tempfile.TemporaryDirectory() as directory, open_archive(io.BytesIO(data), "shop.tar") as archive:
+    content = io.BytesIO(data) if isinstance(data, bytes) else data
+    with tempfile.TemporaryDirectory() as directory, open_archive(content, "shop.tar") as archive:
         name, variants = choose_image(archive.images(), name)
         files = Packer(archive, Path(directory)).pack(choose_variants(variants, nodes, partial=partial))
         return name, {f"sha256:{blob.digest}": Path(directory, blob.digest).read_bytes() for blob in files}
@@ -163,6 +174,16 @@ def test_attestations_and_platforms_that_docker_has_not_pulled_are_left_out():
     assert pack(tar(members), "shop:1") == pack(OCI, "shop:1")
 
 
+def test_a_platform_whose_layers_docker_has_not_pulled_is_missing_and_not_damaged():
+    members = members_of(OCI)
+    layers = [{"digest": digest(b"absent"), "mediaType": "application/vnd.oci.image.layer.v1.tar"}]
+    config = add_blob(members, {"os": "linux", "architecture": "s390x", "rootfs": {"diff_ids": [digest(b"absent")]}})
+    entries = [*json.loads(members["index.json"])["manifests"], add_blob(members, {"config": config, "layers": layers})]
+    members["index.json"] = {"manifests": [add_blob(members, {"manifests": entries})]}
+    with pytest.raises(ControlError, match="mainframe needs linux/s390x"):
+        pack(tar(members), "shop:1", PC | {"mainframe": "s390x"})
+
+
 def test_an_index_that_repeats_its_entries_is_read_once():
     members = members_of(OCI)
     [entry] = json.loads(members["index.json"])["manifests"]
@@ -186,11 +207,22 @@ def test_one_of_several_images_must_be_chosen():
     assert pack(data, "shop:2")[0] == "shop:2"
 
 
-def test_two_images_without_names_are_not_taken_for_one():
-    first, second = (members_of(oci_archive(tag, [{"/app": tag.encode()}], cpus=["amd64"])) for tag in "12")
+def two_images(*names):
+    first, second = (members_of(oci_archive(names[n], [{"/app": bytes([n])}], cpus=["amd64"])) for n in (0, 1))
     entries = [json.loads(each["index.json"])["manifests"][0] for each in (first, second)]
+    return tar(first | second | {"index.json": {"manifests": entries}})
+
+
+@pytest.mark.parametrize("names", [("", ""), ("localhost/shop:2", "docker.io/library/shop:2")])
+def test_two_images_without_different_names_are_not_taken_for_one(names):
     with pytest.raises(ControlError, match="Save only one"):
-        pack(tar(first | second | {"index.json": {"manifests": entries}}), "shop:2")
+        pack(two_images(*names), "shop:2")
+
+
+def test_of_images_that_have_only_tags_the_one_with_the_tag_of_the_name_is_taken():
+    assert pack(two_images("1", "2"), "shop:2") == pack(two_images("shop:1", "shop:2"), "shop:2")
+    with pytest.raises(ControlError, match=r"several images \(NAME:1, NAME:2\)"):
+        pack(two_images("1", "2"), "shop:3")
 
 
 def test_too_many_layers_are_refused():
@@ -222,14 +254,89 @@ def test_compression_does_not_depend_on_the_number_of_cpus(monkeypatch):
     assert len(result) < 1.02 * BLOCK
 
 
-def test_an_image_that_docker_lacks_comes_from_podman(tmp_path, monkeypatch):
-    monkeypatch.setenv("PATH", str(tmp_path))
-    for program, script in {"docker": "echo no such image >&2; exit 1", "podman": 'printf %s "$*"'}.items():
-        (tmp_path / program).write_text(f"#!/bin/sh\n{script}\n")
-        (tmp_path / program).chmod(0o755)
-    with open_source("localhost:5000/shop") as file:
-        assert file.read() == b"save -- localhost:5000/shop:latest"
-    (tmp_path / "podman").unlink()
-    problems = "there is no file '/shop.tar'; docker says: no such image; podman is not installed"
-    with pytest.raises(ControlError, match=problems), open_source("/shop.tar"):
-        pass
+class Pipe(io.BytesIO):
+    def seekable(self):
+        return False
+
+    def seek(self, *_):
+        raise io.UnsupportedOperation
+
+
+def zstd(data):
+    return subprocess.run(["zstd"], input=data, capture_output=True, check=True).stdout
+
+
+@pytest.mark.parametrize("squeeze", [bytes, gzip.compress, bz2.compress, lzma.compress, zstd])
+def test_a_compressed_archive_and_a_pipe_give_the_same_image_unless_they_are_cut(squeeze):
+    original = tar(docker_members(random.Random(1).randbytes(3 * BLOCK // 2)))
+    data = squeeze(original)
+    pipe = Pipe(data)
+    assert pack(data) == pack(pipe) == pack(original)
+    assert pipe.read() == b""
+    with pytest.raises(ControlError, match="not a valid archive"):
+        pack(Pipe(data[: len(data) // 2]))
+
+
+def test_an_oci_directory_gives_the_same_image_even_if_its_files_are_links(tmp_path):
+    layout = tmp_path / "layout"
+    (layout / "blobs/sha256").mkdir(parents=True)
+    for number, (name, data) in enumerate(members_of(OCI).items()):
+        (tmp_path / str(number)).write_bytes(data)
+        (layout / name).symlink_to(tmp_path / str(number))
+    assert pack(layout) == pack(OCI)
+    max((layout / "blobs/sha256").iterdir(), key=lambda file: file.stat().st_size).write_bytes(b"a secret")
+    with pytest.raises(ControlError, match="is damaged"):
+        pack(layout)
+
+
+def test_a_path_in_an_oci_directory_never_leads_out_of_it(tmp_path):
+    (tmp_path / "layout/blobs").mkdir(parents=True)
+    (tmp_path / "outside").write_text("not JSON")
+    (tmp_path / "layout/index.json").write_text(json.dumps({"manifests": [{"digest": "..:../outside"}]}))
+    with pytest.raises(ControlError, match="has no image"):
+        pack(tmp_path / "layout")
+
+
+def large_config(entries, tags):
+    members = docker_members(b"layer", tags=[f"shop:{number}" for number in range(tags)])
+    members["config.json"]["comment"] = "x" * 4_000_000
+    members["manifest.json"] *= entries
+    return gzip.compress(tar(members), 1)
+
+
+def long_name():
+    header = tarfile.TarInfo("x")
+    header.type = tarfile.GNUTYPE_LONGNAME
+    header.size = 600 << 20
+    return gzip.compress(header.tobuf(tarfile.GNU_FORMAT)) + gzip.compress(bytes(1 << 20)) * 601
+
+
+ODD = {
+    "a long name": (long_name, "headers are too large"),
+    "zeros": (lambda: gzip.compress(bytes(1 << 20)) * 2000, "neither index.json nor manifest.json"),
+    "many tags": (lambda: large_config(1, 500), r"several images \(shop:0, .{,100}\)"),
+    "more tags": (lambda: large_config(1, 20_000), "more than 10000 images"),
+    "many images": (lambda: large_config(500, 1), "too many or too large"),
+    "nothing": (bytes, "empty file"),
+}
+
+
+@pytest.mark.parametrize("case", ODD)
+def test_a_small_odd_archive_is_refused_in_little_memory(case):
+    make, reason = ODD[case]
+    data = make()
+    tracemalloc.start()
+    try:
+        with pytest.raises(ControlError, match=reason):
+            pack(data)
+        assert tracemalloc.get_traced_memory()[1] < 64 << 20
+    finally:
+        tracemalloc.stop()
+
+
+def test_a_file_that_expands_too_much_is_refused_and_the_advice_works(monkeypatch):
+    monkeypatch.setattr(spool, "ANY_RATIO", BLOCK)
+    data = tar(docker_members(bytes(8 * BLOCK)))
+    with pytest.raises(ControlError, match="Decompress it first"):
+        pack(gzip.compress(data))
+    assert pack(Pipe(data))[0] == "shop:1"

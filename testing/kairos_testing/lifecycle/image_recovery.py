@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -15,7 +16,8 @@ from kairos_testing.lifecycle.world import World
 
 def remember_push(world: World, name: str, archive: Path, output: str) -> None:
     """Record an image. Until the next check, any live machine may be its holder."""
-    digest, disks = output.rpartition("@")[2].strip(), frozenset(host.disk for host in world.live)
+    digest = re.findall(r"@(sha256:[0-9a-f]{64})", output)[-1]
+    disks = frozenset(host.disk for host in world.live)
     world.model.images[name] = Image(archive=archive, digest=digest, holders=disks)
 
 

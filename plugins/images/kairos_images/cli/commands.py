@@ -1,30 +1,41 @@
-"""`kairos image push`, `list` and `remove`."""
+"""`kairos image push`, `update`, `list`, `remove` and `prune`."""
 
 from __future__ import annotations
 
+import asyncio
+import os
+import re
+import shlex
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, json_option
-from kairos_app.cli.output import format_columns, print_json, printable
-from kairos_app.cli.progress import Progress, wait_option
-from kairos_app.cli.signing import Signer
-from kairos_core import ControlError, PeerId
-from kairos_images import catalog
-from kairos_images.catalog import CURRENT, INCOMPLETE, PREVIOUS, REGISTRY, Image, parse_name
-from kairos_images.cli.archive import open_archive
-from kairos_images.cli.sources import choose_image, choose_variants, open_source
-from kairos_images.cli.upload import upload_image
-from kairos_images.placement import COPIES
+from kairos_app.cli.output import format_columns, print_json
+from kairos_app.cli.progress import wait_option
+from kairos_core import ControlError, KairosError
+from kairos_images.catalog import CURRENT, PREVIOUS, REGISTRY, Image, parse_name
+from kairos_images.cli.pushing import outdated, publish, remove_expired, upload
+from kairos_images.cli.sources import ORIGINS, find_source
+from kairos_images.cli.tags import Tags
+from kairos_images.cli.targets import Goal
+from kairos_images.cli.terminal import confirm, say
+from kairos_images.cli.updating import Update
+from kairos_images.cli.usage import connect, find_users, reported_users, unused
+from kairos_images.uses import Users
 from kairos_sdk.errors import disk_errors
 from kairos_sdk.text import format_age, format_size
 
-FIRST_SIGN = 60.0
-"""Seconds in which a node must start to copy an image."""
+UPDATE_TIME = 600.0
+"""Seconds that an update waits by default, as a Deployment does for progress."""
+
+USERS_IN_TABLE = 2
+"""Workloads that the list names for each image. Its JSON has more."""
+
+_DIGEST = re.compile(r"(?:sha256:)?([0-9a-f]{12,64})")
 
 
 @click.group("image")
@@ -35,125 +46,197 @@ def group() -> None:
 @group.command()
 @click.argument("source", metavar="IMAGE|FILE")
 @click.option("--name", metavar="NAME:TAG", help="The name in the cluster. Default: the image's own.")
+@click.option("--from", "origin", type=click.Choice(ORIGINS), help="Where to look for the image. Default: in all.")
 @click.option("--partial", is_flag=True, help="Accept an image that lacks the CPU of some nodes.")
+@click.option("--update/--no-update", default=None, help="Update the workloads that use the tag. Default: ask.")
 @wait_option("1h", "How long to wait for the nodes.")
 @api_option
-def push(source: str, name: str | None, partial: bool, wait: float, api: str | None) -> None:
+def push(  # noqa: PLR0913 - one for each option
+    *,
+    source: str,
+    name: str | None,
+    origin: str | None,
+    partial: bool,
+    update: bool | None,
+    wait: float,
+    api: str | None,
+) -> None:
     """Copy an image to the cluster, and print its reference.
 
-    The image comes from Docker, from Podman, or from an OCI or `docker save` archive. Only the layers that the cluster
-    lacks are sent. The command returns when two nodes have the image; repeat it to continue an interrupted push.
+    Give the name or ID of an image in Docker or Podman, an OCI or `docker save` archive, an OCI directory, or - for
+    standard input. Only the layers that the cluster lacks are sent. The command returns when two nodes have the image;
+    repeat it to continue an interrupted push.
     """
     name = parse_name(name) if name else None
-    tags = _Tags(ApiClient(api), "push an image")
-    with disk_errors(f"read {source}"), open_source(source) as file, open_archive(file, source) as archive:
-        name, variants = choose_image(archive.images(), name)
-        variants = choose_variants(variants, tags.nodes(), partial=partial)
-        files = upload_image(tags.api, archive, variants)
-    cpus = tuple(each.platform["architecture"] for each in variants)
-    me = PeerId.parse(tags.status["me"]["peer"])
-    image = Image(name=name, state=INCOMPLETE, time=int(time.time()), source=me, architectures=cpus, files=files)
-    tags.write(name, {**tags.read(name), INCOMPLETE: image})
-    row = _wait_for_holders(tags.api, image, wait)
-    versions = tags.read(name)
-    versions.pop(INCOMPLETE, None)
-    if not row["holders"]:
-        tags.write(name, versions)
-        problems = "; ".join(row["problems"][:3]) or "none runs the plugin 'images'. Upgrade Kairos on the nodes"
-        raise ControlError(f"{name} was not pushed, because no node could store it: {problems}")
-    is_reused = CURRENT in versions and versions[CURRENT].digest != image.digest
-    if is_reused:
-        versions[PREVIOUS] = versions[CURRENT]
-    tags.write(name, {**versions, CURRENT: image})
-    _say(f"Pushed {name} ({format_size(row['size'])}) to {' and '.join(row['holders'])}.", *row["problems"][:3])
-    if is_reused:
-        _say("Nodes that have pulled this tag keep the old image. To update pods, use the reference with its digest:")
-    else:
-        _say(f"In a manifest, use {REGISTRY}/{name}, or the reference with its digest:")
+    tags = Tags(ApiClient(api), "push an image")
+    with disk_errors(f"read {source}"):
+        found = find_source(source, origin)
+    image = upload(tags, found, name, partial=partial)
+    has_moved = publish(tags, image, wait)
+    users = _clean_up(tags)
+    say(f"In a manifest, use {REGISTRY}/{image.name}, or the reference with its digest:")
     click.echo(image.reference)
+    versions = [each for each in tags.images() if each.name == image.name]
+    workloads = outdated(image, versions, users, has_moved=has_moved)
+    if not update and (workloads.count or (has_moved and len(versions) > 1)):
+        update = _offer_update(image.name, workloads, api, may_ask=update is None)
+    if update:
+        _update(tags, image.name, "", min(wait, UPDATE_TIME))
+
+
+@group.command("update")
+@click.argument("name", metavar="NAME:TAG")
+@click.option("-n", "--namespace", default="", metavar="NAME", help="Update only this namespace. Default: all.")
+@wait_option(UPDATE_TIME, "How long to wait for the new pods.")
+@api_option
+def update_command(name: str, namespace: str, wait: float, api: str | None) -> None:
+    """Make the workloads that use a tag run its newest image, and wait for their pods.
+
+    Nodes pull the tag again, and Deployments, StatefulSets and DaemonSets restart. No field changes that Helm or a
+    GitOps tool manages.
+    """
+    _update(Tags(ApiClient(api), "update workloads"), parse_name(name), namespace, wait)
 
 
 @group.command("list")
 @api_option
 @json_option
 def list_command(api: str | None, as_json: bool) -> None:
-    """List the pushed images, and the nodes that hold them."""
-    rows = ApiClient(api).get("images")
+    """List the pushed images, the nodes that hold them, and the workloads that use them."""
+    client = ApiClient(api)
+    rows = client.get("images")
+    users: Mapping[str, Users] = {}
+    try:
+        users = reported_users(client) if rows else {}
+    except KairosError as error:
+        say(f"It is not known which workloads use the images: {error}")
     if as_json:
-        print_json(rows)
+        used_by = {reference: each.to_json() for reference, each in users.items()}
+        print_json([{**row, "image": _name_in_manifest(row), "used_by": used_by.get(row["reference"])} for row in rows])
     elif not rows:
         click.echo("The cluster has no pushed images. Push one with: kairos image push")
     else:
-        headings = ("IMAGE", "STATE", "DIGEST", "CPU", "SIZE", "PUSHED", "HOLDERS")
-        click.echo(format_columns(headings, [_cells(row) for row in rows]))
-        _say(*(f"{row['name']}: {problem}" for row in rows for problem in row["problems"][:3]))
+        headings = ("IMAGE", "STATE", "DIGEST", "CPU", "SIZE", "PUSHED", "HOLDERS", "USED BY")
+        click.echo(format_columns(headings, [_cells(row, users.get(row["reference"])) for row in rows]))
+        say(*(f"{row['name']}: {problem}" for row in rows for problem in row["problems"][:3]))
 
 
 @group.command()
-@click.argument("names", metavar="NAME:TAG...", nargs=-1, required=True)
+@click.argument("names", metavar="NAME:TAG[@DIGEST]...", nargs=-1, required=True)
+@click.option("--force", is_flag=True, help="Remove an image although a workload uses it, or may use it.")
 @api_option
-def remove(names: tuple[str, ...], api: str | None) -> None:
-    """Remove images, and free their disk space. Running pods continue, but nodes can no longer pull the images."""
-    tags, names = _Tags(ApiClient(api), "remove an image"), tuple(map(parse_name, names))
-    if unknown := [name for name in names if not tags.read(name)]:
-        raise ControlError(f"nothing was removed, because there is no image {unknown[0]}. See: kairos image list")
-    for name in names:
-        tags.write(name, {})
-        click.echo(f"Removed {name}.")
+def remove(names: tuple[str, ...], force: bool, api: str | None) -> None:
+    """Remove all images of a tag, or one by its digest, and free their disk space.
+
+    Running pods continue, but nodes can no longer pull the images.
+    """
+    tags = Tags(ApiClient(api), "remove an image")
+    stored = tags.images()
+    chosen = {name: _images_named(name, stored) for name in names}
+    images = [image for each in chosen.values() for image in each]
+    if not force and (objections := _objections(tags, images)):
+        say(*objections)
+        if not confirm("Remove anyway? Pods then cannot start on a node that lacks the image"):
+            raise ControlError("nothing was removed. To remove it although pods may need it, add --force")
+    tags.remove(images)
+    for name, each in chosen.items():
+        click.echo(f"Removed {each[0].name}@{each[0].id}." if "@" in name else f"Removed {each[0].name}.")
 
 
-class _Tags:
-    """Reads and signs the tags of one cluster. All methods raise KairosError."""
-
-    def __init__(self, api: ApiClient, purpose: str) -> None:
-        self.api, self._purpose, self.status = api, purpose, api.get("status")
-        Signer.require(api, purpose)
-
-    def nodes(self) -> dict[str, str]:
-        """Return the CPU of each node, by name."""
-        machines = (each for each in self.status["machines"] if each["kind"] == "node" and each["state"] != "removed")
-        nodes = {each["name"]: each["arch"] for each in machines}
-        if not nodes:
-            raise ControlError("no node of the cluster is known yet. See: kairos status")
-        return nodes
-
-    def read(self, name: str) -> dict[str, Image]:
-        values = Signer.signed_values(self.api, catalog.key(self.status["network_id"], name))
-        return {image.state: image for image in catalog.read_images(values.values())}
-
-    def write(self, name: str, images: Mapping[str, Image]) -> None:
-        key = catalog.key(self.status["network_id"], name)
-        Signer.require(self.api, self._purpose).set_value(key, catalog.write_tag(name, images))
+@group.command()
+@api_option
+def prune(api: str | None) -> None:
+    """Remove the earlier images of all tags, unless a workload uses them. Each tag keeps its current image."""
+    tags = Tags(ApiClient(api), "remove an image")
+    earlier = [image for image in tags.images() if image.state == PREVIOUS]
+    try:
+        images = unused(earlier, find_users(tags)) if earlier else []
+    except KairosError as error:
+        raise ControlError(f"nothing was removed, because it is not known what is in use: {error}") from None
+    tags.remove(images)
+    for image in images:
+        click.echo(f"Removed {image.name}@{image.id}.")
+    if not images:
+        click.echo("No earlier image is unused.")
 
 
-def _wait_for_holders(api: ApiClient, image: Image, seconds: float) -> Mapping[str, Any]:
-    """Return an image's row of the list when two nodes have it, or no node is copying it any more."""
-    progress, first_sign = Progress(seconds), Progress(FIRST_SIGN)
-    while True:
-        rows = (row for row in api.get("images") if (row["reference"], row["state"]) == (image.reference, INCOMPLETE))
-        if (row := next(rows, None)) is None:
-            raise ControlError(f"another command has changed {image.name} meanwhile. See: kairos image list")
-        has_ended = not row["copying"] and (row["holders"] or row["problems"] or first_sign.is_over)
-        if has_ended or len(row["holders"]) >= COPIES:
-            return dict(row)
-        if progress.is_over:
-            raise ControlError(f"{image.name} is not complete yet, and its tag is unchanged. To continue, push again")
-        progress.report(f"Copying {image.name} to {' and '.join(row['copying']) or 'the nodes'}")
-        progress.pause()
+def _clean_up(tags: Tags) -> Mapping[str, Users]:
+    """Remove unused images after a push. Return the users of each image, as far as they are known."""
+    try:
+        users = find_users(tags)
+        remove_expired(tags, users)
+    except KairosError as error:
+        say(f"All earlier images are kept, because it is not known which workloads use them: {error}")
+        return {}
+    return users
 
 
-def _cells(row: Mapping[str, Any]) -> tuple[str, ...]:
+def _offer_update(name: str, workloads: Users, api: str | None, *, may_ask: bool) -> bool:
+    """Name the workloads that need an update. Return True if the user wants it now."""
+    if workloads.count:
+        say(f"{name} is used by {workloads.describe()}. Pods keep the old image until an update.")
+        if may_ask and confirm("Update now?"):
+            return True
+    else:
+        say("Nodes that have pulled this tag keep the old image until an update.")
+    command = ["kairos", "image", "update", name]
+    if api:
+        command += ["--api", api]
+    elif cluster := os.environ.get("KAIROS_CLUSTER"):
+        command += ["--cluster", cluster]
+    say(f"To update, run: {shlex.join(command)}")
+    return False
+
+
+def _update(tags: Tags, name: str, namespace: str, wait: float) -> None:
+    versions = [image for image in tags.images() if image.name == name]
+    current = next((image for image in versions if image.state == CURRENT), None)
+    if current is None:
+        raise ControlError(f"there is no image {name}. See: kairos image list")
+    goal = Goal(current, {image.digest for image in versions if image.state == PREVIOUS})
+    asyncio.run(Update(connect(tags.api), goal, namespace, wait).run())
+
+
+def _images_named(text: str, images: Sequence[Image]) -> list[Image]:
+    """Return the images of NAME:TAG, or those of NAME:TAG@DIGEST, with at least 12 digits. Raises ControlError."""
+    name, has_digest, digest = text.partition("@")
+    name = parse_name(name)
+    found = [image for image in images if image.name == name]
+    if has_digest:
+        digits = _DIGEST.fullmatch(digest)
+        found = [image for image in found if digits and image.files[0].digest.startswith(digits[1])]
+    if not found:
+        raise ControlError(
+            f"nothing was removed, because there is no image {name}{has_digest}{digest}. See: kairos image list"
+        )
+    return found
+
+
+def _objections(tags: Tags, images: Sequence[Image]) -> list[str]:
+    try:
+        users = find_users(tags)
+    except KairosError as error:
+        return [f"It is not known which workloads use the image: {error}"]
+    free = unused(images, users)
+    return [
+        f"{image.name}@{image.id} is used by {users.get(image.reference, Users()).describe() or 'unknown workloads'}."
+        for image in images
+        if image not in free
+    ]
+
+
+def _name_in_manifest(row: Mapping[str, Any]) -> str:
+    return f"{REGISTRY}/{row['name']}" if row["state"] == CURRENT else str(row["reference"])
+
+
+def _cells(row: Mapping[str, Any], users: Users | None) -> tuple[str, ...]:
     return (
-        f"{REGISTRY}/{row['name']}",
+        _name_in_manifest(row),
         row["state"],
         row["digest"].removeprefix("sha256:")[:12],
         ",".join(row["architectures"]),
         format_size(row["size"]),
         format_age(time.time() - row["time"]),
         ", ".join(row["holders"]) or "none",
+        "unknown" if users is None else users.describe(USERS_IN_TABLE) or "nothing",
     )
-
-
-def _say(*lines: str) -> None:
-    for line in lines:
-        click.echo(printable(line), err=True)

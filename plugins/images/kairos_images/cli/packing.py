@@ -11,26 +11,35 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import IO, Any, NamedTuple
 
 from kairos_images.catalog import INDEX, MANIFEST
-from kairos_images.cli.archive import GZIP_MAGIC, Archive, Variant, check_digest
+from kairos_images.cli.archive import Archive, Variant, check_digest
+from kairos_images.cli.spool import GZIP_MAGIC, ZSTD_MAGIC
 from kairos_sdk.blobs.store import Blob
 
 BLOCK, SAMPLE = 1 << 20, 1 << 13
 """Bytes that are compressed together, and that are tried first. A change gives every layer a new digest."""
 
-_ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
 _GZIP_HEADER = GZIP_MAGIC + b"\x08\0\0\0\0\0\0\xff"  # without a time or an operating system
 _TYPE = "application/vnd.oci.image."
+
+
+class _Layer(NamedTuple):
+    descriptor: dict[str, Any]
+    digest: str  # of the file in the archive
+    is_plain: bool
 
 
 class Packer:
     """Writes files into a directory, each under its SHA-256, and calls `on_file` as soon as one is complete."""
 
     def __init__(self, archive: Archive, directory: Path, on_file: Callable[[Blob], object] = lambda _: None) -> None:
-        self._archive, self._directory, self._on_file = archive, directory, on_file
+        self._archive = archive
+        self._directory = directory
+        self._on_file = on_file
         self._files: list[Blob] = []
+        self._layers: dict[str, _Layer] = {}  # by path, so that a layer is read once however often it is named
 
     def pack(self, variants: Sequence[Variant]) -> tuple[Blob, ...]:
         """Write an index of these variants, and all that it needs. Return the files, with the index first."""
@@ -43,7 +52,18 @@ class Packer:
         return tuple(dict.fromkeys(reversed(self._files)))
 
     def _add_layer(self, path: str, diff_id: str) -> dict[str, Any]:
-        file, digest = self._archive.open(path), hashlib.sha256()
+        target = self._archive.resolve(path)
+        if target not in self._layers:
+            with self._archive.open(target) as file:
+                self._layers[target] = self._write_layer(file)
+        layer = self._layers[target]
+        check_digest(path, layer.digest)
+        if layer.is_plain and diff_id != f"sha256:{layer.digest}":
+            raise ValueError(f"{path!r} is damaged")
+        return layer.descriptor
+
+    def _write_layer(self, file: IO[bytes]) -> _Layer:
+        digest = hashlib.sha256()
         start = file.read(4)
         file.seek(0)
 
@@ -52,13 +72,10 @@ class Packer:
                 digest.update(block)
                 yield block
 
-        is_plain = not start.startswith((GZIP_MAGIC, _ZSTD_MAGIC))
-        method = "zstd" if start == _ZSTD_MAGIC else "gzip"
+        is_plain = not start.startswith((GZIP_MAGIC, ZSTD_MAGIC))
+        method = "zstd" if start == ZSTD_MAGIC else "gzip"
         descriptor = self._add(f"{_TYPE}layer.v1.tar+{method}", compress(blocks()) if is_plain else blocks())
-        check_digest(path, digest.hexdigest())
-        if is_plain and diff_id != f"sha256:{digest.hexdigest()}":
-            raise ValueError(f"{path!r} is damaged")
-        return descriptor
+        return _Layer(descriptor, digest.hexdigest(), is_plain)
 
     def _add_json(self, media: str, **fields: object) -> dict[str, Any]:
         return self._add(media, [json.dumps({"schemaVersion": 2, "mediaType": media, **fields}).encode()])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
@@ -10,6 +9,7 @@ from pathlib import Path
 from kairos_app.api.client import ApiClient
 from kairos_images.cli.archive import Archive, Variant
 from kairos_images.cli.packing import Packer
+from kairos_images.cli.scratch import scratch_directory
 from kairos_sdk.blobs.store import Blob
 
 PIECE = 4 << 20
@@ -18,7 +18,7 @@ PIECE = 4 << 20
 
 def upload_image(api: ApiClient, archive: Archive, variants: Sequence[Variant]) -> tuple[Blob, ...]:
     """Pack and upload these variants. Return their files, with the index first. Raises ControlError or OSError."""
-    with tempfile.TemporaryDirectory(prefix="kairos-image-") as directory, ThreadPoolExecutor(1) as pool:
+    with scratch_directory() as directory, ThreadPoolExecutor(1) as pool:
         running: list[Future[None]] = []
 
         def wait() -> None:
@@ -27,9 +27,9 @@ def upload_image(api: ApiClient, archive: Archive, variants: Sequence[Variant]) 
 
         def start(blob: Blob) -> None:
             wait()  # so a failure ends the push early, and at most two layers use the disk
-            running.append(pool.submit(_upload, api, Path(directory, blob.digest), blob))
+            running.append(pool.submit(_upload, api, directory / blob.digest, blob))
 
-        files = Packer(archive, Path(directory), start).pack(variants)
+        files = Packer(archive, directory, start).pack(variants)
         wait()
     return files
 

@@ -1,0 +1,106 @@
+"""Asks the masters which workloads use the images, and reads their reports. Other members are not believed.
+
+    {"request": "uses", "images": [[NAME:TAG, DIGEST, whether the tag names it], …]}
+    {"uses": [{"workloads": [{kind, namespace, name, is_past}, …], "count": N}, …]}
+
+A master that knows this request publishes {"unpullable": [[kind, namespace, name, container, image, manager], …],
+"count": N} in the topic `image-uses`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
+
+from kairos_core import Drop, Finding, JobHost, KairosError, PeerId, ProtocolError, Severity
+from kairos_images.catalog import CURRENT, Image
+from kairos_images.settings import NAME, USES
+from kairos_images.unpullable import Served, Unpullable
+from kairos_images.uses import Users
+from kairos_sdk.errors import OperationError
+from kairos_sdk.peers.messages import Message, ServiceClient
+
+BATCH = 20
+"""Images of one request. With the longest names, the answer still fits into a message."""
+
+MAX_REPORTED = 10
+"""Containers in a master's report. The others are only counted."""
+
+PATIENCE = 8.0
+"""Seconds for a master's whole answer. A command waits 10 s for the agent."""
+
+_Ask = Callable[[Message], Awaitable[Message]]
+
+
+class OldMastersError(OperationError):
+    """Masters are online, but none has said that it can answer."""
+
+
+async def ask_masters(host: JobHost, images: Sequence[Image], ask_myself: _Ask) -> dict[str, Users]:
+    """Return the users of each image by reference, from the first master that answers. Raises OperationError."""
+    if not images:
+        return {}
+    if not _online_masters(host):
+        raise OperationError("no master is online")
+    if not (masters := _reports(host)):
+        raise OldMastersError("no master watches the workloads: each is still starting, or has Kairos 0.3.0 or older")
+    client = ServiceClient(host, NAME)
+    async with client.keep_open():
+        ways = [ask_myself if peer == host.me.peer else partial(client.ask, peer) for peer in masters]
+        tasks = [asyncio.create_task(_ask_all(ask, images)) for ask in ways]
+        try:
+            return await _first_answer(tasks)
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def pull_findings(host: JobHost, images: Sequence[Image]) -> Iterator[Finding]:
+    """Yield a finding for each container that a master has reported."""
+    for report in _reports(host).values():
+        match report:
+            case {"unpullable": [_, *_] as rows, "count": int(count)}:
+                served = Served(images)
+                problems = filter(None, map(Unpullable.from_json, rows[:MAX_REPORTED]))
+                yield from filter(None, map(served.finding, problems))
+                if count > MAX_REPORTED:
+                    message = f"{count - MAX_REPORTED} more containers cannot pull a pushed image"
+                    yield Finding(NAME, Severity.NOTE, message, "kubectl get pods --all-namespaces")
+                return
+
+
+def _online_masters(host: JobHost) -> list[PeerId]:
+    masters = host.cluster.masters if host.cluster else ()
+    return sorted(peer for peer in masters if peer == host.me.peer or host.is_alive(peer))
+
+
+def _reports(host: JobHost) -> dict[PeerId, Message]:
+    entries = host.published(USES)
+    return {peer: entries[peer] for peer in _online_masters(host) if peer in entries}
+
+
+async def _first_answer(tasks: Sequence[asyncio.Task[dict[str, Users]]]) -> dict[str, Users]:
+    reason = ""
+    for answer in asyncio.as_completed(tasks, timeout=PATIENCE):
+        try:
+            return await answer
+        except TimeoutError:
+            reason = reason or f"no answer within {PATIENCE:.0f} s"
+        except KairosError as error:
+            reason = str(error)
+    raise OperationError(f"no master can list the workloads: {reason}")
+
+
+async def _ask_all(ask: _Ask, images: Sequence[Image]) -> dict[str, Users]:
+    tagged = {image.reference for image in images if image.state == CURRENT}
+    found: dict[str, Users] = {}
+    for start in range(0, len(images), BATCH):
+        batch = images[start : start + BATCH]
+        rows = [[image.name, image.digest, image.reference in tagged] for image in batch]
+        uses = (await ask({"request": "uses", "images": rows})).get("uses")
+        if not isinstance(uses, list) or len(uses) != len(batch):
+            raise ProtocolError(Drop.MALFORMED, "uses")
+        found |= {image.reference: Users.from_json(each) for image, each in zip(batch, uses, strict=True)}
+    return found
