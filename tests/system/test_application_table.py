@@ -107,7 +107,7 @@ def applications(master, worker):
             "targetPort 'http', but no ready pod has a port of that name",
         ),
         "external": (application("external", service=external)[:2], "ready", "ExternalName for nas.invalid"),
-        "pull": (application("pull", image="images.invalid/pull:2"), "down", "ErrImageNeverPull: .*pull:2"),
+        "pull": (application("pull", image="images.invalid/pull:2"), "down", "ErrImageNeverPull: .*invalid/pull:2"),
         "crash": (application("crash", command=["sh", "-c", "exit 3"]), "down", "CrashLoopBackOff: .*exit code 3"),
         "probe": (application("probe", readinessProbe=DOES_NOT_EXIST), "down", "Readiness probe failed: .*404"),
         "liveness": (
@@ -127,7 +127,7 @@ def applications(master, worker):
 
 
 def on(agent):
-    return {"nodeName": agent.name}
+    return {"nodeSelector": {"kubernetes.io/hostname": agent.name}, "tolerations": [{"operator": "Exists"}]}
 
 
 async def until_states(laptop, **expected):

@@ -10,7 +10,6 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
-from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kairos_apps.backends import Verdict, judge
@@ -75,7 +74,6 @@ class Monitor:
         self._hosts: dict[str, HostState] = {}
         self._expiries: dict[_Port, float] = {}
         self._blind_since: float | None = None
-        self._redact = lru_cache(256)(host.redact)  # a probe's output may have a secret, and all members may ask
 
     async def run(self) -> None:
         """Work until the cluster has no hosts."""
@@ -225,7 +223,9 @@ class Monitor:
             self._expiries[key] = verdict.unix_expiry
         if verdict.state in (State.STARTING, State.DOWN):
             verdict = replace(verdict, unix_since=unix_since)
-        return replace(verdict, reason=self._redact(verdict.reason))
+        # A probe's output may have a secret, and all members may ask. The rest is Kubernetes' own words.
+        start, mark, output = verdict.reason.partition("Unhealthy: ")
+        return replace(verdict, reason=start + mark + self._host.redact(output)) if output else verdict
 
 
 def _encode(report: Report) -> tuple[dict[str, Any], int]:
