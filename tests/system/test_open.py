@@ -13,17 +13,19 @@ from pathlib import Path
 
 import pytest
 
-from kairos_testing.agents import CONFIG, Network, install_engine, launch, until
+from kairos_testing.agents import CONFIG, Agent, Network, install_engine, until
 from kairos_testing.kubernetes.images import BUSYBOX
 from kairos_testing.kubernetes.ingress import ingress_object, install_traefik, until_traefik_runs
 from kairos_testing.kubernetes.kubectl import eventually
-from kairos_testing.lab import LabError, Process
+from kairos_testing.lab import Lab, LabError, Process
 from kairos_testing.laptop import RUNTIME, Laptop
+from tests.system.conftest import build_released_wheels, make_venv
 from tests.system.real_cluster import TIMEOUT, are_ready, cluster_of, kairos
 from tests.system.shop_application import PORTS
 
 pytestmark = pytest.mark.system
 
+RELEASE_0_3_0 = "672f4b32"
 CURL = "curl -sS --max-time 60"
 HEADLESS = "--headless --no-sandbox --disable-gpu --disable-background-networking --remote-debugging-port=0"
 WEB_ONLY = {"traefik.ingress.kubernetes.io/router.entrypoints": "web"}
@@ -47,31 +49,71 @@ async def dashboard_link(laptop: Laptop, host: str) -> str:
     return json.loads((await laptop.sh(request)).stdout)["url"]
 
 
-async def test_the_command_and_the_dashboard_reach_the_controller_on_a_node(lab):
+async def start_cluster(lab: Lab, program: str = "kairos") -> tuple[Laptop, Process]:
+    """Return a laptop, and the web server that stands in for the ingress controller of its fake cluster."""
     install_engine(lab)
     node, network = await lab.add("node"), Network.new(1, operator=True)
     laptop = await Laptop.set_up(await lab.add("laptop"))
-    agents = await launch([node], network, dns=True)
-    address = (await until(agents, are_ready, 120, "Kubernetes is ready"))[0]["me"]["address"]
+    agent = Agent(node, program)
+    agent.configure(network.cloud_config(dns=True))
+    await agent.start()
+    address = (await until([agent], are_ready, 120, "Kubernetes is ready"))[0]["me"]["address"]
     node.path("/run/tmp/index.html").write_text("shop")
     node.path("/run/tmp/favicon.ico").touch()
-    await node.start(sys.executable, "-m", "http.server", "--bind", address, "--directory", "/run/tmp", "80")
+    await node.run("truncate", "--size=1G", "/run/tmp/large")
+    server = await node.start(sys.executable, "-m", "http.server", "--bind", address, "--directory", "/run/tmp", "80")
     item = {**ingress_object("shop", "*.shop.kairos"), "status": {"loadBalancer": {"ingress": [{"ip": address}]}}}
     node.path("/run/object.json").write_text(json.dumps(item))
     await node.run("k3s", "kubectl", "create", "-f", "/run/object.json")
     await laptop.add_cluster("kairos", network, network.cloud_config(dns=True))
+    return laptop, server
 
-    process, link = await start_open(laptop, "HTTP://A.Shop.kairos./index.html --no-open")
+
+async def test_the_command_and_the_dashboard_reach_the_controller_on_a_node(lab):
+    laptop, server = await start_cluster(lab)
+    variables = "http_proxy=http://127.0.0.1:9 https_proxy=http://127.0.0.1:9"  # the command must not use them
+    process, link = await start_open(laptop, "HTTP://A.Shop.kairos./index.html --no-open", variables)
     assert re.fullmatch(r"http://a\.shop\.localhost:\d+/index\.html", link)
     assert (await laptop.sh(f"{CURL} {link}")).stdout == "shop"
     messages = laptop.file("open.log").read_text()
     assert "Waiting for the name" not in messages
     assert (await laptop.sh(re.search(r"curl --proxy .*", messages)[0])).stdout == "shop"
+
+    await laptop.sh(f"{CURL} {link.replace('index.html', 'large')} | head -c 1000000 >/dev/null")  # an aborted download
+    assert (await laptop.sh(f"{CURL} {link}")).stdout == "shop"
+    [bridge] = (await laptop.sh("pgrep -f 'bridge [-]-on-demand'")).stdout.split()
+    await laptop.sh(f"kill -KILL {bridge}")
+    assert (await eventually(lambda: laptop.sh(f"{CURL} --fail {link}"), 120)).stdout == "shop"
     assert await process.kill(signal.SIGINT) == 0
 
     link = await dashboard_link(laptop, "b.shop.kairos")
     assert (await laptop.sh(f"{CURL} {link}")).stdout == "shop"
     assert await dashboard_link(laptop, "b.shop.kairos") == link
+    await server.kill()
+    assert "nothing listens on this port" in (await laptop.sh(f"{CURL} {link}")).stdout
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(900)
+async def test_a_master_and_a_bridge_of_release_0_3_0_are_enough(lab, tmp_path, libraries):
+    wheels = await asyncio.to_thread(build_released_wheels, RELEASE_0_3_0, tmp_path / "release")
+    old = str(await asyncio.to_thread(make_venv, tmp_path / "venv", wheels, libraries, "--no-deps") / "bin/kairos")
+    laptop, _ = await start_cluster(lab, old)
+    process, link = await start_open(laptop, "a.shop --no-open")
+    assert (await laptop.sh(f"{CURL} {link}")).stdout == "shop"
+    await process.kill(signal.SIGINT)
+
+    computer = await lab.add("computer")
+    Agent(computer).configure(laptop.file(".config/kairos/kairos.yaml").read_text())
+    await computer.run("install", "-D", "/dev/null", "/run/kairos/users.lock")  # as the command that starts it would
+    await computer.start(old, "bridge", "--on-demand", f"--config={CONFIG}", env={"KAIROS_BRIDGE_IDLE": "0"})
+    await until([Agent(computer)], bool, 120, "the bridge")
+    opening = await computer.start("kairos", "open", "a.shop", "--no-open", log="open")
+
+    async def page() -> str:
+        return (await computer.run("curl", "-sS", opening.last_lines(1))).stdout
+
+    assert await eventually(page, 120) == "shop"
 
 
 def shop_objects() -> list[dict]:

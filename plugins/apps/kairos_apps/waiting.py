@@ -80,7 +80,7 @@ class Waiter:
             except ControlError as error:
                 self._ready_since = None
                 advice = f"See: {report.remedy}" if report.remedy and report.state in _NOT_SERVING else ""
-                await self._pause(progress, str(error), advice or "See: kairos open")
+                await self._pause(progress, str(error), advice or "See: kubectl get pods,ingresses -A")
             else:
                 await asyncio.to_thread(progress.pause)
 

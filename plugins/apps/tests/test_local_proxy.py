@@ -194,6 +194,15 @@ async def test_nothing_but_the_applications_can_be_reached(cluster, start, host,
     assert cluster.requests == []
 
 
+async def test_an_old_client_gets_a_tunnel_without_a_length(cluster):
+    reader, _ = await cluster.send("CONNECT shop.kairos:80 HTTP/1.0\r\n\r\nGET /early HTTP/1.1\r\n\r\n")
+    head = (await reader.readuntil(b"\r\n\r\n")).lower()
+    assert head.startswith(b"http/1.1 200")
+    assert b"content-length" not in head
+    assert b"transfer-encoding" not in head
+    assert b"GET /early" in await reader.readuntil(b"SNI")
+
+
 async def test_the_pac_file_names_this_port_first(cluster):
     port = cluster.proxy.port
     assert f'? "PROXY 127.0.0.1:{port};' in await cluster.curl(f"http://127.0.0.1:{port}/proxy.pac")

@@ -30,6 +30,12 @@ CONNECT_TIMEOUT = 5.0
 MAX_ATTEMPTS = 3
 """Addresses that one connection tries. The next connection starts with the others."""
 
+REFUSAL_DELAY = 0.2
+"""Seconds by which the bridge's reason may follow the reset of a connection."""
+
+REFUSAL_AGE = 12.0
+"""Seconds for which such a reason is current. The bridge repeats it only every ten seconds."""
+
 Streams: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
@@ -166,13 +172,17 @@ class Connector:
                 problem = str(error) or f"{address} does not answer"
         raise ControlError(problem)
 
-    def refusal(self, host: str, port: int) -> str:
-        """Return the bridge's latest reason why a connection to a host has failed, or ""."""
+    async def refusal(self, host: str, port: int) -> str:
+        """Return the bridge's reason why a connection to a host has just failed, or ""."""
+        await asyncio.sleep(REFUSAL_DELAY)
         application = self.network.find(host)
         addresses = self._ranked(application, port) if application else []
         forwards = [self._forwards[str(each)] for each in addresses if str(each) in self._forwards]
         latest = max(forwards, key=lambda each: each.failed_at, default=None)
-        return latest.problem if latest and latest.failed_at else ""
+        if latest is None or time.monotonic() - latest.failed_at > REFUSAL_AGE:
+            return ""
+        # Except for a setting, the advice is meant for users of `kairos forward`.
+        return latest.problem if "p2p." in latest.problem else latest.problem.partition(". ")[0]
 
     def service_forward(self, application: Report) -> Forward:
         """Return the forward to the Service of an application's shortest path. It connects once a pod is ready."""

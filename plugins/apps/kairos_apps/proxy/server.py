@@ -237,7 +237,7 @@ class _Session:
             # Browsers repeat a request if a connection that they have used before closes without an answer.
             if is_reused or self._client.state.our_state is not h11.SEND_RESPONSE:
                 raise
-            reason = self._sites.connector.refusal(plan.host, plan.site.port) or "it has hung up"
+            reason = await self._sites.connector.refusal(plan.host, plan.site.port) or "it has hung up"
             raise ControlError(f"the ingress controller of {plan.host} has not answered: {reason}") from None
         finally:
             upload.cancel()

@@ -195,7 +195,7 @@ class Sites:
             except BaseException as error:
                 connection.abort()
                 if isinstance(error, OSError) and not isinstance(error, ssl.SSLCertVerificationError):
-                    raise self._unreachable(host, site, error) from None
+                    raise await self._unreachable(host, site, error) from None
                 raise
         return connection
 
@@ -218,14 +218,18 @@ class Sites:
         except FAILURES as error:
             if deadline.expired():
                 return Response(Answer.PAGE)
-            raise self._unreachable(host, site, error) from None
+            raise await self._unreachable(host, site, error) from None
         finally:
             connection.abort()
         return Response(_meaning(event, site, host, path), event.status_code)
 
-    def _unreachable(self, host: str, site: Site, error: Exception) -> UnreachableError:
-        reason = self.connector.refusal(host, site.port) or getattr(error, "strerror", "") or "it has hung up"
-        return UnreachableError(f"cannot reach the ingress controller of {host} on port {site.port}: {reason}")
+    async def _unreachable(self, host: str, site: Site, error: Exception) -> UnreachableError:
+        reason = (
+            await self.connector.refusal(host, site.port)
+            or getattr(error, "strerror", "")
+            or f"port {site.port} has hung up"
+        )
+        return UnreachableError(f"cannot reach the ingress controller of {host}: {reason}")
 
 
 def redirects_to_https(response: h11.Response, host: str, path: str) -> bool:
