@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from statistics import median
+from typing import Any
 
 import click
 
@@ -50,7 +51,11 @@ async def set_up(lab: Lab) -> Laptop:
     node = await lab.add("node")
     laptop = await Laptop.set_up(await lab.add("laptop"))
     await distribution.install(node)
-    settings = {"sections": {"kubeadm": distribution.settings()}, "plugins": {"engine": "kubeadm"}, "dns": True}
+    settings: dict[str, Any] = {
+        "sections": {"kubeadm": distribution.settings()},
+        "plugins": {"engine": "kubeadm"},
+        "dns": True,
+    }
     agents = await launch([node], network, **settings)
     await laptop.add_cluster("kairos", network, network.cloud_config(**settings))
     await until(agents, lambda seen: seen[0]["phase"] == "ready", 400, "Kubernetes")

@@ -79,11 +79,12 @@ async def _is_reachable_by_name(client: ApiClient, wanted: Wanted, progress: Pro
     patience = Progress(NAME_TIMEOUT)
     while True:
         application = await waiter.until_listed(progress)
-        address = await look_up(wanted.host)
+        is_inside = connector.network.is_in_vpn or connector.network.is_node
+        address = await look_up(wanted.host, is_expected=is_inside)
         if address in application.addresses and await _accepts(address, 443 if application.has_certificate else 80):
             return True
         is_wildcard = application.host != wanted.host  # /etc/hosts cannot hold one
-        if patience.is_over or progress.is_over or is_wildcard or not await _has_names(connector):
+        if patience.is_over or progress.is_over or is_wildcard or not (is_inside and await _has_names(connector)):
             return False
         is_name_missing = application.addresses and not address
         progress.report(f"Waiting for {'the name' if is_name_missing else 'an ingress controller for'} {wanted.host}")
@@ -91,12 +92,10 @@ async def _is_reachable_by_name(client: ApiClient, wanted: Wanted, progress: Pro
 
 
 async def _has_names(connector: Connector) -> bool:
-    """Return True if this machine is in the VPN, and resolves the names of its nodes."""
-    network = connector.network
-    if not network.is_in_vpn:
-        return False
-    addresses = await asyncio.gather(*(look_up(name + SUFFIX) for name in network.names[:3]))
-    return any(address in network.vpn for address in addresses)
+    """Return True if this machine resolves the names of nodes. A few are tried, because not every name is valid."""
+    nodes = connector.network.nodes
+    addresses = await asyncio.gather(*(look_up(name + SUFFIX, is_expected=True) for name in list(nodes)[:3]))
+    return any(address in nodes.values() for address in addresses)
 
 
 async def _accepts(address: str, port: int) -> bool:

@@ -45,8 +45,9 @@ class Network:
 
     applications: tuple[Report, ...] = ()
     vpn: Mapping[str, bool] = field(default_factory=dict)
-    names: tuple[str, ...] = ()  # of the nodes in the VPN
+    nodes: Mapping[str, str] = field(default_factory=dict)  # the address of each online node, by its name
     is_in_vpn: bool = False
+    is_node: bool = False
     cluster_id: str = ""
 
     @staticmethod
@@ -57,10 +58,12 @@ class Network:
         with suppress(NotFoundError):  # a cluster without a VPN
             leases = client.get("ledger", "leases")
         members = [each for each in status["machines"] if f"{each['address']}/{each['peer']}" in leases]
+        nodes = [each for each in status["machines"] if each["kind"] == "node"]
         return Network(
             applications=tuple(map(Report.from_json, client.get("apps"))),
             vpn={each["address"]: each["alive"] for each in members},
-            names=tuple(each["name"] for each in members if each["kind"] == "node"),
+            nodes={each["name"]: each["address"] for each in nodes if each["alive"] and each["address"]},
+            is_node=status["me"]["kind"] == "node",
             is_in_vpn=any(each["peer"] == status["me"]["peer"] for each in members),
             cluster_id=status["cluster_id"] or "",
         )

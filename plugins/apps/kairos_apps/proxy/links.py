@@ -16,7 +16,7 @@ from kairos_apps.proxy.connector import Connector
 from kairos_apps.proxy.names import first_path, parse_wanted
 from kairos_apps.proxy.server import LocalProxy
 from kairos_apps.proxy.sites import Sites
-from kairos_apps.report import Report, State
+from kairos_apps.report import State
 from kairos_apps.report_requests import read_reports
 from kairos_core import JobHost
 
@@ -26,8 +26,11 @@ IDLE_LIMIT = 1800.0
 MAX_PROXIES = 32
 """Applications that have a local port at the same time."""
 
-LOOKUP_TIMEOUT = 0.3
-"""Seconds for a name lookup. /etc/hosts and the cluster's DNS answer sooner, and other servers cannot know the name."""
+LOOKUP_TIMEOUT = 3.0
+"""Seconds for a name lookup on a member of the VPN."""
+
+GLANCE = 0.3
+"""Seconds for a name lookup elsewhere. It succeeds on a laptop that is also a WireGuard guest."""
 
 _running: WeakKeyDictionary[JobHost, BridgeProxies] = WeakKeyDictionary()
 
@@ -81,20 +84,19 @@ async def create_link(call: Call) -> Any:
         raise Refusal(404, "not_found", f"the cluster has no application {host}", command="kairos open")
     path = first_path(reports[0])
     # An agent's dashboard is seen through SSH, so a port on the agent's machine would not help.
-    if not node.is_bridge or call.is_remote or await resolves_to_controller(host, reports[0]):
+    if (
+        not node.is_bridge
+        or call.is_remote
+        or await look_up(host, is_expected=node.me.is_in_vpn) in reports[0].addresses
+    ):
         return json_response({"url": f"{'https' if reports[0].has_certificate else 'http'}://{host}{path}"})
     if node not in _running or _running[node].is_over:
         _running[node] = BridgeProxies(ApiClient(f"unix://{node.api_socket}", {}), call.stopping)
     return json_response({"url": await _running[node].url(host) + path})
 
 
-async def resolves_to_controller(host: str, application: Report) -> bool:
-    """Return True if this machine resolves a host to its ingress controller."""
-    return await look_up(host) in application.addresses
-
-
-async def look_up(name: str) -> str:
-    """Return the IPv4 address of a name, or "" if this machine does not find one at once."""
+async def look_up(name: str, *, is_expected: bool) -> str:
+    """Return the IPv4 address of a name, or "". Unless it `is_expected`, only an immediate answer counts."""
     found = [""]
 
     def resolve() -> None:
@@ -103,5 +105,5 @@ async def look_up(name: str) -> str:
 
     thread = threading.Thread(target=resolve, daemon=True)  # an executor's thread would delay the program's exit
     thread.start()
-    await asyncio.to_thread(thread.join, LOOKUP_TIMEOUT)
+    await asyncio.to_thread(thread.join, LOOKUP_TIMEOUT if is_expected else GLANCE)
     return found[0]
