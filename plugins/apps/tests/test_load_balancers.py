@@ -164,7 +164,7 @@ async def test_a_service_has_the_addresses_of_the_live_and_ready_nodes(cluster):
     assert (await cluster.addresses(), await cluster.addresses("shop/fixed")) == (BOTH, [TWO.address])
     await cluster.reconcile()
     assert len(cluster.writes("web")) == 1
-    cluster.nodes = [node(ONE, ready="Unknown"), node(TWO)]
+    cluster.nodes = [node(ONE, ready="Unknown"), node(TWO, unschedulable=True)]
     await cluster.reconcile()
     assert await cluster.addresses() == [TWO.address]
     cluster.nodes = [node(ONE), node(TWO)]

@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 import shlex
+import shutil
 import sys
 
 import pytest
@@ -33,6 +34,7 @@ class Reader:
         self.left = [line for block in re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL) for line in block.splitlines()]
         for name, text in re.findall(r"ave this as `(.+?)`[^`]*```\w+\n(.*?)```", PAGE, re.DOTALL):
             site.file(name).write_text(text)
+            shutil.chown(site.file(name), site.file(".").stat().st_uid)
 
     def next_command(self, beginning):
         command = self.left.pop(0)
