@@ -92,9 +92,10 @@ class Monitor:
 
     async def page(self, after: str, name: str) -> dict[str, Any]:
         """Return the reports after a key, or those that match a name. Raises OperationError if they are outdated."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(ANSWER_TIME):
-                await self._settled.wait()
+        if not after or self._error:  # in a busy cluster, a wait for each page would add up
+            with suppress(TimeoutError):
+                async with asyncio.timeout(ANSWER_TIME):
+                    await self._settled.wait()
         if error := self._error:
             raise OperationError(error)
         keys = [key for key in self._hosts if key > after]
