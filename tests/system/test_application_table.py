@@ -2,19 +2,21 @@
 
 import json
 import re
+import sys
 import time
 
 import pytest
 from kairos_apps.report import Report, State
 
-from kairos_testing.agents import Network
+from kairos_testing.agents import Network, install_engine, launch, until
 from kairos_testing.kubernetes.images import BUSYBOX
 from kairos_testing.kubernetes.ingress import ingress_object, install_traefik, until_traefik_runs
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import LabError
+from kairos_testing.laptop import Laptop
 from kairos_testing.volumes import claim_object
 from tests.system.browser import PHONE, URL, open_browser
-from tests.system.real_cluster import TIMEOUT, cluster_of, kairos
+from tests.system.real_cluster import TIMEOUT, are_ready, cluster_of, kairos
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(2400)]
 
@@ -69,6 +71,28 @@ async def test_the_dashboard_shows_text_as_text_and_broken_applications_first(la
         await tab.wait_for_url(f"{URL}api/v1/https")
         assert await tab.evaluate("opener") is None
         await tab.close()
+
+
+async def test_the_dashboards_link_works_on_a_laptop_without_the_vpn(lab, tmp_path):
+    install_engine(lab)
+    node = await lab.add("node")
+    network = Network.new(1, operator=True)
+    laptop = await Laptop.set_up(await lab.add("laptop"))
+    agents = await launch([node], network)
+    address = (await until(agents, are_ready, TIMEOUT, "Kubernetes is ready"))[0]["me"]["address"]
+    node.path("/run/tmp/index.html").write_text("Hello")
+    await node.start(sys.executable, "-m", "http.server", "--bind", address, "--directory", "/run/tmp", "80")
+    item = {**ingress_object("shop", "shop.kairos"), "status": {"loadBalancer": {"ingress": [{"ip": address}]}}}
+    node.path("/run/object.json").write_text(json.dumps(item))
+    await node.run("k3s", "kubectl", "create", "-f", "/run/object.json")
+    await laptop.add_cluster("kairos", network, network.cloud_config())
+    async with open_browser(laptop.machine, tmp_path) as operator:
+        await operator.page.goto((await laptop.sh("kairos dashboard --no-open")).stdout.strip())
+        async with operator.page.context.expect_page() as opened:
+            await operator.page.get_by_role("link", name="http://shop.kairos").click()
+        tab = await opened.value
+        await tab.get_by_text("Hello").wait_for()
+        assert tab.url.startswith("http://shop.localhost:")
 
 
 def application(name, *, pod=None, service=None, replicas=1, **container):
