@@ -6,6 +6,7 @@ next bridge can tell which directories were left by a crash or a power cut.
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 import tempfile
@@ -39,10 +40,12 @@ def files_directory() -> Iterator[Path | None]:
 def _cache() -> Path:
     if is_root() and "SUDO_UID" in os.environ:  # sudo may keep $HOME, and the user could not delete root's files
         return Path(os.path.expanduser("~root/.cache/kairos"))
-    return cache_directory().absolute()
+    return cache_directory()
 
 
 def _create(parent: Path, stack: ExitStack) -> Path:
+    if not parent.is_absolute():  # a user without a home directory, as in some containers
+        raise FileNotFoundError(errno.ENOENT, "it is not an absolute path")
     make_private_directory(parent)
     with (parent / "start.lock").open("a") as turn:
         lock(turn.fileno(), wait=True)  # another bridge must not see a new directory before it is locked

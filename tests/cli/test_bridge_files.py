@@ -29,8 +29,11 @@ def test_a_bridge_deletes_the_files_of_crashed_bridges_but_not_those_of_running_
     assert not any(each.is_dir() for each in cache.iterdir())
 
 
-def test_a_bridge_starts_without_a_cache(cache, capsys):
+@pytest.mark.parametrize("is_relative", [False, True])
+def test_a_bridge_starts_without_a_cache(cache, capsys, monkeypatch, is_relative):
     cache.parent.touch()
+    if is_relative:
+        monkeypatch.setenv("XDG_CACHE_HOME", "~unknown/.cache")
     with files_directory() as directory:
         assert directory is None
     assert "uploads stay in memory" in capsys.readouterr().err
