@@ -43,6 +43,10 @@ class TransportError(KairosError):
     """A peer is unreachable, refused the connection, or disconnected."""
 
 
+class UnknownServiceError(TransportError):
+    """A peer has no service of the requested name: it lacks the plugin, or has an older version of it."""
+
+
 class StoreError(KairosError):
     """The ledger cannot be read from or written to this disk."""
 

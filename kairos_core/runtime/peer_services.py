@@ -1,7 +1,7 @@
 """Opens and serves streams to the named services of peers. After the greeting (HELLO), these messages follow:
 
     [7, name]      caller: connect this stream to a service
-    [7, status]    peer: "ok", or a key of `_REFUSALS`; a version without peer services closes the stream instead
+    [7, status]    peer: "ok", "unknown" or a key of `_REFUSALS`; a version without peer services closes the stream
 
 Port forwarding is older than this exchange. Its request is DIAL, and its service checks the caller and answers itself.
 """
@@ -13,7 +13,7 @@ import logging
 from collections import Counter
 from collections.abc import Mapping
 
-from kairos_core.errors import ProtocolError, TransportError
+from kairos_core.errors import ProtocolError, TransportError, UnknownServiceError
 from kairos_core.gossip.wire import DIAL
 from kairos_core.interfaces import Stream
 from kairos_core.interfaces.job import JobHost
@@ -39,7 +39,6 @@ _SERVICE = 7
 _PREFIX = pack([_SERVICE, ""])[:2]
 _FORWARDS_DISABLED = bytes.fromhex("05 00000000 00000006")  # the frame RESET with the reason DISABLED
 _REFUSALS = {
-    "unknown": "it has no such service. Install and enable the plugin there; see kairos plugins list",
     "not_member": "it does not count this machine as a member. See kairos status there",
     "busy": "the service has too many open streams. Try again later",
 }
@@ -72,6 +71,11 @@ async def request_service(stream: Stream, name: str) -> None:
             f"cannot open the service {service}: the node closed the connection, "
             "probably because it runs an older Kairos. Upgrade that node"
         ) from None
+    if status == "unknown":
+        raise UnknownServiceError(
+            f"cannot open the service {service}: it has no such service. Install and enable the plugin there, "
+            "or upgrade it; see kairos plugins list"
+        )
     if status != "ok":
         raise TransportError(f"cannot open the service {service}: {_REFUSALS.get(status, 'the node refused it')}")
 

@@ -13,7 +13,7 @@ from typing import Any
 from kairos_apps.job import answer_request
 from kairos_apps.listing import TOPIC, applications, responsible_master
 from kairos_apps.report import PAGE, Report, matching
-from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError, safe_name
+from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError, UnknownServiceError, safe_name
 from kairos_sdk.errors import OperationError
 from kairos_sdk.peers.messages import ServiceClient
 
@@ -27,6 +27,10 @@ MAX_PAGES = 200
 """Pages of one list. They hold about 20,000 hosts."""
 
 
+class _OldMasterError(OperationError):
+    """A master lists applications in the ledger, but does not have the peer service yet."""
+
+
 async def read_reports(host: JobHost, name: str = "") -> list[Report]:
     """Return the reports on all hosts, or on those that match a name.
 
@@ -37,17 +41,19 @@ async def read_reports(host: JobHost, name: str = "") -> list[Report]:
             reports = await _ask_masters(host, name)
     except TimeoutError:
         reports = _from_ledger(host, "no master has answered in time")
+    except _OldMasterError as error:
+        reports = _from_ledger(host, str(error), "upgrade Kairos on the masters: kairos upgrade agent --help")
     except KairosError as error:
         reports = _from_ledger(host, str(error))
     return matching(reports, name) if name else reports
 
 
-def _from_ledger(host: JobHost, reason: str) -> list[Report]:
+def _from_ledger(host: JobHost, reason: str, remedy: str = "kairos status") -> list[Report]:
     return [
         Report(
             host=each.host,
             reason=reason,
-            remedy="kairos status",
+            remedy=remedy,
             service=each.service,
             addresses=each.addresses,
             has_certificate=each.has_certificate,
@@ -61,15 +67,21 @@ async def _ask_masters(host: JobHost, name: str) -> list[Report]:
     responsible = responsible_master(host)[0]
     masters = host.cluster.masters if host.cluster else frozenset()
     online = [peer for peer in masters if peer == host.me.peer or host.is_alive(peer)]
-    failure = "no master is online"
+    failure = OperationError("no master is online")
     for master in sorted(online, key=lambda peer: (peer != responsible, peer)):
         try:
             return await _ask(host, master, name)
         except (KairosError, TimeoutError) as error:
-            known_as = next((each.name for each in host.members() if each.peer == master), "")
-            cause = str(error) or "it does not answer"
-            failure = f"the master {safe_name(known_as, master)} does not report the state: {cause}"
-    raise OperationError(failure)
+            failure = _failure_of(host, master, error)
+    raise failure
+
+
+def _failure_of(host: JobHost, master: PeerId, error: Exception) -> OperationError:
+    known_as = next((each.name for each in host.members() if each.peer == master), "")
+    title = f"the master {safe_name(known_as, master)}"
+    if isinstance(error, UnknownServiceError) and master in host.published(TOPIC):  # so it has the plugin
+        return _OldMasterError(f"Kairos on {title} is too old to report the state")
+    return OperationError(f"{title} does not report the state: {str(error) or 'it does not answer'}")
 
 
 async def _ask(host: JobHost, master: PeerId, name: str) -> list[Report]:
