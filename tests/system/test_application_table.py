@@ -4,9 +4,11 @@ import json
 import re
 import sys
 import time
+from dataclasses import replace
 
 import pytest
 from kairos_apps.report import Report, State
+from kairos_apps.states import ENABLE
 
 from kairos_testing.agents import Network, install_engine, launch, until
 from kairos_testing.kubernetes.images import BUSYBOX
@@ -35,6 +37,7 @@ async def test_the_dashboard_shows_text_as_text_and_broken_applications_first(la
         Report(host="*.blog.kairos", state=State.STARTING, claims=("a/new", "a/first")),
         odd,
     ]
+    reports = [replace(each, https_problem="HTTPS is not enabled", https_remedy=ENABLE) for each in reports]
     volumes = [
         {"claim": f"a/{name}", "report": {"time": time.time() - age}} for name, age in (("old", 9e3), ("new", 9))
     ]
@@ -50,6 +53,8 @@ async def test_the_dashboard_shows_text_as_text_and_broken_applications_first(la
         assert (await rows.locator(".backup").all_inner_texts())[:4] == ["–", "2 hours ago", "never", "–"]
         assert (await rows.first.inner_text()).count(MARKUP) == 4
         assert await page.locator("#apps img").count() == 0
+        assert (await page.locator("#apps").inner_text()).count("HTTPS is not enabled") == 1
+        await operator.sees(f"^HTTPS is not enabled. {ENABLE}$", "#app-https")
         assert (await rows.locator("a").all_inner_texts())[:2] == ["http://wiki.kairos", "http://app-0.kairos"]
         await operator.inspect_variants("many-applications")
 
@@ -130,7 +135,7 @@ def applications(master, worker):
             "down",
             "targetPort 'http', but no ready pod has a port of that name",
         ),
-        "external": (application("external", service=external)[:2], "ready", "ExternalName for nas.invalid"),
+        "external": (application("external", service=external)[:2], "unknown", "ExternalName for nas.invalid"),
         "pull": (application("pull", image="images.invalid/pull:2"), "down", "ErrImageNeverPull: .*invalid/pull:2"),
         "crash": (application("crash", command=["sh", "-c", "exit 3"]), "down", "CrashLoopBackOff: .*exit code 3"),
         "probe": (application("probe", readinessProbe=DOES_NOT_EXIST), "down", "Readiness probe failed: .*404"),

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from kairos_testing.agents import CONFIG, Agent, Network, install_engine, until
+from kairos_testing.kubernetes.gateway_api import GROUP
 from kairos_testing.kubernetes.images import BUSYBOX
 from kairos_testing.kubernetes.ingress import ingress_object, install_traefik, until_traefik_runs
 from kairos_testing.kubernetes.kubectl import eventually
@@ -22,6 +23,7 @@ from kairos_testing.laptop import RUNTIME, Laptop
 from tests.system.conftest import build_released_wheels, make_venv
 from tests.system.real_cluster import TIMEOUT, are_ready, cluster_of, kairos
 from tests.system.shop_application import PORTS
+from tests.system.test_application_table import until_states
 
 pytestmark = pytest.mark.system
 
@@ -77,6 +79,7 @@ async def test_the_command_and_the_dashboard_reach_the_controller_on_a_node(lab)
     assert (await laptop.sh(f"{CURL} {link}")).stdout == "shop"
     messages = laptop.file("open.log").read_text()
     assert "Waiting for the name" not in messages
+    assert "BEGIN CERTIFICATE" in (await laptop.sh("kairos https certificate")).stdout  # the command has enabled HTTPS
     assert (await laptop.sh(re.search(r"curl --proxy .*", messages)[0])).stdout == "shop"
 
     await laptop.sh(f"{CURL} {link.replace('index.html', 'large')} | head -c 1000000 >/dev/null")  # an aborted download
@@ -102,6 +105,9 @@ async def test_a_master_and_a_bridge_of_release_0_3_0_are_enough(lab, tmp_path, 
     process, link = await start_open(laptop, "a.shop --no-open")
     assert (await laptop.sh(f"{CURL} {link}")).stdout == "shop"
     await process.kill(signal.SIGINT)
+    table = await laptop.sh("kairos open")
+    assert "Kairos on the master node is too old to report the state" in table.stdout
+    assert "kairos upgrade agent" in table.stderr
 
     computer = await lab.add("computer")
     Agent(computer).configure(laptop.file(".config/kairos/kairos.yaml").read_text())
@@ -159,6 +165,31 @@ def ingress(name: str, paths: dict[str, str], annotations: dict[str, str] | None
     return item
 
 
+def gateway_objects() -> list[dict]:
+    """Return a Gateway whose Secret does not exist yet, and HTTPRoutes that work or are broken."""
+    listeners = [
+        {"name": "web", "port": 8000, "protocol": "HTTP"},
+        {"name": "tls", "port": 8443, "protocol": "HTTPS", "tls": {"certificateRefs": [{"name": "gateway-tls"}]}},
+    ]
+    spec = {"gatewayClassName": "traefik", "listeners": listeners}
+    return [
+        {"apiVersion": f"{GROUP}/v1", "kind": "Gateway", "metadata": {"name": "main"}, "spec": spec},
+        route("routed", {"/wiki": "front"}),
+        route("split", {"/wiki": "front", "/api": "missing"}),
+        route("lost", {"/": "missing"}),
+        route("stray", {"/": "front"}, gateway="none"),
+    ]
+
+
+def route(name: str, paths: dict[str, str], gateway: str = "main") -> dict:
+    rules = [
+        {"matches": [{"path": {"value": path}}], "backendRefs": [{"name": backend, "port": 80}]}
+        for path, backend in paths.items()
+    ]
+    spec = {"hostnames": [f"{name}.kairos"], "parentRefs": [{"name": gateway}], "rules": rules}
+    return {"apiVersion": f"{GROUP}/v1", "kind": "HTTPRoute", "metadata": {"name": name}, "spec": spec}
+
+
 @pytest.mark.thorough
 @pytest.mark.timeout(1800)
 @pytest.mark.kubernetes
@@ -169,7 +200,7 @@ async def test_chromium_shows_a_demanding_application_by_its_name_and_by_the_lin
         await cluster.kubectl.apply(*shop_objects())
         await check_without_controller(laptop)
 
-        await install_traefik(cluster.kubectl)
+        await install_traefik(cluster.kubectl, gateway_api=True)
         await kairos(cluster.laptop, "https", "enable")
         await until_traefik_runs(cluster.kubectl, TIMEOUT)
         await eventually(lambda: laptop.sh("kairos open | grep https://login.kairos"), TIMEOUT)
@@ -178,6 +209,15 @@ async def test_chromium_shows_a_demanding_application_by_its_name_and_by_the_lin
         await check_other_applications(laptop)
         for name, url in (("wiki", "https://wiki.kairos/wiki"), ("plain", "http://plain.kairos/wiki")):
             assert await kairos(cluster.laptop, "open", name, "--no-open") == f"{url}\n"
+        await cluster.kubectl.apply(*gateway_objects())
+        await check_routes(laptop)
+        await until_states(
+            cluster.laptop,
+            routed=("ready", "^$"),
+            split=("degraded", "the Service default/missing does not exist"),
+            lost=("down", "the Service default/missing does not exist"),
+            stray=("down", "the Gateway default/none of the HTTPRoute default/stray does not exist"),
+        )
 
 
 async def check_without_controller(laptop: Laptop) -> None:
@@ -211,6 +251,19 @@ async def check_both_ways(laptop: Laptop) -> None:
     assert (await laptop.sh(f"{signed_in} 'Origin: {link}'")).stdout == "ordered"
     assert (await laptop.sh(f"{signed_in} 'Origin: http://other.example'")).stdout == "refused"
     await process.kill(signal.SIGINT)
+
+
+async def check_routes(laptop: Laptop) -> None:
+    for name in ("routed", "split"):
+        process, link = await start_open(laptop, f"{name} --no-open")
+        assert (await laptop.sh(f"{CURL} {link}")).stdout == "wiki"
+        advice = re.findall(r"^  (.*)", laptop.file("open.log").read_text(), re.MULTILINE)
+        assert advice[-1].endswith(f"--cacert kairos-ca.crt https://{name}.kairos")
+        assert (await laptop.sh(f"{'; '.join(advice)}/wiki")).stdout == "wiki"
+        await process.kill(signal.SIGINT)
+    failed = await laptop.sh("kairos open lost --no-open --wait 3s", check=False)
+    assert (failed.code, failed.stdout) == (1, "")
+    assert "the Service default/missing does not exist. Create it" in failed.stderr.splitlines()[-1]
 
 
 async def check_other_applications(laptop: Laptop) -> None:

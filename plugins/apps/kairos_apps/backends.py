@@ -153,8 +153,9 @@ def judge(it: Facts) -> Verdict:
         remedy = f"create it, or use one of these: kubectl get services -n {it.namespace}"
         return _down(f"{it.title} does not exist", remedy)
     if it.service.external_name:  # it needs neither ports nor pods
-        reason = f"{it.title} is an ExternalName for {it.service.external_name}, which Kairos does not check"
-        return Verdict(state=State.READY, reason=reason)
+        reason = f"{it.title} is an ExternalName for {it.service.external_name}, which Traefik refuses by default"
+        remedy = "if it does not answer, replace it with a Service that has no selector, and add an EndpointSlice"
+        return Verdict(state=State.UNKNOWN, reason=reason, remedy=remedy)
     nodes = {each.node for part in it.slices for each in part.ready} | {pod.node for pod in it.pods if pod.is_active}
     running = [each for each in it.workloads if each.replicas or each.kind == "Pod"] or it.workloads
     return replace(

@@ -16,7 +16,7 @@ from datetime import UTC, datetime, timedelta
 from kairos_apps.changes import Action, Change, Target
 from kairos_apps.hostnames import is_covered
 from kairos_apps.ingresses import CLASS_ANNOTATION, KIND, MAX_OBJECT_HOSTS, OWNER, Hosts, Ingress, own_name
-from kairos_apps.states import Problem
+from kairos_apps.states import Problem, not_issued
 from kairos_sdk.kubernetes.client import MANAGED_BY, Object
 
 RENEWAL = timedelta(days=30)
@@ -131,7 +131,7 @@ class Certificates:
         if failure is None and len(self.secrets.get(secret, _MISSING).names) >= MAX_OBJECT_HOSTS:
             message = f"{host} has no certificate: the Secret {secret} is full, with {MAX_OBJECT_HOSTS} hosts"
             return Problem(message, "use a wildcard host, or another Secret")
-        return failure or Problem(f"the certificate of {host} is not issued yet")
+        return failure or not_issued(host)
 
     def changes(self) -> Iterator[Change]:
         """Yield what Kairos must write. While the CA cannot sign, all certificates stay as they are."""

@@ -23,6 +23,7 @@ from kairos_app.cli.signing import Signer
 from kairos_apps.authority import INTERMEDIATE_RENEWAL, ONLY_KAIROS, Authority, is_valid, parse, public_key_of
 from kairos_apps.listing import AUTHORITIES
 from kairos_apps.report import Report, matching
+from kairos_apps.table import get_reports
 from kairos_apps.trust_stores import TrustStore, trust_stores
 from kairos_core import ControlError
 
@@ -76,20 +77,29 @@ def untrust(file: TextIO | None, api: str | None) -> None:
             click.echo(f"Removed the root certificate from {store.name}.")
 
 
-def ensure_https(client: ApiClient, host: str, *, yes: bool = False) -> None:
+def ensure_https(client: ApiClient, host: str, *, offers_trust: bool, yes: bool = False) -> None:
     """Get an application a certificate if it can have one, and offer to trust the root. Failures are only printed."""
-
-    def has_certificate() -> bool:
-        return any(each.has_certificate for each in matching(map(Report.from_json, client.get("apps")), host)[:1])
-
     with _errors_as_notes():
-        if has_certificate() and not _certificates(client):  # from another CA
+        if _has_certificate(client, host) and not _certificates(client):  # from another CA
             return
         if _is_due(client) and read_operator_keys():
             with _errors_as_notes():
                 _sign_authority(client)
-                _wait_for(has_certificate, f"the certificate of {host}")
-        _offer_trust(client, yes=yes)
+                _wait_for(lambda: _is_signing(client, host), f"the certificate of {host}")
+        if not _certificates(client):
+            raise ControlError("HTTPS is not enabled. On a machine with the operator key, run: kairos https enable")
+        if offers_trust:
+            _offer_trust(client, yes=yes)
+
+
+def _has_certificate(client: ApiClient, host: str) -> bool:
+    return any(each.has_certificate for each in matching(map(Report.from_json, client.get("apps")), host)[:1])
+
+
+def _is_signing(client: ApiClient, host: str) -> bool:
+    """Return True once the master uses the CA, even if this host gets no certificate. An old master cannot say so."""
+    reports = matching(get_reports(client, host), host)[:1]
+    return any(each.has_certificate or (each.kind and not each.lacks_authority) for each in reports)
 
 
 def root_certificate(client: ApiClient) -> str:

@@ -59,10 +59,12 @@ def open_application(  # noqa: PLR0913, PLR0917 - one for each option
         raise click.UsageError(printable(str(error))) from None
     progress = Progress(wait)
     with closing(client):
-        if not run_loop(_is_reachable_by_name(client, wanted, progress)):
+        is_reachable = run_loop(_is_reachable_by_name(client, wanted, progress))
+        # The proxy verifies certificates itself, and its browser has a profile that trusts the root.
+        ensure_https(client, wanted.host, offers_trust=is_reachable, yes=yes)
+        if not is_reachable:
             _run_proxy(client, wanted, progress, should_open=should_open)
             return
-        ensure_https(client, wanted.host, yes=yes)
         # The user may have taken long to answer.
         page = run_loop(Waiter(Sites(Connector(client)), wanted).until_served(Progress(wait), may_bypass=False))
     _show_notes(page)

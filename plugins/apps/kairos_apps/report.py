@@ -87,6 +87,11 @@ class Report:
             return ""
         return f"{'https' if self.has_certificate else 'http'}://{self.host}"
 
+    @property
+    def lacks_authority(self) -> bool:
+        """True if its `https_problem` is that of the whole cluster. Every other one names the host."""
+        return bool(self.https_problem) and self.host not in self.https_problem
+
     def to_json(self) -> dict[str, Any]:
         """Return the fields and the URL."""
         return {

@@ -15,6 +15,11 @@ class Problem(NamedTuple):
     remedy: str = ""
 
 
+def not_issued(host: str) -> Problem:
+    """Return the only problem with a certificate that goes away by itself."""
+    return Problem(f"the certificate of {host} is not issued yet")
+
+
 class Backend(NamedTuple):
     """The Service that answers for a path of a host. `port` is a number or a name."""
 

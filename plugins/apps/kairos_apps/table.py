@@ -20,7 +20,7 @@ MAX_SHOWN = 2
 """Nodes or images in one cell. The JSON has the others."""
 
 MAX_REMEDIES = 5
-"""Remedies below the table."""
+"""Remedies for applications below the table."""
 
 _HEADERS = ("URL", "STATE", "NODES", "IMAGE", "BACKUP", "REASON")
 _EMPTY = "There are no applications. To add one: kubectl create ingress shop --rule='shop.kairos/*=SERVICE:PORT'"
@@ -54,9 +54,17 @@ def get_reports(client: ApiClient, host: str = "") -> list[Report]:
     return reports
 
 
+def require_contact(client: ApiClient) -> None:
+    """Raise ControlError if no node is online. A new bridge then has an empty ledger, which proves nothing."""
+    if not any(each["kind"] == "node" and each["alive"] for each in client.get("status")["machines"]):
+        raise ControlError("cannot list the applications, because no node is online. See: kairos doctor")
+
+
 def show_applications(client: ApiClient, as_json: bool) -> None:
     """Print each application on a line that starts with its URL, the broken ones first. Raises ControlError."""
     reports = sorted(get_reports(client), key=lambda each: (each.state.rank, each.host))
+    if not reports:
+        require_contact(client)
     volumes = _get_volumes(client) if any(each.claims for each in reports) else {}
     backups = [backup_of(each.claims, volumes) for each in reports]
     if as_json:
@@ -71,7 +79,8 @@ def show_applications(client: ApiClient, as_json: bool) -> None:
     # Scripts read a URL from each line of the standard output.
     click.echo(header, err=True)
     click.echo(lines)
-    _show_remedies(reports)
+    if advice := _advice(reports):
+        click.echo("\n".join(["", *map(printable, advice)]), err=True)
 
 
 def backup_of(claims: Sequence[str], volumes: Volumes | None) -> Backup:
@@ -102,13 +111,14 @@ def _get_volumes(client: ApiClient) -> Volumes | None:
 
 
 def _row(report: Report, backup: Backup) -> tuple[str, ...]:
+    https_problem = "" if report.lacks_authority else report.https_problem
     return (
         report.url or report.host,
         report.state.value,
         _cell(report.nodes),
         _cell(report.images),
         _backup_cell(backup),
-        "; ".join(filter(None, (report.reason, report.https_problem))),
+        "; ".join(filter(None, (report.reason, https_problem))),
     )
 
 
@@ -129,13 +139,22 @@ def _backup_cell(backup: Backup) -> str:
     return "" if backup.state == "none" else backup.state
 
 
-def _show_remedies(reports: Sequence[Report]) -> None:
-    hosts: dict[str, str] = {}
+def _advice(reports: Sequence[Report]) -> list[str]:
+    """Return the lines below the table. Each remedy appears once."""
+    hosts: dict[str, list[str]] = {}
+    of_cluster: dict[str, str] = {}
     for report in reports:
-        remedy = "" if report.state is State.STARTING else report.remedy
-        for each in filter(None, (remedy, report.https_remedy)):
-            hosts.setdefault(each, report.host)
-    if hosts:
-        click.echo(err=True)
-    for remedy, host in list(hosts.items())[:MAX_REMEDIES]:
-        click.echo(printable(f"{host} -> {remedy}"), err=True)
+        if report.remedy and report.state is not State.STARTING:
+            hosts.setdefault(report.remedy, []).append(report.host)
+        if report.lacks_authority:
+            of_cluster[report.https_problem] = report.https_remedy
+        elif report.https_remedy:
+            hosts.setdefault(report.https_remedy, []).append(report.host)
+    lines = [f"{_some_of(names)} -> {remedy}" for remedy, names in list(hosts.items())[:MAX_REMEDIES]]
+    if len(hosts) > MAX_REMEDIES:
+        lines.append("the other applications -> kairos open --json")
+    return lines + [f"{problem} -> {remedy}" for problem, remedy in of_cluster.items()]
+
+
+def _some_of(hosts: Sequence[str]) -> str:
+    return f"{hosts[0]} and {len(hosts) - 1} more" if len(hosts) > 1 else hosts[0]

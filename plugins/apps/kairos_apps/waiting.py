@@ -8,12 +8,15 @@ from __future__ import annotations
 import asyncio
 import time
 from dataclasses import dataclass
+from difflib import SequenceMatcher
+from http import HTTPStatus
 
 from kairos_app.cli.progress import Progress
 from kairos_apps.proxy.names import SUFFIX, Wanted, first_path
-from kairos_apps.proxy.sites import HTTP, Answer, Site, Sites, UnreachableError
+from kairos_apps.proxy.sites import ANSWER_TIMEOUT, HTTP, Answer, Response, Site, Sites, UnreachableError
 from kairos_apps.report import Report, State, matching
-from kairos_apps.table import get_reports
+from kairos_apps.states import not_issued
+from kairos_apps.table import get_reports, require_contact
 from kairos_core import ControlError
 
 CONTROLLER_TIMEOUT = 10.0
@@ -25,6 +28,9 @@ SHORT_GRACE = 1.5
 LONG_GRACE = 10.0
 """The same, if the application has only just become ready. Traefik loads changes every two seconds."""
 
+CERTIFICATE_TIMEOUT = 15.0
+"""Seconds for the master to issue a certificate that is due. Then the page is shown without it."""
+
 SERVICE_TIMEOUT = 1.0
 """Seconds for a master of version 0.3.0 to say whether a Service has a ready pod."""
 
@@ -33,6 +39,7 @@ MAX_LISTED = 8
 
 _SERVICE_PROBLEMS = ("no ready pod", "no such Service", "no such TCP port")
 _NOT_SERVING = (State.DOWN, State.STARTING, State.STOPPED)
+_ERROR_PAGES = (Answer.NO_ROUTE, Answer.NO_BACKEND)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,16 +78,22 @@ class Waiter:
 
     async def until_served(self, progress: Progress, *, may_bypass: bool) -> Page:
         """Return the page. With `may_bypass`, it may come straight from the Service."""
+        patience = Progress(CERTIFICATE_TIMEOUT)
         while True:
             application = await self.until_listed(progress)
             report = await self._report() or application
+            if _awaits_certificate(report, application) and not patience.is_over and not progress.is_over:
+                self._has_waited = True
+                progress.report(f"Waiting for the certificate of {report.host}")
+                await asyncio.to_thread(progress.pause)
+                continue
             try:
                 if page := await self._try(report, is_last=progress.is_over, may_bypass=may_bypass):
                     return page
             except ControlError as error:
                 self._ready_since = None
-                advice = f"See: {report.remedy}" if report.remedy and report.state in _NOT_SERVING else ""
-                await self._pause(progress, str(error), advice or "See: kubectl get pods,ingresses -A")
+                remedy = report.remedy if report.state in _NOT_SERVING else ""
+                await self._pause(progress, str(error), _as_sentence(remedy or "kubectl get pods,ingresses -A"))
             else:
                 await asyncio.to_thread(progress.pause)
 
@@ -101,8 +114,14 @@ class Waiter:
         """Return a reason and advice."""
         host = self._wanted.host
         if report := await self._report():
-            return report.reason or f"{host} has no name yet", f"See: {report.remedy or 'kairos open'}"
+            return report.reason or f"{host} has no name yet", _as_sentence(report.remedy or "kairos open")
         others = [each.host for each in self._connector.network.applications]
+        if not others:
+            try:
+                await asyncio.to_thread(require_contact, self._connector.client)
+            except ControlError as error:
+                return str(error), ""
+        others.sort(key=lambda each: -SequenceMatcher(None, host, each).quick_ratio())  # for a typing error
         found = f" (found: {', '.join(others[:MAX_LISTED])}{', …' * (len(others) > MAX_LISTED)})" if others else ""
         create = f"kubectl create ingress {host.removesuffix(SUFFIX)} --rule='{host}/*=SERVICE:PORT'"
         return f"no Ingress has the host {host}{found}", f"To add one: {create}"
@@ -116,29 +135,29 @@ class Waiter:
         except UnreachableError as error:
             return await self._without_controller(report, path, error, may_bypass=may_bypass)
         self._unreachable_since = None
-        notes = [report.reason] if report.state is State.DEGRADED else []
         # Other controllers than Traefik have other error pages, and a dead pod makes them wait.
-        is_doubtful = report.state in _NOT_SERVING and response.status in (0, 404, 500)
-        if response.answer in (Answer.NO_ROUTE, Answer.NO_BACKEND) or is_doubtful:
+        is_doubtful = report.state in _NOT_SERVING and response.status in (0, 404)
+        if response.answer in _ERROR_PAGES or is_doubtful:
             await self._require_pod(report)
             self._ready_since = self._ready_since or time.monotonic()
             grace = LONG_GRACE if self._has_waited else SHORT_GRACE
             if time.monotonic() - self._ready_since < grace and not is_last:
                 return None
-            notes.append(f"{host}{path or '/'} answers with the status {response.status}")
-        return Page(host=host, path=path, site=site, notes=tuple(notes))
+        return Page(host=host, path=path, site=site, notes=_notes(report, f"{host}{path or '/'}", site, response))
 
     async def _require_pod(self, report: Report) -> None:
         """Raise ControlError if the master says that nothing can answer."""
         if report.state in _NOT_SERVING:
             raise ControlError(f"{self._wanted.host} is {report.state}: {report.reason}")
-        if report.state is State.UNKNOWN and report.service:  # an old master answers only requests for forwards
+        if report.service and not report.kind:  # from the ledger: an old master answers only requests for forwards
             forward = self._connector.service_forward(report)
             if not await forward.wait(SERVICE_TIMEOUT) and any(each in forward.problem for each in _SERVICE_PROBLEMS):
                 raise ControlError(forward.problem)
 
     async def _without_controller(self, report: Report, path: str, error: ControlError, *, may_bypass: bool) -> Page:
         self._unreachable_since = self._unreachable_since or time.monotonic()
+        if report.state in _NOT_SERVING:  # the master knows more than that a port is closed
+            error = ControlError(f"{self._wanted.host} is {report.state}: {report.reason}")
         if not may_bypass or not report.service or time.monotonic() - self._unreachable_since < CONTROLLER_TIMEOUT:
             raise error
         forward = self._connector.service_forward(report)
@@ -150,3 +169,42 @@ class Waiter:
             "the Ingress and its HTTPS do not apply"
         )
         return Page(host=self._wanted.host, path=path, site=HTTP, notes=(note,))
+
+
+def _awaits_certificate(report: Report, application: Report) -> bool:
+    """Return True if a certificate is on its way. The master's `report` may be ahead of the ledger's `application`."""
+    is_coming = report.has_certificate or report.https_problem == not_issued(report.host).message
+    return is_coming and not application.has_certificate
+
+
+def _notes(report: Report, page: str, site: Site, response: Response) -> tuple[str, ...]:
+    """Return what the user should know about a page that is shown anyway."""
+    has_failed = response.answer in _ERROR_PAGES or not response.status
+    notes = []
+    if report.state is State.DEGRADED or (report.state is State.UNKNOWN and has_failed):
+        notes.append(report.reason)
+    if report.has_certificate and site == HTTP:
+        notes.append(f"the ingress controller serves {report.host} only without HTTPS")
+    if response.answer in _ERROR_PAGES:
+        notes.append(f"{page} answers with the status {response.status}. {_advice(report, response)}")
+    elif has_failed:
+        notes.append(f"{page} has not answered within {ANSWER_TIMEOUT:.0f} s")
+    return tuple(filter(None, notes))
+
+
+def _advice(report: Report, response: Response) -> str:
+    """Say where to look if the ingress controller sends an error page, although Kubernetes reports no missing pod."""
+    if report.remedy:
+        return _as_sentence(report.remedy)
+    if response.status == HTTPStatus.BAD_GATEWAY and report.service:
+        namespace, _, name = report.service.partition(":")[0].partition("/")
+        command = f"kubectl describe service -n {namespace} {name}"
+        return f"Check that the pod serves HTTP on the targetPort, and not only on localhost: {command}"
+    return "See the logs of the application and of the ingress controller"
+
+
+def _as_sentence(remedy: str) -> str:
+    """A remedy is a command, or a step in words."""
+    if remedy.startswith(("kubectl ", "kairos ")):
+        return f"See: {remedy}"
+    return remedy[:1].upper() + remedy[1:]

@@ -20,6 +20,7 @@ from kairos_apps.proxy.names import Wanted
 from kairos_apps.proxy.server import LocalProxy
 from kairos_apps.proxy.sites import HTTP, UNVERIFIED, VERIFIED, Sites
 from kairos_apps.report import PathReport, Report, State
+from kairos_apps.states import not_issued
 
 from kairos_app.cli.progress import Progress
 from kairos_core import Address, ControlError, Identity
@@ -94,7 +95,7 @@ class Cluster(Connector):
         return self.network.find(host)
 
     async def _dial(self, address: Address) -> Streams:
-        if address.host in self.dead:
+        if self.dead & {address.host, str(address)}:
             raise ConnectionRefusedError("it is switched off")
         return await asyncio.open_connection("127.0.0.1", self.ports[address.port])
 
@@ -287,6 +288,60 @@ async def test_an_error_page_means_a_missing_pod_only_if_the_master_says_so(clus
     cluster.applications = [replace(SHOP, state=State.DOWN, reason="its pod crashes", remedy="kubectl logs web")]
     with pytest.raises(ControlError, match=r"shop\.kairos is down: its pod crashes\. See: kubectl logs web"):
         await cluster.wait()
+
+
+@pytest.mark.parametrize(
+    ("status", "advice"),
+    [(500, "See the logs"), (502, "not only on localhost: kubectl describe service -n default web")],
+)
+async def test_an_error_page_in_front_of_a_ready_pod_comes_with_advice(cluster, status, advice):
+    cluster.applications = [replace(SHOP, kind="Ingress", service="default/web:80")]
+    cluster.fixed[443] = b"HTTP/1.1 %d Error\r\nContent-Length: 0\r\n\r\n" % status
+    [note] = (await cluster.wait()).notes
+    assert f"answers with the status {status}" in note
+    assert advice in note
+
+
+async def test_an_error_page_comes_with_the_masters_doubt(cluster):
+    doubt = {"state": State.UNKNOWN, "reason": "it is an ExternalName", "remedy": "replace it"}
+    cluster.applications = [replace(SHOP, kind="Ingress", service="default/nas:80", **doubt)]
+    cluster.fixed = {80: NO_ROUTE, 443: NO_ROUTE}
+    notes = ("it is an ExternalName", "shop.kairos/ answers with the status 404. Replace it")
+    assert (await cluster.wait()).notes == notes
+
+
+async def test_a_page_that_does_not_answer_comes_with_the_masters_doubt(cluster, monkeypatch):
+    monkeypatch.setattr("kairos_apps.proxy.sites.ANSWER_TIMEOUT", 0.01)
+    cluster.applications = [replace(SHOP, kind="Ingress", state=State.UNKNOWN, reason="its node is silent")]
+    cluster.fixed[443] = b"HTTP/1.1"
+    doubt, silence = (await cluster.wait()).notes
+    assert doubt == "its node is silent"
+    assert silence.startswith("shop.kairos/ has not answered")
+
+
+async def test_the_masters_reason_explains_a_controller_that_cannot_be_reached(cluster):
+    cluster.applications = [replace(SHOP, addresses=(), state=State.DOWN, reason="its class is wrong", remedy="set it")]
+    with pytest.raises(ControlError, match=r"^shop\.kairos is down: its class is wrong\. Set it$"):
+        await cluster.wait()
+
+
+async def test_open_uses_http_and_says_so_if_only_port_80_is_open(cluster):
+    cluster.dead = {"10.1.0.1:443"}
+    page = await cluster.wait()
+    assert (page.url, page.notes) == (
+        "http://shop.kairos",
+        ("the ingress controller serves shop.kairos only without HTTPS",),
+    )
+
+
+async def test_open_waits_for_the_certificate_of_a_new_application(cluster):
+    class Issuing(Progress):
+        def pause(self) -> None:
+            cluster.applications = [SHOP]
+
+    cluster.applications = [replace(SHOP, has_certificate=False, https_problem=not_issued(SHOP.host).message)]
+    page = await waiting.Waiter(cluster.sites, Wanted(SHOP.host)).until_served(Issuing(), may_bypass=True)
+    assert page.url == "https://shop.kairos"
 
 
 async def test_an_application_keeps_its_local_port_unless_that_is_taken(cluster):

@@ -179,8 +179,8 @@ CASES = {
     ),
     "external": (
         [ingress("external"), service("external", type="ExternalName", externalName="nas.example", ports=[])],
-        "ready",
-        "ExternalName for nas.example",
+        "unknown",
+        "ExternalName for nas.example, which Traefik refuses by default",
     ),
     "manual": ([ingress("manual"), service("manual", selector=None), endpoints("manual", "")], "ready", ""),
     "empty": ([ingress("empty"), service("empty", selector=None)], "down", "has no selector, and no EndpointSlice"),

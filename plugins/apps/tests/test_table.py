@@ -1,5 +1,6 @@
 """The reports on the applications: their format, the API's route, and the table of `kairos open`."""
 
+import asyncio
 import json
 import time
 from dataclasses import replace
@@ -8,10 +9,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from kairos_apps.report import PathReport, Report, State, matching
+from kairos_apps.report_requests import read_reports
 from kairos_apps.table import Backup, backup_of, show_applications
 
 from kairos_app.api.client import ApiClient
-from kairos_core import ClusterInfo, ControlError, Member, PeerId, ProtocolError
+from kairos_core import ClusterInfo, ControlError, Member, PeerId, ProtocolError, UnknownServiceError
 from kairos_testing.jobs import FakeJobHost
 from kairos_testing.served import served_node
 
@@ -37,6 +39,9 @@ class Answers:
 
     def __init__(self, **answers):
         self._answers = answers
+
+    def get(self, path):
+        return self._answers[path]
 
     def text(self, path, query):
         if path not in self._answers:
@@ -103,6 +108,43 @@ def test_each_line_of_the_table_starts_with_a_url_and_broken_applications_come_f
     ]
     assert output.err.split()[:6] == ["URL", "STATE", "NODES", "IMAGE", "BACKUP", "REASON"]
     assert "wiki.kairos -> fix it" in output.err
+
+
+def test_a_master_that_lists_applications_but_lacks_the_service_needs_an_upgrade(tmp_path):
+    async def refuse(*_):
+        raise UnknownServiceError("it has no such service")
+
+    host = FakeJobHost(tmp_path)
+    host.others = [MASTER]
+    host.cluster = ClusterInfo(id="c", generation=0, masters=frozenset({MASTER.peer}))
+    host.topics["apps"] = {MASTER.peer: {"hosts": [["shop.kairos", 0, "", False]], "addresses": [[]]}}
+    host.open_stream = refuse
+    [report] = asyncio.run(read_reports(host))
+    assert report.reason == "Kairos on the master node-2 is too old to report the state"
+    assert "kairos upgrade agent" in report.remedy
+
+
+def test_what_concerns_several_applications_is_said_once(capsys):
+    plain = Report(host="", https_problem="HTTPS is not enabled", https_remedy="kairos https enable")
+    reports = [replace(plain, host=f"app-{n}.kairos", remedy=f"step {max(n, 1)}") for n in range(8)]
+    reports.append(Report(host="own.kairos", https_problem="the certificate of own.kairos has expired"))
+    show_applications(Answers(apps=[each.to_json() for each in reports]), False)
+    output = capsys.readouterr()
+    assert "HTTPS" not in output.out
+    assert "the certificate of own.kairos has expired" in output.out
+    assert output.err.splitlines()[2:] == [
+        "app-0.kairos and 1 more -> step 1",
+        *(f"app-{n}.kairos -> step {n}" for n in range(2, 6)),
+        "the other applications -> kairos open --json",
+        "HTTPS is not enabled -> kairos https enable",
+    ]
+
+
+@pytest.mark.parametrize("as_json", [False, True])
+def test_a_bridge_that_reaches_no_node_does_not_claim_that_there_are_no_applications(as_json):
+    machines = [{"kind": "operator", "alive": True}, {"kind": "node", "alive": False}]
+    with pytest.raises(ControlError, match="no node is online"):
+        show_applications(Answers(apps=[], status={"machines": machines}), as_json)
 
 
 def test_the_json_works_with_an_old_agent_and_without_the_plugin_volumes(capsys):

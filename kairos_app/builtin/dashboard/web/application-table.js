@@ -25,6 +25,7 @@ export function showApplicationTable(applications, volumes, overview) {
   $("more-apps").hidden = shown.length === found.length;
   setText($("more-apps"), `Show ${Math.min(found.length - shown.length, MORE_ROWS)} more applications`);
   showCounts(found);
+  showHttps(applications.find(lacksAuthority));
   placeRows(shown, (row, application) => renderRow(row, application, volumes, overview));
 }
 
@@ -38,6 +39,15 @@ function showCounts(applications) {
   render($("app-counts"), counts, () => (counts.length
     ? counts.map(([state, count]) => h("li", { "data-tone": TONES.get(state) }, `${count} ${state}`))
     : [h("li", { "data-tone": "plain" }, "none matches")]));
+}
+
+/** Returns true if an application's problem with HTTPS is that of the whole cluster. Every other one names the host. */
+const lacksAuthority = ({ host, https_problem }) => Boolean(https_problem) && !https_problem.includes(host);
+
+function showHttps(application) {
+  const { https_problem, https_remedy } = application ?? {};
+  $("app-https").hidden = !application;
+  render($("app-https"), [https_problem, https_remedy], () => (application ? [sentence(https_problem), " ", h("code", { class: "advice" }, https_remedy)] : []));
 }
 
 /** Puts the rows in order. They are kept, so that an update ends neither a selection nor the keyboard focus. */
@@ -55,13 +65,15 @@ function placeRows(applications, update) {
 }
 
 function renderRow(row, application, volumes, overview) {
-  const { host, url, state, reason, remedy, https_problem, nodes, images, claims } = application;
+  const { host, url, state, reason, remedy, https_problem, https_remedy, nodes, images, claims } = application;
   const [nameCell, stateCell, nodeCell, imageCell, backupCell] = row.cells;
   const advice = state === "starting" ? "" : remedy, backup = describeBackups(claims, volumes), way = wayOf(overview);
+  const https = lacksAuthority(application) ? [] : [https_problem, https_remedy];
   row.dataset.tone = TONES.get(state);
   render(nameCell, [url, way], () => [LINK.test(url) ? link(host, url, way) : shorten(host, 120)]);
-  render(stateCell, [state, reason, advice, https_problem], () => [
-    h("b", null, state), reason && h("span", { class: "reason" }, reason), advice && h("span", { class: "advice" }, advice), https_problem && h("span", null, https_problem),
+  render(stateCell, [state, reason, advice, https], () => [
+    h("b", null, state), reason && h("span", { class: "reason" }, reason), advice && h("span", { class: "advice" }, advice),
+    https[0] && h("span", null, https[0]), https[1] && h("span", { class: "advice" }, https[1]),
   ]);
   setText(nodeCell, joinNames(nodes) || "–");
   render(imageCell, images, () => (images.length ? [...images.slice(0, IMAGES).map(image), images.length > IMAGES && `and ${images.length - IMAGES} more`] : ["–"]));

@@ -110,7 +110,11 @@ class Forward:
         """Open a connection. If the other end refuses it, it is reset later. Raises OSError."""
         if not await self.wait(CONNECT_TIMEOUT):
             raise ConnectionError(self.problem)
-        return await asyncio.open_connection("127.0.0.1", self._port)
+        try:
+            return await asyncio.open_connection("127.0.0.1", self._port)
+        except ConnectionResetError:  # the refusal was faster, and this error would name only the local port
+            await asyncio.sleep(REFUSAL_DELAY)
+            raise ConnectionError(self.problem) from None
 
     def _follow(self, client: ApiClient, request: dict[str, Any]) -> None:
         with suppress(RuntimeError):  # the event loop has ended

@@ -36,7 +36,7 @@ ICON = "/favicon.ico"
 """A test asks for this first, because a request for a page may count as a visit, or use up a link that works once."""
 
 _NO_ROUTE = ("text/plain; charset=utf-8", str(len("404 page not found\n")))  # Traefik's, and any Go program's
-_NO_BACKEND = (502, 503, 504)
+_NO_BACKEND = (500, 502, 503, 504)  # the Gateway API prescribes 500 for a backend that is not valid
 
 
 class UnreachableError(ControlError):
@@ -142,7 +142,10 @@ class Sites:
             del self._known[next(iter(self._known))]
 
     async def _test_https_first(self, host: str, path: str, *, expects_name: bool) -> tuple[Site, Response]:
-        site = await self._https_site(host, expects_name=expects_name)
+        try:
+            site = await self._https_site(host, expects_name=expects_name)
+        except UnreachableError:
+            return await self._test_without_443(host, path)
         response = await self._request(host, site, path)
         if response.answer is Answer.NO_ROUTE:
             with suppress(ControlError):
@@ -152,6 +155,17 @@ class Sites:
                     if response.answer is Answer.NO_ROUTE:
                         return HTTP, plain
         return site, response
+
+    async def _test_without_443(self, host: str, path: str) -> tuple[Site, Response]:
+        """Use HTTP if only port 80 is open. A certificate does not mean that the controller serves HTTPS."""
+        plain = await self._request(host, HTTP, path)
+        try:
+            await self._https_site(host, expects_name=False)
+        except UnreachableError:
+            if plain.answer is Answer.USE_HTTPS:
+                raise
+            return HTTP, plain
+        raise UnreachableError(f"the ingress controller of {host} has only just started")
 
     async def _test_http_first(self, host: str, path: str) -> tuple[Site, Response]:
         plain = await self._request(host, HTTP, path)
