@@ -6,12 +6,15 @@ All keys are P-256, since browsers do not accept Ed25519. Certificates are passe
 
 from __future__ import annotations
 
+import re
+from base64 import b64decode
 from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_network
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
@@ -33,6 +36,13 @@ CLOCK_SKEW = timedelta(days=1)
 ONLY_KAIROS = x509.NameConstraints(
     [x509.DNSName("kairos")], [x509.IPAddress(ip_network(each)) for each in ("0.0.0.0/0", "::/0")]
 )
+
+MAX_KEY = 16_000
+"""Characters of a Secret's private key that are read. One for RSA with 8,192 bits has 6,400."""
+
+_KEY_BLOCK = re.compile(r"-----BEGIN (RSA |EC |)PRIVATE KEY-----([^-]+)-----END \1PRIVATE KEY-----")
+_KEY_ALGORITHMS = tuple(map(bytes.fromhex, ("06092a864886f70d010101", "06072a8648ce3d0201", "06032b6570")))
+"""The identifiers of RSA, elliptic curves and Ed25519 at the start of a key in PKCS #8."""
 
 _ROOT_VALIDITY = datetime(2025, 1, 1, tzinfo=UTC), datetime(2075, 1, 1, tzinfo=UTC)
 _CLUSTER = "Kairos cluster"
@@ -90,6 +100,26 @@ def names_of(certificate: x509.Certificate) -> frozenset[str]:
     except (x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
         return frozenset()
     return frozenset(name.lower() for name in names.get_values_for_type(x509.DNSName))
+
+
+def common_name_of(certificate: x509.Certificate) -> str:
+    """Return the common name of a certificate, or "". Raises ValueError."""
+    found = certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
+    return str(found[0].value).lower()[:253] if found else ""
+
+
+def is_key_of(certificate: x509.Certificate, text: str) -> bool:
+    """Return True if a text has the private key of a certificate, in a form that ingress controllers read."""
+    if (block := _KEY_BLOCK.search(text[:MAX_KEY])) is None:
+        return False
+    try:
+        # To load a large key of another algorithm, or to validate one for RSA, can take seconds.
+        if not block[1] and not any(each in b64decode(block[2])[:24] for each in _KEY_ALGORITHMS):
+            return False
+        key = serialization.load_pem_private_key(block[0].encode(), None, unsafe_skip_rsa_key_validation=True)
+        return key.public_key() == certificate.public_key()
+    except (ValueError, TypeError, UnsupportedAlgorithm):
+        return False
 
 
 def is_from_a_cluster(certificate: x509.Certificate) -> bool:

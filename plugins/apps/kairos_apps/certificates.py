@@ -9,13 +9,22 @@ from __future__ import annotations
 
 import hashlib
 from base64 import b64decode
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 
 from kairos_apps.changes import Action, Change, Target
 from kairos_apps.hostnames import is_covered
-from kairos_apps.ingresses import CLASS_ANNOTATION, KIND, MAX_OBJECT_HOSTS, OWNER, Hosts, Ingress, own_name
+from kairos_apps.ingresses import (
+    CLASS_ANNOTATION,
+    FORMER_MANAGER,
+    KIND,
+    MAX_OBJECT_HOSTS,
+    OWNER,
+    Hosts,
+    Ingress,
+    own_name,
+)
 from kairos_apps.states import Problem, not_issued
 from kairos_sdk.kubernetes.client import MANAGED_BY, Object
 
@@ -28,13 +37,16 @@ _NEVER = datetime.min.replace(tzinfo=UTC)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Certificate:
-    """What a Secret holds. `names` is empty if that is not a certificate. `signer` identifies the rest of the chain.
+    """What a Secret holds. `names` is empty unless that is a certificate with its key. `signer` identifies its CA.
 
-    It `is_own` if Kairos has created the Secret, and nobody has put a certificate of another CA into it since.
+    It `is_own` if Kairos has created the Secret, and nobody has put a certificate of another CA into it since. It
+    `is_copy` if it has the label of Kairos, but Kairos has never written to it.
     """
 
     is_own: bool = False
+    is_copy: bool = False
     names: frozenset[str] = frozenset()
+    common_name: str = ""
     start: datetime = _NEVER
     end: datetime = _NEVER
     signer: str = ""
@@ -55,22 +67,41 @@ def fingerprint(certificate: str) -> str:
 def read_secret(item: Object) -> Certificate:
     """Summarize a Secret. No private key is kept."""
     has_label = (item["metadata"].get("labels") or {}).get(MANAGED_BY) == OWNER
-    chain = b64decode((item.get("data") or {}).get("tls.crt") or "").decode(errors="replace")
-    if not chain:
-        return Certificate(is_own=has_label)
+    managers = {each.get("manager") for each in item["metadata"].get("managedFields") or ()}
+    is_copy = has_label and bool(managers) and managers.isdisjoint((OWNER, FORMER_MANAGER))
+    if not (chain := _text_of(item, "tls.crt")):
+        return Certificate(is_own=has_label, is_copy=is_copy)
     from kairos_apps import authority  # noqa: PLC0415 - the X.509 library is large
 
     try:
         leaf = authority.parse(chain)
+        has_key = authority.is_key_of(leaf, _text_of(item, "tls.key"))
         return Certificate(
             is_own=has_label and authority.is_from_a_cluster(leaf),
-            names=authority.names_of(leaf),
+            is_copy=is_copy,
+            names=authority.names_of(leaf) if has_key else frozenset(),
+            common_name=authority.common_name_of(leaf) if has_key else "",
             start=leaf.not_valid_before_utc,
             end=leaf.not_valid_after_utc,
             signer=fingerprint(chain.partition(_END)[2]) if has_label else "",
         )
     except ValueError:
-        return Certificate(is_own=has_label)
+        return Certificate(is_own=has_label, is_copy=is_copy)
+
+
+def _text_of(secret: Object, key: str) -> str:
+    return b64decode((secret.get("data") or {}).get(key) or "").decode(errors="replace")
+
+
+def secrets_of_users(
+    ingresses: Iterable[Ingress], secrets: Mapping[str, Certificate], before: Collection[str]
+) -> frozenset[str]:
+    """Return the users' Secrets that Ingresses name. One of `before` stays while it is missing.
+
+    Users renew a certificate with `kubectl delete secret` and `kubectl create secret`, so the name must stay free.
+    """
+    named = (key for each in ingresses if not each.is_own for key in each.secrets)
+    return frozenset(key for key in named if (not secrets[key].is_own if key in secrets else key in before))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,11 +114,15 @@ class Signer:
 
 @dataclass(kw_only=True)
 class Certificates:
-    """The certificates of a cluster at one moment. `ingresses` has those of the users and those of Kairos."""
+    """The certificates of a cluster at one moment. `ingresses` has those of the users and those of Kairos.
+
+    `of_users` is the result of `secrets_of_users`.
+    """
 
     hosts: Hosts
     ingresses: Sequence[Ingress]
     secrets: Mapping[str, Certificate]
+    of_users: Collection[str]
     signer: Signer
     failures: Mapping[Target, str]
     now: datetime
@@ -95,10 +130,12 @@ class Certificates:
     _reserved: set[str] = field(init=False)
     _served: dict[str, str] = field(init=False)
     _with_users_certificate: set[str] = field(init=False)
+    _rivals: dict[str, tuple[str, Ingress]] = field(init=False)
 
     def __post_init__(self) -> None:
         self._own = {f"{each.namespace}/{each.name}": each for each in self.ingresses if each.is_own}
         self._reserved = {key for each in self.ingresses for key, may_fill in each.secrets.items() if not may_fill}
+        self._reserved.update(self.of_users)
         self._served = {}  # the Secret that a controller has for each host; one of the user's comes first
         self._with_users_certificate = set()
         for ingress in (*self.hosts.ingresses, *self._own.values()):
@@ -111,6 +148,7 @@ class Certificates:
                 is_chosen = not ingress.is_own or secret == f"{ingress.namespace}/{ingress.name}"
                 if is_chosen and not self.secrets[secret].is_own:
                     self._with_users_certificate.add(host)
+        self._rivals = self._find_rivals()
 
     def has_certificate(self, host: str) -> bool:
         """Return True if an Ingress or a Gateway names a Secret with a certificate for an accepted host."""
@@ -119,7 +157,7 @@ class Certificates:
     def problem_of(self, host: str) -> Problem | None:
         """Return why an accepted host has no valid certificate. Without a remedy, nothing needs to be done."""
         if host in self._served:
-            return self._problem_of_expiry(host, self._served[host])
+            return self._problem_of_expiry(host, self._served[host]) or self._problem_of_rival(host)
         ingress = self.hosts.owners[host]
         if ingress.no_https:
             return Problem(f"{host} has no certificate: the {ingress} {ingress.no_https}")
@@ -145,8 +183,24 @@ class Certificates:
         # A controller could keep serving a certificate that is no longer renewed, so it goes even if a user names it.
         in_use = {key for each in self._own.values() for key in each.secrets}
         for key, certificate in self.secrets.items():
-            if certificate.is_own and key not in wanted and key not in in_use:
+            if certificate.is_own and not certificate.is_copy and key not in wanted and key not in in_use:
                 yield Change(Action.DELETE, Target.of("Secret", key))
+
+    def _find_rivals(self) -> dict[str, tuple[str, Ingress]]:
+        """Return for each host a user's Secret with another certificate for it, and an object that names that Secret.
+
+        Traefik loads the Secrets of all namespaces into one store, and chooses by the names in the certificates. Unlike
+        a browser, it also goes by the common name.
+        """
+        named = {key: each for each in self.ingresses if not each.is_own for key in each.secrets}
+        rivals = {}
+        for key, ingress in sorted(named.items()):
+            certificate = self.secrets.get(key, _MISSING)
+            for host in () if certificate.is_own else (*certificate.names, certificate.common_name):
+                served = self.secrets.get(self._served.get(host, ""))
+                if served and (served.start, served.end) != (certificate.start, certificate.end):
+                    rivals[host] = key, ingress
+        return rivals
 
     def _covers(self, secret: str, host: str) -> bool:
         return is_covered(host, self.secrets.get(secret, _MISSING).names)
@@ -225,13 +279,21 @@ class Certificates:
             return Problem(message, "renew it, or delete the Secret to get a certificate from Kairos")
         return self.signer.problem or self._failure(host, Target.of("Secret", secret)) or Problem(message)
 
+    def _problem_of_rival(self, host: str) -> Problem | None:
+        if host not in self._rivals:
+            return None
+        secret, ingress = self._rivals[host]
+        message = f"{host} may be served with the certificate in the Secret {secret}, which the {ingress} uses"
+        command = ingress.command("edit") if ingress.kind == "Ingress" else "kubectl get gateways -A"
+        return Problem(message, f"name another Secret there: {command}")
+
     def _problem_of_users_secret(self, host: str, ingress: Ingress) -> Problem:
         secret = _own_key(ingress) if ingress.kind == "Ingress" else ingress.tls.get(host, "")
         if not secret:
             remedy = "add a listener for HTTPS to its Gateway. Kairos creates the Secret that it names"
             return Problem(f"{host} has no certificate: the {ingress} is attached to no listener for HTTPS", remedy)
-        state = "has none for it" if secret in self.secrets else "does not exist"
-        message = f"{host} has no certificate: the Secret {secret} {state}, and is not managed by Kairos"
+        state = "has none for it, or the wrong key" if secret in self.secrets else "does not exist"
+        message = f"{host} has no certificate: the Secret {secret} {state}. It is not managed by Kairos"
         return Problem(message, f"put a certificate for {host} into it, or see: docs/how-to/run-an-application.md")
 
 

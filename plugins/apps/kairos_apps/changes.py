@@ -16,7 +16,7 @@ class Action(Enum):
     """Create it from the body, or update it if Kairos owns it."""
 
     APPLY_ONCE = auto()
-    """Like APPLY, for a kind that is not watched. It is repeated only after Kubernetes has been unavailable."""
+    """Like APPLY, for a kind that is not watched. It is repeated only rarely."""
 
     DELETE = auto()
     """Delete it if Kairos owns it."""

@@ -5,6 +5,7 @@ The cost of each function grows in proportion to its input, because any user of 
 
 from __future__ import annotations
 
+import hashlib
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -18,6 +19,9 @@ KIND = "networking.k8s.io/v1/Ingress"
 
 OWNER = "kairos-apps"
 """The value of the label MANAGED_BY on the objects that this plugin writes, and their field manager."""
+
+FORMER_MANAGER = "unknown"
+"""The field manager that the API server has recorded for Kairos 0.3.0, which named none."""
 
 OPT_OUT = "kairos.io/https"
 """An annotation. With the value "false", the object's hosts get no certificate from Kairos."""
@@ -39,6 +43,9 @@ MAX_NAMESPACE_HOSTS = 2500
 MAX_HOSTS = 5000
 """Hosts of a cluster. Their record must fit into a ConfigMap, which has at most 1 MiB."""
 
+MAX_STEM = 200
+"""Characters of an Ingress' name that go into the names of Kairos' objects. A name may have 253."""
+
 _ENTRY_POINTS = "traefik.ingress.kubernetes.io/router.entrypoints"
 
 
@@ -48,7 +55,7 @@ class Ingress:
 
     `backends` has the hosts below .kairos. `tls` has the Secret that each of them uses, as NAMESPACE/NAME. `secrets`
     has all Secrets that the object names, and whether Kairos may fill them. `no_https` says why its hosts get no
-    certificate from Kairos, and `problem` why it is not routed.
+    certificate from Kairos, and `problem` why it is not routed. `without_paths` has the hosts whose rules have none.
 
     It `is_own` if Kairos has created it, for the Ingress with the UID `owner`. It `has_added_tls` if Kairos 0.3.0 has
     written its tls section.
@@ -60,6 +67,7 @@ class Ingress:
     uid: str = ""
     created: str = ""
     backends: Mapping[str, tuple[Backend, ...]] = field(default_factory=dict)
+    without_paths: frozenset[str] = frozenset()
     tls: Mapping[str, str] = field(default_factory=dict)
     secrets: Mapping[str, bool] = field(default_factory=dict)
     addresses: tuple[str, ...] = ()
@@ -98,7 +106,9 @@ class Hosts:
 
 def own_name(name: str) -> str:
     """Return the name of the Ingress and the Secret that Kairos keeps for the Ingress with this name."""
-    return f"{name[:200].rstrip('.-')}-kairos-tls"
+    if len(name) > MAX_STEM:
+        name = f"{name[:MAX_STEM].rstrip('.-')}-{hashlib.sha256(name.encode()).hexdigest()[:10]}"
+    return f"{name}-kairos-tls"
 
 
 def read_ingress(item: Object) -> Ingress:
@@ -109,17 +119,21 @@ def read_ingress(item: Object) -> Ingress:
     annotations = metadata.get("annotations") or {}
     backends = _read_rules(namespace, spec)
     status = item.get("status", {}).get("loadBalancer", {}).get("ingress") or ()
+    with_paths = {rule.get("host") for rule in spec.get("rules") or () if rule.get("http")}
+    class_name = spec.get("ingressClassName") or ""
     return Ingress(
         namespace=namespace,
         name=metadata["name"],
         uid=metadata.get("uid", ""),
         created=metadata.get("creationTimestamp", ""),
         backends=backends,
+        without_paths=frozenset(backends.keys() - with_paths),
         tls=_secret_of_each(backends, namespace, spec),
         secrets=_named_secrets(namespace, spec, may_fill=leaves_secrets_to_kairos(annotations)),
         addresses=tuple(each["ip"] for each in status if each.get("ip")),
-        class_name=spec.get("ingressClassName") or "",
-        class_annotation=annotations.get(CLASS_ANNOTATION, "")[:253],
+        class_name=class_name,
+        # The field takes precedence, and the API server refuses a new Ingress in which the two differ.
+        class_annotation="" if class_name else annotations.get(CLASS_ANNOTATION, "")[:253],
         no_https=reason_for_no_https(annotations),
         is_own=(metadata.get("labels") or {}).get(MANAGED_BY) == OWNER,
         owner=next((each["uid"] for each in metadata.get("ownerReferences") or ()), ""),
@@ -188,13 +202,13 @@ def _named_secrets(namespace: str, spec: Object, *, may_fill: bool) -> dict[str,
 
 
 def _has_added_tls(item: Object) -> bool:
-    """Kairos 0.3.0 named no field manager, which the API server records as "unknown"."""
     metadata = item["metadata"]
-    if [each.get("secretName") for each in item.get("spec", {}).get("tls") or ()] != [own_name(metadata["name"])]:
+    secret = f"{metadata['name'][:MAX_STEM].rstrip('.-')}-kairos-tls"
+    if [each.get("secretName") for each in item.get("spec", {}).get("tls") or ()] != [secret]:
         return False
     entries = metadata.get("managedFields") or ()
     managers = {each.get("manager") for each in entries if "f:tls" in each.get("fieldsV1", {}).get("f:spec", {})}
-    return managers == {"unknown"}
+    return managers == {FORMER_MANAGER}
 
 
 def assign_hosts(

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import aclosing, suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
@@ -56,6 +56,7 @@ class IngressPublisher:
         self._sources = sources.Sources(cache_of(host), self._changed.set)
         self._writer = Writer(self._connect, self._changed.set)
         self._holders: Mapping[str, str] = {}
+        self._users_secrets: Collection[str] = ()
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -83,6 +84,7 @@ class IngressPublisher:
         issuer = self._issuer()
         plan = await asyncio.to_thread(make_plan, self._snapshot(issuer))  # with thousands of hosts, it takes a while
         self._holders = plan.holders
+        self._users_secrets = plan.users_secrets
         self._host.publish(TOPIC, plan.entry or None)
         is_responsible = responsible_master(self._host)[0] in (None, self._host.me.peer)
         self._writer.want(plan.changes if is_responsible else (), issuer)
@@ -102,6 +104,7 @@ class IngressPublisher:
             reserved=self._reserved_names(),
             recorded=next(iter(objects(sources.HOLDERS).values()), {}),
             holders=self._holders,
+            users_secrets=self._users_secrets,
             listed=[each.host for each in applications(self._host)],
             internal=self._internal_addresses(),
             roots={name: roots.get(f"{name}/{ROOT_NAME}", "") for name in objects(sources.NAMESPACES)},

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any, TypeVar
 
-from kairos_apps.certificates import Certificate, Certificates, Signer
+from kairos_apps.certificates import Certificate, Certificates, Signer, secrets_of_users
 from kairos_apps.changes import Action, Change, Target
 from kairos_apps.entry import Rows, with_problems
 from kairos_apps.gateways import Gateway, Route, as_ingress
@@ -38,6 +38,7 @@ class Snapshot:
     `recorded` has the namespace of each host in the ConfigMap, and `holders` in the last plan. `listed` has the hosts
     in the ledger. `internal` maps other addresses of the Nodes to those in the VPN. `roots` has the root certificate
     that each namespace has, `root` the current one, and `key` the public key of the cluster's CA.
+    `users_secrets` is from the last plan.
     """
 
     ingresses: Sequence[Ingress]
@@ -58,14 +59,19 @@ class Snapshot:
     problems: Sequence[Problem]
     failures: Mapping[Target, str]
     now: datetime
+    users_secrets: Collection[str] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """The result of `make_plan`. `holders` has the namespace of each accepted host."""
+    """The result of `make_plan`. `holders` has the namespace of each accepted host.
+
+    `users_secrets` are those that Kairos must not create, even if they are deleted.
+    """
 
     states: tuple[HostState, ...]
     holders: Mapping[str, str]
+    users_secrets: Collection[str]
     entry: dict[str, Any]
     changes: Sequence[Change]
 
@@ -75,8 +81,15 @@ def make_plan(seen: Snapshot) -> Plan:
     ingresses = [*seen.ingresses, *(as_ingress(each, seen.gateways) for each in seen.routes)]
     of_users = (each for each in ingresses if not each.is_own)
     hosts = assign_hosts(of_users, seen.reserved, {**seen.holders, **seen.recorded})
+    users_secrets = secrets_of_users(seen.ingresses, seen.secrets, seen.users_secrets)
     certificates = Certificates(
-        hosts=hosts, ingresses=ingresses, secrets=seen.secrets, signer=seen.signer, failures=seen.failures, now=seen.now
+        hosts=hosts,
+        ingresses=ingresses,
+        secrets=seen.secrets,
+        of_users=users_secrets,
+        signer=seen.signer,
+        failures=seen.failures,
+        now=seen.now,
     )
     accepted = list(_accepted_states(hosts, certificates, seen))
     rows = Rows(accepted, seen.listed)
@@ -91,6 +104,7 @@ def make_plan(seen: Snapshot) -> Plan:
     return Plan(
         states=states,
         holders=holders,
+        users_secrets=users_secrets,
         entry=with_problems(rows.fields() | _other_fields(seen), _problems_of(states, seen)),
         changes=_in_turns(changes, lambda change: change.target.namespace),
     )
@@ -126,8 +140,14 @@ def _routing_problem(host: str, ingress: Ingress, classes: Collection[str]) -> P
     if wanted and classes and wanted not in classes:
         message = f"{host} is not served: the {ingress} has the class {wanted!a}, which does not exist"
         return Problem(message, f"set ingressClassName to {min(classes)}: {ingress.command('edit')}")
-    if ingress.addresses:
-        return None
+    if host in ingress.without_paths and "traefik" in (ingress.class_name, ingress.class_annotation):
+        # Other controllers send such a host to the defaultBackend.
+        message = f"{host} is not served: its rule in the {ingress} has no path, so Traefik ignores it"
+        return Problem(message, f"add the path / to that rule: {ingress.command('edit')}")
+    return None if ingress.addresses else _problem_of_no_address(host, ingress, classes)
+
+
+def _problem_of_no_address(host: str, ingress: Ingress, classes: Collection[str]) -> Problem:
     if ingress.kind != "Ingress":
         message = f"{host} does not resolve, because the Gateway of the {ingress} has no IP address"
         return Problem(message, "kubectl describe gateways -A")

@@ -25,6 +25,9 @@ FIRST_RETRY = 2.0
 LAST_RETRY = 120.0
 """The longest pause, in seconds. A quota or a policy may refuse a write for months."""
 
+APPLY_AGAIN = 600.0
+"""Seconds after which the next plan checks an object that is not watched. Someone may have deleted it."""
+
 logger = logging.getLogger(__name__)
 
 
@@ -44,7 +47,7 @@ class Writer:
         self._issuer: Issuer | None = None
         self._queue: deque[Change] = deque()
         self._failures: dict[Target, _Failure] = {}
-        self._applied: set[Target] = set()
+        self._applied: dict[Target, float] = {}
         self._has_plan = asyncio.Event()
 
     @property
@@ -56,7 +59,8 @@ class Writer:
         """Replace the writes that are not done yet."""
         self._issuer = issuer
         self._failures = {each.target: self._failures[each.target] for each in changes if self._has_failed(each)}
-        skipped = self._applied.union(self._failures)
+        recent = {target for target, at in self._applied.items() if time.monotonic() - at < APPLY_AGAIN}
+        skipped = recent.union(self._failures)
         self._queue = deque(each for each in changes if each.target not in skipped)
         self._has_plan.set()
 
@@ -104,7 +108,7 @@ class Writer:
                 await _apply(api, change)
             case Action.APPLY_ONCE:
                 await _apply(api, change)
-                self._applied.add(target)
+                self._applied[target] = time.monotonic()
             case Action.DELETE:
                 await api.delete(*target)
             case Action.ISSUE if self._issuer is not None:

@@ -7,9 +7,13 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.verification import PolicyBuilder, Store, VerificationError
-from kairos_apps.authority import Authority, new_key, parse, parse_key, public_key_of
+from kairos_apps.authority import Authority, format_key, is_key_of, new_key, parse, parse_key, public_key_of
 from kairos_apps.gateways import GROUP
+from kairos_apps.holders import BINDING
 from kairos_apps.ingresses import KIND
 from kairos_apps.job import AppsJob, PrivatePortsJob
 from kairos_apps.listing import applications, responsible_master
@@ -70,8 +74,8 @@ class Master(FakeJobHost):
     async def holders(self):
         return (await self.api.get("ConfigMap", "kube-system", "kairos-hosts") or {}).get("data")
 
-    async def put_secret(self, name, chain):
-        data = {"tls.crt": b64encode(chain.encode()).decode()}
+    async def put_secret(self, name, chain, key):
+        data = {"tls.crt": b64encode(chain.encode()).decode(), "tls.key": b64encode(key.encode()).decode()}
         if await self.api.get("Secret", "default", name):
             await self.api.patch("Secret", "default", name, {"data": data})
         else:
@@ -123,6 +127,19 @@ def test_the_root_is_reproducible_and_valid_only_below_kairos():
             verify(signer.issue([host], now)[0], host)
 
 
+@pytest.mark.parametrize("form", [PrivateFormat.PKCS8, PrivateFormat.TraditionalOpenSSL])
+@pytest.mark.parametrize("generate", [new_key, lambda: rsa.generate_private_key(65537, 2048)], ids=["ec", "rsa"])
+def test_a_key_is_recognized_in_the_usual_forms(generate, form):
+    key = generate()
+    name = x509.Name([])
+    now = datetime.now(UTC)
+    certificate = x509.CertificateBuilder(name, name, key.public_key(), 1, now, now).sign(ROOT.key, SHA256())
+    text = key.private_bytes(Encoding.PEM, form, NoEncryption()).decode()
+    parameters = "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n"
+    assert all(is_key_of(certificate, each) for each in (text, parameters + text, text.replace("\n", "\r\n")))
+    assert not is_key_of(parse(ROOT.certificate), text)
+
+
 async def test_an_ingress_without_tls_gets_a_certificate_until_it_is_deleted(master):
     await master.add("shop", "shop.kairos")
     await master.add("public", "shop.example")
@@ -153,8 +170,8 @@ async def test_an_old_certificate_or_one_from_the_future_is_replaced(master, day
     await master.chain("own")
     key = parse_key(b64decode((await master.api.get("Secret", "kube-system", "kairos-ca"))["data"]["ca.key"]).decode())
     signer = Authority(master.signed["https/kairos"]["intermediate"], key)
-    old, _ = signer.issue(["*.shop.kairos"], datetime.now(UTC) - timedelta(days_old))
-    await master.api.patch("Secret", "default", "own", {"data": {"tls.crt": b64encode(old.encode()).decode()}})
+    old, old_key = signer.issue(["*.shop.kairos"], datetime.now(UTC) - timedelta(days_old))
+    await master.put_secret("own", old, old_key)
     verify(await master.chain("own", unlike=old), "www.shop.kairos")
 
 
@@ -275,8 +292,8 @@ async def test_a_certificate_that_the_user_puts_into_a_secret_of_kairos_stays(ma
     await master.add("shop", "shop.kairos", **({"tls": [{"secretName": secret}]} if secret == "chart" else {}))
     await master.enable()
     await master.until_listed("https://shop.kairos")
-    expired, _ = ROOT.issue(["shop.kairos"], datetime.now(UTC) - timedelta(100))
-    await master.put_secret(secret, expired)
+    expired, key = ROOT.issue(["shop.kairos"], datetime.now(UTC) - timedelta(100))
+    await master.put_secret(secret, expired, key)
     await master.until_reported(f"in the Secret default/{secret}, expired on")
     await master.api.remove(await master.api.get(KIND, "default", "shop"))
     await master.until_found(lambda: master.names(KIND), [])
@@ -290,7 +307,7 @@ async def test_the_users_own_certificate_replaces_that_of_kairos(master):
     await master.add("second-path", "shop.kairos")
     await master.enable()
     await master.until_found(lambda: master.names("Secret"), ["second-path-kairos-tls", "shop-kairos-tls"])
-    await master.put_secret("later", ROOT.issue(["shop.kairos"], datetime.now(UTC))[0])
+    await master.put_secret("later", *ROOT.issue(["shop.kairos"], datetime.now(UTC)))
     await master.until_found(lambda: master.names("Secret"), ["later"])
     for name in ("second-path", "shop"):
         assert await master.own_tls(name) == {"later": ["shop.kairos"]}
@@ -298,6 +315,42 @@ async def test_the_users_own_certificate_replaces_that_of_kairos(master):
 
     await master.api.patch(KIND, "default", "shop", {"spec": {"tls": None}})
     await master.until_found(lambda: master.own_tls("shop"), {"shop-kairos-tls": ["shop.kairos"]})
+
+
+@pytest.mark.parametrize("key", ["", "damaged", format_key(new_key())], ids=["missing", "damaged", "other"])
+async def test_a_certificate_without_its_key_is_not_used(master, key):
+    await master.put_secret("mine", ROOT.issue(["wiki.kairos"], datetime.now(UTC))[0], key)
+    await master.add("wiki", "wiki.kairos", tls=[{"secretName": "mine"}])
+    await master.add("shop", "shop.kairos")
+    await master.enable()
+    await master.until_found(lambda: master.own_tls("wiki"), {"wiki-kairos-tls": ["wiki.kairos"]})
+    chain = await master.chain("shop-kairos-tls")
+    await master.put_secret("shop-kairos-tls", chain, key)
+    verify(await master.chain("shop-kairos-tls", unlike=chain), "shop.kairos")
+
+
+async def test_the_user_can_delete_a_secret_and_create_it_again(master):
+    await master.put_secret("mine", *ROOT.issue(["shop.kairos"], datetime.now(UTC)))
+    await master.add("shop", "shop.kairos", tls=[{"secretName": "mine"}])
+    await master.enable()
+    await master.until_found(lambda: master.own_tls("shop"), {"mine": ["shop.kairos"]})
+    await master.api.remove(await master.api.get("Secret", "default", "mine"))
+    await master.until_found(lambda: master.own_tls("shop"), {"shop-kairos-tls": ["shop.kairos"]})
+    assert await master.names("Secret") == ["shop-kairos-tls"]
+    await master.put_secret("mine", *ROOT.issue(["shop.kairos"], datetime.now(UTC)))
+    await master.until_found(lambda: master.names("Secret"), ["mine"])
+
+
+async def test_a_deleted_admission_policy_comes_back(master, monkeypatch):
+    async def exists():
+        return await master.api.get(*BINDING) is not None
+
+    await master.add("shop", "shop.kairos")
+    await master.until_found(exists, True)
+    await master.api.remove(await master.api.get(*BINDING))
+    monkeypatch.setattr("kairos_apps.writer.APPLY_AGAIN", 0)
+    await master.add("wiki", "wiki.kairos")
+    await master.until_found(exists, True)
 
 
 @pytest.mark.parametrize(("managers", "is_removed"), [(["unknown"], True), (["unknown", "helm"], False), ([], False)])

@@ -5,7 +5,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from kairos_apps.certificates import Certificate, Signer
+from kairos_apps.certificates import Certificate, Signer, read_secret
 from kairos_apps.changes import Action
 from kairos_apps.gateways import read_gateway, read_route
 from kairos_apps.ingresses import MAX_NAMESPACE_HOSTS, MAX_OBJECT_HOSTS, assign_hosts, read_ingress
@@ -173,6 +173,53 @@ def test_nothing_is_deleted_while_the_ca_cannot_sign():
     secrets = {"a/unused": Certificate(is_own=True)}
     assert [each.action for each in plan_for(secrets=secrets).changes] == [Action.DELETE]
     assert not plan_for(secrets=secrets, signer=Signer()).changes
+
+
+@pytest.mark.parametrize(("manager", "count"), [("kairos-apps", 1), ("unknown", 1), ("kubectl-client-side-apply", 0)])
+def test_a_users_copy_of_a_secret_is_not_deleted(manager, count):
+    metadata = {"labels": {"app.kubernetes.io/managed-by": "kairos-apps"}, "managedFields": [{"manager": manager}]}
+    assert len(plan_for(secrets={"a/unused": read_secret({"metadata": metadata})}).changes) == count
+
+
+def test_another_certificate_for_a_host_is_reported_wherever_an_ingress_names_it():
+    shop = Certificate(names=frozenset({"shop.kairos"}), end=NOW + timedelta(80))
+    tls = [{"secretName": "tls"}]
+    ingresses = ingress("shop/web", "shop.kairos", tls=tls), ingress("staging/web", "staging.example", tls=tls)
+    assert not plan_for(*ingresses, secrets={"shop/tls": shop, "staging/tls": shop}).states[0].https_problem
+    [state] = plan_for(*ingresses, secrets={"shop/tls": shop, "staging/tls": replace(shop, end=NOW)}).states
+    assert "the Secret staging/tls, which the Ingress staging/web uses" in state.https_problem.message
+
+
+def test_a_certificate_with_only_a_common_name_is_reported():
+    own = Certificate(is_own=True, names=frozenset({"b.kairos"}), end=NOW + timedelta(80), signer="ca")
+    ingresses = [
+        ingress("a/b", "b.kairos", tls=[{"secretName": "mine"}]),
+        replace(ingress("a/b-kairos-tls", "b.kairos", tls=[{"secretName": "b-kairos-tls"}]), is_own=True),
+    ]
+    plan = plan_for(*ingresses, secrets={"a/mine": Certificate(common_name="b.kairos"), "a/b-kairos-tls": own})
+    assert "may be served with the certificate in the Secret a/mine" in plan.states[0].https_problem.message
+
+
+def test_a_class_annotation_that_the_field_overrides_is_not_copied():
+    item = ingress("a/b", "b.kairos", annotations={"kubernetes.io/ingress.class": "nginx"}, ingressClassName="traefik")
+    plan = plan_for(item, secrets={"a/b-kairos-tls": Certificate(is_own=True, names=frozenset({"b.kairos"}))})
+    [own] = [each.body for each in plan.changes if str(each.target) == "Ingress a/b-kairos-tls"]
+    assert own["spec"]["ingressClassName"] == "traefik"
+    assert not any(own["metadata"]["annotations"].values())
+
+
+def test_long_names_that_differ_only_at_the_end_get_a_secret_each():
+    plan = plan_for(*(ingress(f"a/{'x' * 252}{each}", f"{each}.kairos") for each in "ab"))
+    assert list(issued(plan).values()) == [["a.kairos"], ["b.kairos"]]
+    assert all(len(each.target.name) <= 253 for each in plan.changes)
+
+
+@pytest.mark.parametrize(("name", "is_served"), [("traefik", False), ("nginx", True)])
+def test_traefik_does_not_send_a_host_without_paths_to_the_default_backend(name, is_served):
+    item = ingress_object("b", "", ingressClassName=name, rules=[{"host": "b.kairos"}])
+    item["spec"]["defaultBackend"] = {"service": {"name": "web", "port": {"number": 80}}}
+    [state] = plan_for(read_ingress(item | {"status": {"loadBalancer": {"ingress": [{"ip": "10.1.0.1"}]}}})).states
+    assert (state.problem is None) == is_served
 
 
 def test_thousands_of_tls_entries_give_one_certificate():
