@@ -195,6 +195,8 @@ async def test_workloads_get_a_new_image_without_a_conflict_and_the_advice_of_th
         await operator.run("image", "update", "shop:1")
         assert await pages("shop") == ["two", "two"]
 
+        await check_tag_without_a_workload(operator, kubectl)
+
         crashing = oci_archive("shop:1", [{"/app": b""}], ["/missing"])
         await kubectl.run("delete", "daemonset/agent", "statefulset/db")
         _, said = await operator.push(crashing, "--update", "--wait=45s", code=1)
@@ -211,3 +213,18 @@ async def test_workloads_get_a_new_image_without_a_conflict_and_the_advice_of_th
                 raise LabError(str(left))
 
         await eventually(is_clean, 60)
+
+
+async def check_tag_without_a_workload(operator: Operator, kubectl) -> None:
+    """A node keeps the image of a Job that has ended, and the next Job must not get that one."""
+
+    async def output_of_a_job(name: str) -> str:
+        job = ("create", "job", name, f"--image={REGISTRY}/task:1", "--", "cat", "/www/index.html")
+        await kubectl.run(*job)
+        await kubectl.run("wait", "--for=condition=Complete", f"job/{name}", "--timeout=5m", timeout=TIMEOUT)
+        return await kubectl.run("logs", f"job/{name}")
+
+    await operator.push(web_application("task:1", "one"))
+    assert await output_of_a_job("first") == "one"
+    await operator.push(web_application("task:1", "two"), "--update")
+    assert await output_of_a_job("second") == "two"

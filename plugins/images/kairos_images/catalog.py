@@ -103,7 +103,8 @@ def parse_name(text: str) -> str:
     """Return NAME:TAG for an image's name as Docker or Podman write it, without its registry. Raises ControlError."""
     match = _NAME.fullmatch(_HOST.sub("", text)) if len(text) <= 200 else None
     if match is None:
-        raise ControlError(f"{text!r} is not a valid name of an image (example: shop/app:2)")
+        advice = ". Use lower case" if _NAME.fullmatch(_HOST.sub("", text.lower())) and len(text) <= 200 else ""
+        raise ControlError(f"{text!r} is not a valid name of an image (example: shop/app:2){advice}")
     return match[0] if match["tag"] else f"{match[0]}:latest"
 
 

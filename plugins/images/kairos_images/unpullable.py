@@ -56,9 +56,7 @@ class Served:
 
     def meant_by(self, image: str) -> Image | None:
         """Return the pushed image with the same name and tag as any reference, in whatever registry."""
-        with suppress(ControlError):
-            return self._tags.get(parse_name(image.partition("@")[0]))
-        return None
+        return self._tags.get(_name_after_push(image))
 
     def finding(self, problem: Unpullable) -> Finding | None:
         """Explain a problem, unless a push has solved it.
@@ -67,18 +65,31 @@ class Served:
         """
         reference = parse_reference(problem.image)
         meant = self.meant_by(problem.image)
-        if reference is None and meant:
-            reason = f"the pushed image is called {REGISTRY}/{meant.name}"
-            remedy = _change(problem, f"{REGISTRY}/{meant.name}")
-        elif reference is None or self.has(reference):
+        name = _name_after_push(problem.image)
+        if (reference is None and meant is None) or (reference and self.has(reference)):
             return None
-        elif meant:
+        if meant and reference and reference.repository == meant.repository:
             reason = "no pushed image has this digest"
             remedy = _change(problem, meant.reference)
-        else:
+        elif meant:
+            reason = f"the pushed image is called {REGISTRY}/{meant.name}"
+            remedy = _change(problem, f"{REGISTRY}/{meant.name}")
+        elif reference and name.partition(":")[0] == reference.repository:
             reason = "it was not pushed, or was removed"
             remedy = f"kairos image push {reference.name if reference.tag else reference.repository}"
+        else:
+            reason = "the name of a pushed image has no second registry, and no upper case"
+            remedy = _change(problem, f"{REGISTRY}/{name or 'NAME:TAG'}")
         return Finding(NAME, Severity.NOTE, f"{problem.workload} cannot pull {problem.image}: {reason}", remedy)
+
+
+def _name_after_push(image: str) -> str:
+    """Return the NAME:TAG under which a container's image would be pushed, or an empty text."""
+    name = image.removeprefix(f"{REGISTRY}/").partition("@")[0]
+    for each in (name, name.lower()):  # a tag may have upper case
+        with suppress(ControlError):
+            return parse_name(each)
+    return ""
 
 
 def _change(problem: Unpullable, image: str) -> str:

@@ -3,12 +3,17 @@
 from dataclasses import replace
 
 import pytest
-from kairos_images.catalog import CURRENT, REGISTRY, Image
+from kairos_images.catalog import CURRENT, PREVIOUS, REGISTRY, Image
+from kairos_images.cli import updating
+from kairos_images.cli.commands import _images_named
 from kairos_images.cli.pulling import LISTED_IMAGES, may_have_earlier
-from kairos_images.cli.targets import Goal, read_target, rollout_progress, why_pods_stay, with_new_digest
+from kairos_images.cli.targets import Goal, obstacle_of, read_target, rollout_progress, why_pods_stay, with_new_digest
+from kairos_images.uses import Workload
 
-from kairos_core import PeerId
+from kairos_core import ControlError, PeerId
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.kubernetes.client import KubernetesClient
+from kairos_testing.k3s.in_process import api_server
 
 TAG = f"{REGISTRY}/shop:1"
 OLD = "sha256:" + "1" * 64
@@ -90,3 +95,50 @@ def test_only_a_node_that_may_have_an_earlier_image_pulls():
     assert not may_have_earlier(full, replace(NEW, architectures=("arm64",)))
     assert not may_have_earlier(node([f"{REGISTRY}/shop@{NEW.digest}", TAG]), NEW)
     assert not may_have_earlier(node(["other"]), NEW)
+    assert may_have_earlier(node([f"{REGISTRY}/shop@{OLD}", *(f"{REGISTRY}/shop:{tag}" for tag in "abcd")]), NEW)
+
+
+def test_a_digest_that_another_tag_names_is_not_replaced():
+    earlier = replace(NEW, state=PREVIOUS, files=(Blob("1" * 64, 1),))
+    pinned = deployment(f"{REGISTRY}/shop@{OLD}")
+    assert read_target("Deployment", pinned, Goal.of(NEW, [NEW, earlier]))
+    release = replace(earlier, name="shop:release", state=CURRENT)
+    assert not read_target("Deployment", pinned, Goal.of(NEW, [NEW, earlier, release]))
+
+
+@pytest.mark.parametrize("text", [NEW.reference, f"{REGISTRY}/shop@{NEW.digest}", f"shop@{NEW.id}", TAG])
+def test_a_command_takes_an_image_in_each_form_that_a_manifest_or_a_pod_shows(text):
+    assert _images_named(text, [NEW, replace(NEW, name="wiki:1")]) == [NEW]
+
+
+def test_a_rollout_that_a_quota_stops_has_that_reason():
+    condition = {"type": "ReplicaFailure", "status": "True", "reason": "FailedCreate", "message": "exceeded quota"}
+    item = deployment(TAG) | {"status": {"conditions": [condition]}}
+    obstacle = obstacle_of(Workload("Deployment", "default", "shop"), item, [], ())
+    assert obstacle.message == "FailedCreate: exceeded quota"
+    assert obstacle.subject
+
+
+@pytest.mark.parametrize(
+    ("kind", "old", "subject", "advice"),
+    [
+        ("StatefulSet", ["uid"], "shop-0", "kubectl delete pod -n default shop-0"),
+        ("StatefulSet", [], "shop-0", "kubectl describe"),
+        ("DaemonSet", ["uid"], "", "kubectl describe"),
+    ],
+)
+def test_an_old_pod_that_crashes_stops_only_the_rollout_of_a_stateful_set(kind, old, subject, advice):
+    owner = {"apiVersion": "apps/v1", "kind": kind, "name": "shop", "controller": True}
+    pod = {
+        "metadata": {"namespace": "default", "name": "shop-0", "uid": "uid", "ownerReferences": [owner]},
+        "status": {"containerStatuses": [{"state": {"waiting": {"reason": "CrashLoopBackOff"}}}]},
+    }
+    item = deployment(TAG) | {"status": {"desiredNumberScheduled": 1}}
+    obstacle = obstacle_of(Workload(kind, "default", "shop"), item, [pod], old)
+    assert (obstacle.message, obstacle.subject) == ("shop-0: CrashLoopBackOff", subject)
+    assert advice in obstacle.advice
+
+
+async def test_an_update_of_a_namespace_that_does_not_exist_fails(tmp_path):
+    with api_server(tmp_path) as kubeconfig, pytest.raises(ControlError, match="no namespace 'typo'"):
+        await updating.Update(KubernetesClient(kubeconfig, "test"), GOAL, "typo", 60).run()

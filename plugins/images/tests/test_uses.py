@@ -13,7 +13,7 @@ from kairos_images.job import ImagesJob, ImagesService
 from kairos_images.masters import BATCH, MAX_REPORTED, OldMastersError, ask_masters, pull_findings
 from kairos_images.records import MANAGED_BY, OWNER, manager_of
 from kairos_images.settings import NAME, USES
-from kairos_images.unpullable import Unpullable
+from kairos_images.unpullable import Served, Unpullable
 from kairos_images.uses import MAX_USERS, User, Users, Workload
 
 from kairos_core import ClusterInfo, KairosError, Member, PeerId, ProtocolError, SecretStr
@@ -196,6 +196,15 @@ async def test_the_doctor_names_each_reference_that_cannot_be_pulled_with_its_fi
             f"kubectl set image -n default deployment/lost web={NEW.reference}"
         ),
     }
+
+
+@pytest.mark.parametrize(
+    ("written", "right"),
+    [("localhost/shop:1", "shop:1"), ("Shop:1", "shop:1"), ("ghcr.io/acme/wiki:RC1", "acme/wiki:RC1")],
+)
+def test_a_name_that_no_push_can_give_is_corrected_in_the_workload(written, right):
+    problem = Unpullable.of(Workload("Deployment", "a", "b"), "web", f"{REGISTRY}/{written}", "")
+    assert Served([NEW]).finding(problem).remedy == f"kubectl set image -n a deployment/b web={REGISTRY}/{right}"
 
 
 async def test_the_report_outlasts_the_last_image_until_no_workload_names_one(master):

@@ -86,7 +86,7 @@ def push(  # noqa: PLR0913 - one for each option
 
 @group.command("update")
 @click.argument("name", metavar="NAME:TAG")
-@click.option("-n", "--namespace", default="", metavar="NAME", help="Update only this namespace. Default: all.")
+@click.option("-n", "--namespace", default="", metavar="NAME", help="Restart only its workloads. Default: all.")
 @wait_option(UPDATE_TIME, "How long to wait for the new pods.")
 @api_option
 def update_command(name: str, namespace: str, wait: float, api: str | None) -> None:
@@ -95,7 +95,16 @@ def update_command(name: str, namespace: str, wait: float, api: str | None) -> N
     Nodes pull the tag again, and Deployments, StatefulSets and DaemonSets restart. No field changes that Helm or a
     GitOps tool manages.
     """
-    _update(Tags(ApiClient(api), "update workloads"), parse_name(name), namespace, wait)
+    tags = Tags(ApiClient(api), "update workloads")
+    tag = parse_name(name.partition("@")[0])
+    if "@" in name:  # as a push prints it
+        current = [image for image in _images_named(name, tags.images()) if image.state == CURRENT]
+        if len(current) != 1:
+            raise ControlError(
+                f"{name} is not the current image of one tag. Give only NAME:TAG from: kairos image list"
+            )
+        tag = current[0].name
+    _update(tags, tag, namespace, wait)
 
 
 @group.command("list")
@@ -133,6 +142,9 @@ def remove(names: tuple[str, ...], force: bool, api: str | None) -> None:
     tags = Tags(ApiClient(api), "remove an image")
     stored = tags.images()
     chosen = {name: _images_named(name, stored) for name in names}
+    if missing := [name for name, each in chosen.items() if not each]:
+        meant = missing[0] if "@" in missing[0] else parse_name(missing[0])
+        raise ControlError(f"nothing was removed, because there is no image {meant}. See: kairos image list")
     images = [image for each in chosen.values() for image in each]
     if not force and (objections := _objections(tags, images)):
         say(*objections)
@@ -140,7 +152,8 @@ def remove(names: tuple[str, ...], force: bool, api: str | None) -> None:
             raise ControlError("nothing was removed. To remove it although pods may need it, add --force")
     tags.remove(images)
     for name, each in chosen.items():
-        click.echo(f"Removed {each[0].name}@{each[0].id}." if "@" in name else f"Removed {each[0].name}.")
+        for label in dict.fromkeys(f"{image.name}@{image.id}" if "@" in name else image.name for image in each):
+            click.echo(f"Removed {label}.")
 
 
 @group.command()
@@ -189,26 +202,23 @@ def _offer_update(name: str, workloads: Users, api: str | None, *, may_ask: bool
 
 
 def _update(tags: Tags, name: str, namespace: str, wait: float) -> None:
-    versions = [image for image in tags.images() if image.name == name]
-    current = next((image for image in versions if image.state == CURRENT), None)
+    stored = tags.images()
+    current = next((image for image in stored if (image.name, image.state) == (name, CURRENT)), None)
     if current is None:
         raise ControlError(f"there is no image {name}. See: kairos image list")
-    goal = Goal(current, {image.digest for image in versions if image.state == PREVIOUS})
-    asyncio.run(Update(connect(tags.api), goal, namespace, wait).run())
+    asyncio.run(Update(connect(tags.api), Goal.of(current, stored), namespace, wait).run())
 
 
 def _images_named(text: str, images: Sequence[Image]) -> list[Image]:
-    """Return the images of NAME:TAG, or those of NAME:TAG@DIGEST, with at least 12 digits. Raises ControlError."""
-    name, has_digest, digest = text.partition("@")
-    name = parse_name(name)
-    found = [image for image in images if image.name == name]
+    """Return the images of NAME:TAG, or those of NAME[:TAG]@DIGEST, with at least 12 digits. Raises ControlError."""
+    given, has_digest, digest = text.partition("@")
+    name = parse_name(given)
+    if has_digest and ":" not in given.rpartition("/")[2]:
+        name = name.partition(":")[0]
+    found = [image for image in images if name in (image.name, image.repository)]
     if has_digest:
         digits = _DIGEST.fullmatch(digest)
         found = [image for image in found if digits and image.files[0].digest.startswith(digits[1])]
-    if not found:
-        raise ControlError(
-            f"nothing was removed, because there is no image {name}{has_digest}{digest}. See: kairos image list"
-        )
     return found
 
 

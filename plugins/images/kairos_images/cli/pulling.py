@@ -25,6 +25,9 @@ NAMESPACE = "kube-system"
 LISTED_IMAGES = 50
 """The most images in a Node's status, by the kubelet's default `nodeStatusMaxImages`."""
 
+LISTED_NAMES = 5
+"""The most names of one image in a Node's status. The digests come first, so its tags may be missing."""
+
 ATTEMPTS = 3
 """Pulls of one node. It gets the earlier image if the signed tag has not reached its agent yet."""
 
@@ -48,10 +51,14 @@ def may_have_earlier(node: Object, image: Image) -> bool:
     """Return True if a node may have another image under the tag. Other nodes are spared the download."""
     status = node.get("status", {})
     listed = status.get("images") or ()
+    is_complete = len(listed) < LISTED_IMAGES
     for names in (each.get("names") or () for each in listed):
+        is_new = any(name.endswith(image.digest) for name in names)
         if f"{REGISTRY}/{image.name}" in names:
-            return not any(name.endswith(image.digest) for name in names)
-    return len(listed) >= LISTED_IMAGES and status.get("nodeInfo", {}).get("architecture") in image.architectures
+            return not is_new
+        if len(names) >= LISTED_NAMES and not is_new and any(name.startswith(f"{REGISTRY}/") for name in names):
+            is_complete = False
+    return not is_complete and status.get("nodeInfo", {}).get("architecture") in image.architectures
 
 
 async def pull_tag(client: KubernetesClient, image: Image, known: Collection[str], progress: Progress) -> set[str]:

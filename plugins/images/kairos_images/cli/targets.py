@@ -10,12 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
-from kairos_images.catalog import Image, Reference, parse_reference
+from kairos_images.catalog import CURRENT, PREVIOUS, Image, Reference, parse_reference
 from kairos_images.records import Container, containers_of, is_finished, manager_of, pod_spec_of, workload_of
 from kairos_images.uses import Workload
 from kairos_sdk.kubernetes.client import Object
+from kairos_sdk.kubernetes.pods import Trouble, read_pod, words_of
 
 ROLLED = ("Deployment", "StatefulSet", "DaemonSet")
 """The kinds whose controllers replace their pods after a change."""
@@ -30,6 +31,13 @@ class Goal:
 
     image: Image
     earlier: Collection[str]
+
+    @classmethod
+    def of(cls, image: Image, stored: Sequence[Image]) -> Goal:
+        """Return the goal for a current image. A digest that another tag still names may be meant as that version."""
+        tagged = {each.digest for each in stored if each.state == CURRENT and each.repository == image.repository}
+        earlier = {each.digest for each in stored if each.state == PREVIOUS and each.name == image.name}
+        return cls(image, earlier - tagged)
 
     def concerns(self, reference: Reference | None) -> bool:
         """Return True if a reference has the tag, or has no tag and the digest of one of the tag's images."""
@@ -140,10 +148,56 @@ def rollout_progress(kind: str, item: Object) -> str:
     return ""
 
 
+class Obstacle(NamedTuple):
+    """What a rollout waits for, and the advice if it stays. `subject` is a pod or a workload that may need help."""
+
+    message: str
+    advice: str
+    subject: str = ""
+
+
+def obstacle_of(workload: Workload, item: Object, pods: Sequence[Object], old: Collection[str]) -> Obstacle | None:
+    """Return what keeps a rollout from being complete. `old` has the UIDs of the pods that it replaces."""
+    kind, namespace, name = workload
+    if not (progress := rollout_progress(kind, item)):
+        return None
+    advice = f"See: kubectl describe -n {namespace} {kind.lower()}/{name}"
+    if refusal := _refusal_of(item):
+        return Obstacle(refusal, advice, str(workload))
+    found = [Obstacle(progress, advice)]
+    for pod in sorted(pods_of(workload, pods), key=lambda each: each["metadata"]["uid"] not in old):
+        if (trouble := _trouble_of(pod)) is None:
+            continue
+        pod_name = pod["metadata"]["name"]
+        message = f"{pod_name}: {trouble.message}"
+        if pod["metadata"]["uid"] not in old:
+            found.append(Obstacle(message, advice, pod_name if trouble.is_stuck else ""))
+        elif kind == "StatefulSet":  # kubernetes.io, concepts/workloads/controllers/statefulset, "Forced rollback"
+            delete = f"kubectl delete pod -n {namespace} {pod_name}"
+            found.append(Obstacle(message, f"A StatefulSet replaces only ready pods. Run: {delete}", pod_name))
+        else:  # the update may be its cure
+            found.append(Obstacle(message, advice))
+    return max(reversed(found), key=lambda each: bool(each.subject))
+
+
+def _refusal_of(item: Object) -> str:
+    """Return why the API server refuses the new pods of a Deployment, such as a quota, or an empty text."""
+    conditions = item.get("status", {}).get("conditions") or ()
+    return next((words_of(each) for each in conditions if (each["type"], each["status"]) == _CANNOT_CREATE), "")
+
+
+def _trouble_of(pod: Object) -> Trouble | None:
+    try:
+        return read_pod(pod).trouble
+    except ValueError:
+        return None
+
+
 def _renewed(container: Object, goal: Goal) -> Object:
     if goal.is_pinned_to_other(parse_reference(container.get("image", ""))):
         return {**container, "image": goal.image.reference}
     return container
 
 
+_CANNOT_CREATE = ("ReplicaFailure", "True")
 _LISTS = ("initContainers", "containers")

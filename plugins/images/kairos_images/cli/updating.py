@@ -14,9 +14,9 @@ from kairos_images.cli.targets import (
     Goal,
     Target,
     is_active,
+    obstacle_of,
     pods_of,
     read_target,
-    rollout_progress,
     why_pods_stay,
     with_new_digest,
     with_restart,
@@ -25,7 +25,6 @@ from kairos_images.cli.terminal import say
 from kairos_images.records import KINDS, is_own, workload_of
 from kairos_images.uses import Workload
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
-from kairos_sdk.kubernetes.pods import Trouble, read_pod
 
 ROUNDS = 2
 """Restarts of a workload. A new pod may start on a node whose status does not show its earlier image yet."""
@@ -34,10 +33,13 @@ PATCH_ATTEMPTS = 5
 """A patch fails if a controller has just written the status."""
 
 STUCK_TIME = 90.0
-"""Seconds for which a new pod may show an error before the update fails. It may only be waiting for its database."""
+"""Seconds for which a rollout may show an error before the update fails. A pod may only be waiting for its database."""
 
 STABLE_TIME = 3.0
 """Seconds for which a rollout must stay complete. Without a probe, even a container that crashes is ready at first."""
+
+MAX_NAMESPACES = 5
+"""Namespaces that a note names."""
 
 
 class Update:
@@ -54,6 +56,8 @@ class Update:
 
     async def run(self) -> None:
         """Update the workloads, and print the result for each. Raise ControlError unless all run the image."""
+        if self._namespace and await self._client.get("Namespace", "", self._namespace) is None:
+            raise ControlError(f"there is no namespace {self._namespace!r}. See: kubectl get namespaces")
         targets = await self._find_targets()
         for target in targets:
             if target.manager:
@@ -61,7 +65,9 @@ class Update:
                 self._failures[target.workload] = f"it names a digest, and {target.manager} manages it. {advice}"
         remaining = [target for target in targets if not target.manager]
         for _ in range(ROUNDS):
-            remaining = await self._roll_out(remaining) if remaining else []
+            await self._pull()  # also without a workload, so that the next one does not get an earlier image
+            if not (remaining := await self._roll_out(remaining)):
+                break
         for target in remaining:
             self._failures[target.workload] = "its new pods run an earlier image. Try again"
         await self._report(targets)
@@ -83,13 +89,15 @@ class Update:
     def _outdated(self, target: Target, pods: Sequence[Object]) -> list[Object]:
         return [pod for pod in pods_of(target.workload, pods) if not self._goal.is_run_by(pod, self._aliases)]
 
+    async def _pull(self) -> None:
+        """All namespaces share the images of a node, and their pods show them sooner than the node's status."""
+        known = {pod["spec"].get("nodeName", "") for pod in await self._read_pods("") if self._has_earlier_tag(pod)}
+        self._aliases |= await pull_tag(self._client, self._goal.image, known, self._progress)
+
     async def _roll_out(self, targets: Sequence[Target]) -> list[Target]:
         """Return the targets whose rollout is complete, but has not brought the image."""
         pods = await self._read_pods(self._namespace)
         self._old_pods = {pod["metadata"]["uid"] for target in targets for pod in self._outdated(target, pods)}
-        if any(target.has_plain_tag for target in targets):
-            known = {pod["spec"].get("nodeName", "") for pod in pods if self._has_earlier_tag(pod)}
-            self._aliases |= await pull_tag(self._client, self._goal.image, known, self._progress)
         for target in targets:
             try:
                 await self._change(target, must_restart=bool(self._outdated(target, pods)))
@@ -141,22 +149,18 @@ class Update:
 
     async def _wait_for(self, target: Target) -> str:
         """Wait until a rollout is complete. Return why it has failed, or an empty text."""
-        kind, namespace, name = target.workload
         stable: Progress | None = None
         stuck: dict[str, Progress] = {}
         while True:
             item, pods = await self._observe(target.workload)
-            if reason := why_pods_stay(kind, item):
+            if reason := why_pods_stay(target.workload.kind, item):
                 return reason if self._outdated(target, pods) else ""
-            if waits_for := rollout_progress(kind, item):
+            if obstacle := obstacle_of(target.workload, item, pods, self._old_pods):
                 stable = None
-                pod, trouble = self._worst_trouble(pods_of(target.workload, pods))
-                if pod:
-                    waits_for = f"{pod}: {trouble.message}"
-                is_lasting = trouble.is_stuck and stuck.setdefault(pod, Progress(STUCK_TIME)).is_over
+                is_lasting = obstacle.subject and stuck.setdefault(obstacle.subject, Progress(STUCK_TIME)).is_over
                 if is_lasting or self._progress.is_over:
-                    return f"{waits_for}. See: kubectl describe -n {namespace} {kind.lower()}/{name}"
-                self._progress.report(f"{target.workload}: {waits_for}")
+                    return f"{obstacle.message}. {obstacle.advice}"
+                self._progress.report(f"{target.workload}: {obstacle.message}")
             else:
                 stable = stable or Progress(STABLE_TIME)
                 if stable.is_over or not pods_of(target.workload, pods):
@@ -174,31 +178,22 @@ class Update:
                 self._progress.report(f"Waiting for Kubernetes: {error}")
                 await asyncio.sleep(POLL)
 
-    def _worst_trouble(self, pods: Sequence[Object]) -> tuple[str, Trouble]:
-        """Return the name and the trouble of a pod. An old pod is never stuck: the update may be its cure."""
-        found = []
-        for pod in pods:
-            try:
-                trouble = read_pod(pod).trouble
-            except ValueError:
-                continue
-            is_new = pod["metadata"]["uid"] not in self._old_pods
-            if trouble:
-                found.append((trouble.is_stuck and is_new, is_new, pod["metadata"]["name"], trouble.message))
-        is_stuck, _, name, message = max(found, default=(False, False, "", ""))
-        return name, Trouble(message, is_stuck)
-
     async def _report(self, targets: Sequence[Target]) -> None:
         image = self._goal.image
-        pods = await self._read_pods(self._namespace)
+        pods = await self._read_pods("")
         for workload in (target.workload for target in targets if target.workload not in self._failures):
             count = len(pods_of(workload, pods))
             if workload.kind in ROLLED and count:
                 say(f"{workload} runs {image.name}@{image.id}, with {count} ready pod{'s' * (count > 1)}.")
             else:
                 say(f"{workload} gets {image.name}@{image.id} with its next pod.")
-        left = (pod for pod in pods if is_active(pod) and not self._goal.is_run_by(pod, self._aliases))
-        others = {workload_of("Pod", pod) for pod in left} - {target.workload for target in targets}
+        left = [pod for pod in pods if is_active(pod) and not self._goal.is_run_by(pod, self._aliases)]
+        others = {workload_of("Pod", pod) for pod in left if self._namespace in ("", pod["metadata"]["namespace"])}
+        others -= {target.workload for target in targets}
         say(*(f"{workload} keeps its image, because Kairos does not restart this kind." for workload in sorted(others)))
         if not targets and not others:
-            say(f"No workload needs an update to {image.name}.")
+            say(f"No workload needs an update to {image.name}. New pods get {image.name}@{image.id}.")
+        elsewhere = {pod["metadata"]["namespace"] for pod in left if self._has_earlier_tag(pod)} - {self._namespace}
+        if self._namespace and elsewhere:
+            names = ", ".join(sorted(elsewhere)[:MAX_NAMESPACES])
+            say(f"Note: pods in other namespaces ({names}) also name the tag, and get the new image when they restart.")
