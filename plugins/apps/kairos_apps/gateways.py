@@ -183,7 +183,9 @@ def _problem(route: Route, gateways: Mapping[str, Gateway], *, is_attached: bool
     if not is_attached and missing:
         return Problem(f"the Gateway {missing[0]} of the {base} does not exist", "kubectl get gateways -A")
     if route.refusal:
-        return Problem(f"the Gateway refuses the {base}: {route.refusal}", base.command("describe"))
+        # Only the Gateway's status says why a listener does not work, for example because of its port.
+        remedy = f"{base.command('describe')} && kubectl describe gateways -A"
+        return Problem(f"the Gateway refuses the {base}: {route.refusal}", remedy)
     if not is_attached:
         message = f"no listener of a Gateway allows the namespace and the hostnames of the {base}"
         return Problem(message, "kubectl describe gateways -A")
