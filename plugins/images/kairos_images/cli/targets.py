@@ -16,7 +16,8 @@ from kairos_images.catalog import CURRENT, PREVIOUS, Image, Reference, parse_ref
 from kairos_images.records import Container, containers_of, is_finished, manager_of, pod_spec_of, workload_of
 from kairos_images.uses import Workload
 from kairos_sdk.kubernetes.client import Object
-from kairos_sdk.kubernetes.pods import Trouble, read_pod, words_of
+from kairos_sdk.kubernetes.pods import Trouble, read_pod
+from kairos_sdk.text import clean
 
 ROLLED = ("Deployment", "StatefulSet", "DaemonSet")
 """The kinds whose controllers replace their pods after a change."""
@@ -182,8 +183,10 @@ def obstacle_of(workload: Workload, item: Object, pods: Sequence[Object], old: C
 
 def _refusal_of(item: Object) -> str:
     """Return why the API server refuses the new pods of a Deployment, such as a quota, or an empty text."""
-    conditions = item.get("status", {}).get("conditions") or ()
-    return next((words_of(each) for each in conditions if (each["type"], each["status"]) == _CANNOT_CREATE), "")
+    for each in item.get("status", {}).get("conditions") or ():
+        if (each["type"], each["status"]) == ("ReplicaFailure", "True"):
+            return clean(f"{each.get('reason')}: {each.get('message')}", 500)
+    return ""
 
 
 def _trouble_of(pod: Object) -> Trouble | None:
@@ -199,5 +202,4 @@ def _renewed(container: Object, goal: Goal) -> Object:
     return container
 
 
-_CANNOT_CREATE = ("ReplicaFailure", "True")
 _LISTS = ("initContainers", "containers")
