@@ -162,6 +162,8 @@ class Waiter:
             raise error
         forward = self._connector.service_forward(report)
         if not await forward.wait(SERVICE_TIMEOUT):
+            if report.state in _NOT_SERVING:  # the forward would repeat that reason in other words
+                raise error
             raise ControlError(f"{str(error).rstrip('.')}; {forward.problem}")
         self._connector.bypassed.add(self._wanted.host)
         note = (
