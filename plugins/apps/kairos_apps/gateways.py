@@ -40,13 +40,14 @@ class Route:
 
 
 class Listener(NamedTuple):
-    """A listener for HTTP or HTTPS. `secret` is NAMESPACE/NAME, or "" for HTTP."""
+    """A listener for HTTP or HTTPS. `secret` is NAMESPACE/NAME, or "" for HTTP. `refusal` is the controller's."""
 
     name: str
     port: int
     hostname: str
     secret: str
     is_shared: bool
+    refusal: str
 
 
 class Gateway(NamedTuple):
@@ -93,9 +94,9 @@ def _backends(namespace: str, spec: Object) -> Iterator[Backend]:
                 yield from (Backend(path, *service) for path in paths)
 
 
-def _refusal(parents: Sequence[Object]) -> str:
-    """Return why no Gateway has accepted a route, or why it may not use a Service of another namespace."""
-    conditions = [each for parent in parents for each in parent.get("conditions") or ()]
+def _refusal(statuses: Sequence[Object]) -> str:
+    """Return why a route or a listener is accepted nowhere, or may not refer to an object of another namespace."""
+    conditions = [each for status in statuses for each in status.get("conditions") or ()]
     is_accepted = any((each["type"], each["status"]) == ("Accepted", "True") for each in conditions)
     for each in conditions:
         is_refused = each["type"] == "Accepted" and not is_accepted
@@ -109,15 +110,16 @@ def read_gateway(item: Object) -> Gateway:
     metadata = item["metadata"]
     listeners = [each for each in item["spec"].get("listeners") or () if each["protocol"] in ("HTTP", "HTTPS")]
     addresses = item.get("status", {}).get("addresses") or ()
+    refusals = {each["name"]: _refusal([each]) for each in item.get("status", {}).get("listeners") or ()}
     return Gateway(
         namespace=metadata["namespace"],
-        listeners=tuple(_listener(metadata["namespace"], each) for each in listeners),
+        listeners=tuple(_listener(metadata["namespace"], each, refusals.get(each["name"], "")) for each in listeners),
         addresses=tuple(each["value"] for each in addresses if each.get("type", "IPAddress") == "IPAddress"),
         leaves_secrets_to_kairos=leaves_secrets_to_kairos(metadata.get("annotations") or {}),
     )
 
 
-def _listener(namespace: str, listener: Object) -> Listener:
+def _listener(namespace: str, listener: Object, refusal: str) -> Listener:
     references = (listener.get("tls") or {}).get("certificateRefs") or ()
     secrets = (f"{each.get('namespace', namespace)}/{each['name']}" for each in references)
     allowed = (listener.get("allowedRoutes") or {}).get("namespaces") or {}
@@ -127,6 +129,7 @@ def _listener(namespace: str, listener: Object) -> Listener:
         hostname=listener.get("hostname", ""),
         secret=next(secrets, ""),
         is_shared=allowed.get("from", "Same") != "Same",  # if a selector excludes the route, its status says so
+        refusal=refusal,
     )
 
 
@@ -183,7 +186,10 @@ def _problem(route: Route, gateways: Mapping[str, Gateway], *, is_attached: bool
     if not is_attached and missing:
         return Problem(f"the Gateway {missing[0]} of the {base} does not exist", "kubectl get gateways -A")
     if route.refusal:
-        # Only the Gateway's status says why a listener does not work, for example because of its port.
+        for gateway, listener in _listeners_of(route, gateways):
+            if listener.refusal:  # the route's status says only that no listener allows it
+                message = f"the listener {listener.name} of its Gateway does not work: {listener.refusal}"
+                return Problem(message, f"kubectl edit gateways -n {gateway.namespace}")
         remedy = f"{base.command('describe')} && kubectl describe gateways -A"
         return Problem(f"the Gateway refuses the {base}: {route.refusal}", remedy)
     if not is_attached:

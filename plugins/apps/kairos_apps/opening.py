@@ -10,7 +10,7 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.browser import open_browser
-from kairos_app.cli.options import api_option
+from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress, wait_option
 from kairos_apps.https import ensure_https, root_certificate
@@ -37,7 +37,7 @@ CONNECT_TIMEOUT = 2.0
 @click.option("--open/--no-open", "should_open", default=True, help="Start the browser, or only print the link.")
 @wait_option("2m", "How long to wait for the name, the certificate and a ready pod.")
 @click.option("--yes", is_flag=True, help="Trust the cluster's root certificate without asking.")
-@click.option("--json", "as_json", is_flag=True, help="List the applications as JSON.")
+@json_option
 @api_option
 def open_application(  # noqa: PLR0913, PLR0917 - one for each option
     name: str | None, should_open: bool, wait: float, yes: bool, api: str | None, as_json: bool = False

@@ -51,12 +51,12 @@ def route(*hostnames, namespace="default", conditions=(), **parent):
     return read_route({"metadata": {"namespace": namespace, "name": "shop"}, "spec": spec, "status": status})
 
 
-def gateway(annotations=None, **fields):
+def gateway(annotations=None, conditions=(), **fields):
     listener = {"name": "https", "port": 443, "protocol": "HTTPS", "tls": {"certificateRefs": [{"name": "tls"}]}}
     item = {
         "metadata": {"namespace": "default", "annotations": annotations},
         "spec": {"listeners": [listener | fields]},
-        "status": {"addresses": [{"value": "10.1.0.1"}]},
+        "status": {"addresses": [{"value": "10.1.0.1"}], "listeners": [{"name": "https", "conditions": conditions}]},
     }
     return {"default/web": read_gateway(item)}
 
@@ -267,6 +267,12 @@ def test_a_route_without_a_certificate_has_the_reason(item, gateways, reason):
     plan = plan_for(routes=[item], gateways=gateways)
     assert not issued(plan)
     assert reason in plan.entry["problems"][0][0]
+
+
+def test_a_listener_that_does_not_work_is_the_reason_for_a_refused_route():
+    conditions = [{"type": "Accepted", "status": "False", "reason": "PortUnavailable", "message": "no entry point"}]
+    [state] = plan_for(routes=[route("shop.kairos", conditions=REFUSED)], gateways=gateway(None, conditions)).states
+    assert "the listener https of its Gateway does not work: PortUnavailable: no entry point" in state.problem.message
 
 
 def test_a_host_stays_in_the_full_certificate_of_a_gateway():
