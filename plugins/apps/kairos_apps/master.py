@@ -7,6 +7,7 @@ different clocks, several would replace each other's certificates forever.
 from __future__ import annotations
 
 import asyncio
+import gc
 import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import aclosing, suppress
@@ -18,7 +19,7 @@ from kairos_apps.certificates import Signer
 from kairos_apps.entry import with_problems
 from kairos_apps.ingresses import OWNER
 from kairos_apps.listing import AUTHORITIES, TOPIC, applications, responsible_master
-from kairos_apps.plan import ROOT_NAME, Snapshot, make_plan
+from kairos_apps.plan import ROOT_NAME, Plan, Snapshot, make_plan
 from kairos_apps.states import ENABLE, HostState, Problem
 from kairos_apps.writer import Writer
 from kairos_core import EngineError, JobHost
@@ -39,6 +40,21 @@ MAX_REST = 2.0
 
 _NOT_ENABLED = Problem("HTTPS is not enabled", ENABLE)
 _NO_KEY = Problem("no certificates are issued: the cluster's CA has no key yet", ENABLE)
+
+
+def _plan_for(seen: Snapshot) -> Plan:
+    """Make a plan while the garbage collector is paused.
+
+    It would take the plan's temporary objects for long-lived ones, and then start a full collection every few plans.
+    That stops all threads for as long as it takes to visit every object of the agent.
+    """
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        return make_plan(seen)
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 class IngressPublisher:
@@ -82,7 +98,7 @@ class IngressPublisher:
             self._report(self.states, is_current=False)
             return
         issuer = self._issuer()
-        plan = await asyncio.to_thread(make_plan, self._snapshot(issuer))  # with thousands of hosts, it takes a while
+        plan = await asyncio.to_thread(_plan_for, self._snapshot(issuer))  # with thousands of hosts, it takes a while
         self._holders = plan.holders
         self._users_secrets = plan.users_secrets
         self._host.publish(TOPIC, plan.entry or None)
@@ -104,6 +120,7 @@ class IngressPublisher:
             reserved=self._reserved_names(),
             recorded=next(iter(objects(sources.HOLDERS).values()), {}),
             holders=self._holders,
+            states=self.states,
             users_secrets=self._users_secrets,
             listed=[each.host for each in applications(self._host)],
             internal=self._internal_addresses(),

@@ -38,7 +38,7 @@ class Snapshot:
     `recorded` has the namespace of each host in the ConfigMap, and `holders` in the last plan. `listed` has the hosts
     in the ledger. `internal` maps other addresses of the Nodes to those in the VPN. `roots` has the root certificate
     that each namespace has, `root` the current one, and `key` the public key of the cluster's CA.
-    `users_secrets` is from the last plan.
+    `users_secrets` and `states` are from the last plan.
     """
 
     ingresses: Sequence[Ingress]
@@ -60,6 +60,7 @@ class Snapshot:
     failures: Mapping[Target, str]
     now: datetime
     users_secrets: Collection[str] = ()
+    states: Sequence[HostState] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,8 +102,9 @@ def make_plan(seen: Snapshot) -> Plan:
     changes = [*record_changes(seen.recorded, holders), *certificates.changes(), *_changes_for_the_ca(seen)]
     if holders:
         changes += policy_changes()
+    unchanged = {each: each for each in seen.states}  # to keep these saves thousands of new objects for each plan
     return Plan(
-        states=states,
+        states=tuple(unchanged.get(each, each) for each in states),
         holders=holders,
         users_secrets=users_secrets,
         entry=with_problems(rows.fields() | _other_fields(seen), _problems_of(states, seen)),
