@@ -4,8 +4,8 @@ One machine runs upstream Kubernetes, with HTTPS enabled. It gets 20 Ingresses, 
 At both sizes, one Ingress at a time gets another host. That needs a new certificate, and changes the ledger.
 
 The API server counts the requests for Ingresses, Secrets and ConfigMaps, of all its clients. Meanwhile, the agent's
-API is asked for a constant answer without a pause. The slowest answer is an upper bound for how long the agent's event
-loop was blocked. CPU time is measured in another round, without those questions.
+API is asked for a constant answer, over one connection. The slowest answer shows how long the agent's event loop was
+blocked at most. CPU time is measured in another round, without those questions.
 """
 
 from __future__ import annotations
@@ -36,6 +36,9 @@ FEW = 20
 
 PAUSE = 2.0
 """Seconds between two changes, so that the master cannot handle them together."""
+
+PROBE_PAUSE = 0.005
+"""Seconds between an answer and the next question. A block of the event loop may look shorter by this much."""
 
 _REQUESTS = r'^apiserver_request_total{.*resource="(?:ingresses|secrets|configmaps)".*verb="(?!WATCH)\w+".*} (\S+)'
 
@@ -83,13 +86,14 @@ async def slowest_answer(master: Master, work: Awaitable[None]) -> float:
     """Return the seconds that the slowest answer of the agent takes during some work."""
     task = asyncio.ensure_future(work)
     slowest = 0.0
+    reader, writer = await asyncio.open_unix_connection(master.agent.machine.path(SOCKET))
     while not task.done():
         began = time.monotonic()
-        reader, writer = await asyncio.open_unix_connection(master.agent.machine.path(SOCKET))
-        writer.write(b"GET /api/v1/https HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-        assert b" 200 " in await reader.read()
-        writer.close()
+        writer.write(b"GET /api/v1/https HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        assert b" 200 " in await reader.readuntil(b"}")
         slowest = max(slowest, time.monotonic() - began)
+        await asyncio.sleep(PROBE_PAUSE)
+    writer.close()
     await task
     return slowest
 
