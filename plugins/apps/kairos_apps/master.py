@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import sys
 import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import aclosing, suppress
@@ -38,21 +39,27 @@ REST = 4
 MAX_REST = 2.0
 """Seconds. A plan also takes long if the machine is busy with something else."""
 
+SWITCH_INTERVAL = 0.0002
+"""Seconds that the event loop waits for the GIL after each system call, during a plan. Python's default is 5 ms."""
+
 _NOT_ENABLED = Problem("HTTPS is not enabled", ENABLE)
 _NO_KEY = Problem("no certificates are issued: the cluster's CA has no key yet", ENABLE)
 
 
 def _plan_for(seen: Snapshot) -> Plan:
-    """Make a plan while the garbage collector is paused.
+    """Make a plan in a thread, in a way that leaves the event loop free.
 
-    It would take the plan's temporary objects for long-lived ones, and then start a full collection every few plans.
-    That stops all threads for as long as it takes to visit every object of the agent.
+    The garbage collector is paused. It would take the plan's temporary objects for long-lived ones, and then start a
+    full collection every few plans, which stops all threads.
     """
     was_enabled = gc.isenabled()
+    interval = sys.getswitchinterval()
     gc.disable()
+    sys.setswitchinterval(SWITCH_INTERVAL)
     try:
         return make_plan(seen)
     finally:
+        sys.setswitchinterval(interval)
         if was_enabled:
             gc.enable()
 
