@@ -23,7 +23,7 @@ from kairos_app.api.concurrency import ConcurrencyLimit
 from kairos_app.api.openapi import openapi_operation
 from kairos_app.api.route import Call, Refusal, Route, error_response
 from kairos_app.control.interface import Control
-from kairos_core.errors import ControlError, KairosError, PluginError
+from kairos_core.errors import ControlError, KairosError, PluginError, UnknownServiceError
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import PluginRegistry, load_plugins
 
@@ -147,6 +147,8 @@ def _refusal(error: KairosError, message: str) -> Refusal:
     """Map a node's error to an HTTP status: 409 for a refused request, 503 for a temporary failure."""
     if isinstance(error, ControlError):
         return Refusal(409, "refused", message)
+    if isinstance(error, UnknownServiceError):  # clients know it by the code of its base class
+        return Refusal(503, "transport", message)
     return Refusal(503, type(error).__name__.removesuffix("Error").lower(), message)
 
 
