@@ -44,7 +44,7 @@ _EXPORTS = {
     "kairos_core.deprecation": "keep_old_names",
     "kairos_core.errors": (
         "ApiServerUnavailableError ConfigError ControlError EngineError ExternalDatastoreError KairosError "
-        "NetworkError PluginError ProtocolError StoreError TransportError UnknownServiceError"
+        "NetworkError PluginError ProtocolError StoreError TransportError"
     ),
     "kairos_core.hookspecs": "Register hookimpl",
     "kairos_core.host": "netlink",

@@ -64,7 +64,6 @@ from kairos_core.errors import PluginError as PluginError
 from kairos_core.errors import ProtocolError as ProtocolError
 from kairos_core.errors import StoreError as StoreError
 from kairos_core.errors import TransportError as TransportError
-from kairos_core.errors import UnknownServiceError as UnknownServiceError
 from kairos_core.hookspecs import Register as Register
 from kairos_core.hookspecs import hookimpl as hookimpl
 from kairos_core.host import netlink as netlink

@@ -1,11 +1,11 @@
-"""The exception of the libraries for files and peers."""
+"""The exceptions of the libraries for files and peers."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from kairos_core.errors import ControlError
+from kairos_core.errors import ControlError, UnknownServiceError
 
-__all__ = ["OperationError", "disk_errors"]
+__all__ = ["OperationError", "UnknownServiceError", "disk_errors"]
 
 
 class OperationError(ControlError):

@@ -13,8 +13,8 @@ from typing import Any
 from kairos_apps.job import answer_request
 from kairos_apps.listing import TOPIC, applications, responsible_master
 from kairos_apps.report import PAGE, Report, matching
-from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError, UnknownServiceError, safe_name
-from kairos_sdk.errors import OperationError
+from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError, safe_name
+from kairos_sdk.errors import OperationError, UnknownServiceError
 from kairos_sdk.peers.messages import ServiceClient
 
 TOTAL_TIME = 8.0

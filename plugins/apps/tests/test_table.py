@@ -13,7 +13,8 @@ from kairos_apps.report_requests import read_reports
 from kairos_apps.table import Backup, backup_of, show_applications
 
 from kairos_app.api.client import ApiClient
-from kairos_core import ClusterInfo, ControlError, Member, PeerId, ProtocolError, UnknownServiceError
+from kairos_core import ClusterInfo, ControlError, Member, PeerId, ProtocolError
+from kairos_sdk.errors import UnknownServiceError
 from kairos_testing.jobs import FakeJobHost
 from kairos_testing.served import served_node
 
