@@ -65,7 +65,7 @@ class NodeTrouble(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """What a master has observed about a port of a Service. `port` is a number or a name.
+    """The observed state of a port of a Service. `port` is a number or a name.
 
     `pods` are only those that are not ready, or are terminating. `unix_since` is when the port stopped answering.
     """

@@ -37,7 +37,7 @@ _NEVER = datetime.min.replace(tzinfo=UTC)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Certificate:
-    """What a Secret holds. `names` is empty unless that is a certificate with its key. `signer` identifies its CA.
+    """A Secret, in brief. `names` is empty unless that is a certificate with its key. `signer` identifies its CA.
 
     It `is_own` if Kairos has created the Secret, and nobody has put a certificate of another CA into it since. It
     `is_copy` if it has the label of Kairos, but Kairos has never written to it.

@@ -10,7 +10,7 @@ from kairos_sdk.kubernetes.client import Object
 
 
 class Action(Enum):
-    """What is done to the target."""
+    """The kind of write."""
 
     APPLY = auto()
     """Create it from the body, or update it if Kairos owns it."""

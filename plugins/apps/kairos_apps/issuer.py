@@ -42,7 +42,7 @@ class Issuer:
 
     @property
     def signer(self) -> Signer:
-        """What the plan needs to know of this CA."""
+        """The state of this CA, for the plan."""
         if self._authority is None:
             return Signer(problem=self.problems[0])
         return Signer(fingerprint=fingerprint(self._authority.certificate))

@@ -59,7 +59,7 @@ class Node(NamedTuple):
 
 
 class Problem(NamedTuple):
-    """What is wrong with a Service, as the rest of a sentence that starts with its name."""
+    """A problem of a Service, as the rest of a sentence that starts with its name."""
 
     message: str
     advice: str = _CHANGE_PORT

@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Snapshot:
-    """What a master has observed. Nothing in it changes afterwards, so another thread may read it.
+    """The observed cluster. Nothing in it changes afterwards, so another thread may read it.
 
     `recorded` has the namespace of each host in the ConfigMap, and `holders` in the last plan. `listed` has the hosts
     in the ledger. `internal` maps other addresses of the Nodes to those in the VPN. `roots` has the root certificate

@@ -17,7 +17,7 @@ CHUNK = 64 << 10
 """Bytes that are read at once. The next ones are read only when the other side has taken these."""
 
 FAILURES = (OSError, h11.ProtocolError)
-"""What the methods of `HttpConnection` raise."""
+"""The errors that the methods of `HttpConnection` raise."""
 
 _HOP_BY_HOP = {
     "connection",
