@@ -1,8 +1,8 @@
 """An ingress controller for a real cluster in the lab, and a web application behind it.
 
 Traefik runs as in k3s: a Deployment of one pod behind a LoadBalancer Service, whose addresses it copies into the status
-of each Ingress. A DaemonSet stands in for k3s' ServiceLB: it forwards each node's ports 80 and 443 to that Service.
-Source: Traefik's Helm chart 41; k3s, manifests/traefik.yaml and pkg/cloudprovider/servicelb.go.
+of each Ingress. Each node's ports 80 and 443 are forwarded to that Service, as by k3s' ServiceLB.
+Source: Traefik's Helm chart 41; k3s, manifests/traefik.yaml.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from kairos_testing.kubernetes.conda import fetch_package
 from kairos_testing.kubernetes.gateway_api import install_gateway_api
 from kairos_testing.kubernetes.images import BUSYBOX
 from kairos_testing.kubernetes.kubectl import Kubectl
+from kairos_testing.kubernetes.service_lb import forwarding_pod, has_service_lb
 from kairos_testing.volumes import claim_object
 
 TRAEFIK = "3.7.1"
@@ -48,22 +49,15 @@ _GATEWAY_ARGUMENTS = (
     f"--providers.kubernetesgateway.statusaddress.service.namespace={_NAMESPACE}",
 )
 
-_FORWARD = """
-echo 1 >/proc/sys/net/ipv4/ip_forward
-nft "table ip forward_ports {
-    chain prerouting { type nat hook prerouting priority dstnat; tcp dport { 80, 443 } dnat to $1; }
-    chain postrouting { type nat hook postrouting priority srcnat; ip daddr $1 masquerade; }
-}"
-trap exit TERM
-sleep 2147483647 & wait
-"""
-
 
 async def install_traefik(kubectl: Kubectl, *, gateway_api: bool = False) -> None:
     """Run Traefik, without waiting for it. It is downloaded once. Raises LabError.
 
     `gateway_api` adds the Gateway API and the GatewayClass `traefik`. A Gateway's listeners must have the ports of
     Traefik's pod: 8000 for HTTP, and 8443 for HTTPS.
+
+    Inside `service_lb`, that serves Traefik's Service. Otherwise a DaemonSet has the host ports, and Kairos assigns the
+    addresses.
     """
     prefix = await asyncio.to_thread(fetch_package, "traefik", TRAEFIK)
     arguments = list(_ARGUMENTS)
@@ -71,8 +65,9 @@ async def install_traefik(kubectl: Kubectl, *, gateway_api: bool = False) -> Non
         await install_gateway_api(kubectl, "traefik", "traefik.io/gateway-controller")
         arguments += _GATEWAY_ARGUMENTS
     await kubectl.apply(*_account(), _ingress_class(), _deployment(prefix / "bin/traefik", arguments), _service())
-    service = await kubectl.get("service", "traefik", f"--namespace={_NAMESPACE}")
-    await kubectl.apply(_host_ports(service["spec"]["clusterIP"]))
+    if not await has_service_lb(kubectl):
+        service = await kubectl.get("service", "traefik", f"--namespace={_NAMESPACE}")
+        await kubectl.apply(_host_ports(service))
 
 
 async def until_traefik_runs(kubectl: Kubectl, timeout: float = 300.0) -> None:
@@ -158,21 +153,13 @@ def _service() -> dict[str, Any]:
     return {"apiVersion": "v1", "kind": "Service", "metadata": {**_METADATA, "labels": _LABELS}, "spec": spec}
 
 
-def _host_ports(cluster_ip: str) -> dict[str, Any]:
+def _host_ports(service: dict[str, Any]) -> dict[str, Any]:
     """Return the DaemonSet that has the host ports. Its pods are ready once Traefik answers through them.
 
     It lacks the prefix `svclb-` of k3s' DaemonSet, because it assigns no addresses: Kairos must do that.
     """
-    container = {
-        "name": "forward",
-        "image": BUSYBOX,
-        "imagePullPolicy": "Never",
-        "command": ["sh", "-ec", _FORWARD, "-", cluster_ip],
-        "ports": [{"hostPort": port, "containerPort": port} for port in _SERVICE_PORTS.values()],
-        "readinessProbe": {"tcpSocket": {"port": 80}, "periodSeconds": 2},
-        "securityContext": {"privileged": True},
-    }
-    pod = {"containers": [container], "tolerations": _ON_MASTERS_TOO}
+    pod = forwarding_pod(service)
+    pod["containers"][0]["readinessProbe"] = {"tcpSocket": {"port": 80}, "periodSeconds": 2}
     return _workload("DaemonSet", _METADATA, {"app": "traefik-host-ports"}, pod)
 
 
