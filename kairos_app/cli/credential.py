@@ -6,6 +6,7 @@ It runs before each kubectl command, so it imports little.
 from __future__ import annotations
 
 import json
+import os
 import time
 from contextlib import suppress
 from typing import Any
@@ -47,7 +48,7 @@ def credential() -> None:
     if not bridge.wait_for_nodes(SEARCH_TIMEOUT):
         raise ControlError(
             f"no node of the cluster {cluster.name} answers. The bridge keeps searching. Check this machine's network, "
-            f"or run: kairos doctor --cluster {cluster.name}"
+            f"or run: kairos doctor --cluster {cluster.name}{_dht_advice()}"
         )
     _wait_for_port(cluster, endpoint)
     saved = load_credential(cluster)
@@ -59,6 +60,17 @@ def credential() -> None:
     expiry = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + CALL_AGAIN))
     status = {**saved["status"], "expirationTimestamp": expiry}
     click.echo(json.dumps({"apiVersion": API_VERSION, "kind": "ExecCredential", "status": status}))
+
+
+def _dht_advice() -> str:
+    """Explain a switch in the kubeconfig. `./run kairos` of version 0.3.0 saved it although the user had not set it."""
+    if os.environ.get("KAIROS_PUBLIC_DHT") != "off":
+        return ""
+    return (
+        "\nKAIROS_PUBLIC_DHT is off, so the bridge does not search the internet. If you did not intend that, delete "
+        "this variable and KAIROS_PORTMAP from `env` in your kubeconfig. That takes effect when the bridge has stopped, "
+        "after ten minutes without use."
+    )
 
 
 def _wait_for_port(cluster: Cluster, endpoint: str) -> None:

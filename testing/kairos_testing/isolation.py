@@ -6,4 +6,4 @@ the router. A node with volumes downloads restic. A test must do none of that.
 
 ISOLATED = {"KAIROS_PUBLIC_DHT": "off", "KAIROS_PORTMAP": "off", "KAIROS_RESTIC_URL": "off"}
 """Read by the plugins `dht`, `portmap`, `volumes` and `deploy`; users may set them too. The lab, `conftest.py` and
-`./run` set them for every process that they start."""
+`./run` set them for every process that they start. `./run kairos` and `./run deploy` do not: they are for users."""
