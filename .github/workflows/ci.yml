@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # compatibility tests read released versions from the history
           persist-credentials: false
@@ -40,12 +40,13 @@ jobs:
     env:
       KAIROS_PUBLIC_DHT: "off"
       KAIROS_PORTMAP: "off"
+      KAIROS_RESTIC_URL: "off"
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # uv cannot install from a shallow clone
           persist-credentials: false
-      - uses: astral-sh/setup-uv@v6
+      - uses: astral-sh/setup-uv@v10.3.0 # it has no tags for major versions
       - name: Install as the manual says
         run: |
           url=$(python -c 'import pathlib; print(pathlib.Path.cwd().as_uri())')
