@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from kairos_core import EngineError, NodePlan, SecretStr, Snapshot
@@ -18,8 +18,14 @@ from kairos_sdk.datastore.files import SnapshotFiles
 from kairos_sdk.service.installed_files import Disk
 
 _SNAPSHOT = "/var/snapshot.db"
-_FLAGS = ("--disable-agent", "--node-name=kairos-backup-test", "--kube-apiserver-arg=watch-cache=false")
-"""The cache would hold all objects in memory."""
+_FLAGS = (
+    "--disable-agent",
+    "--disable-scheduler",
+    "--disable-controller-manager",
+    "--node-name=kairos-backup-test",
+    "--kube-apiserver-arg=watch-cache=false",
+)
+"""The scheduler, the controllers and the cache would each hold the cluster's objects in memory."""
 
 _LEFT_OUT = ("--etcd-s3", "--kube-apiserver-arg=audit-log-path=")
 
@@ -39,8 +45,8 @@ class K3sBackupTest(BackupTest):
         files.require(REQUIRED)
         data = self._disk.state().data_directory or DATA_DIRECTORY
         server = sandbox.path(data) / "server"
-        for path in files.export_keys(server, (*REQUIRED, *OPTIONAL)):
-            os.utime(path, (0, 0))  # see `fill_server`
+        keys = list(files.export_keys(server, (*REQUIRED, *OPTIONAL)))
+        _backdate(keys)
         command = ("k3s", "server", f"--data-dir={data}", *_flags(sandbox, settings))
         tokens = {"K3S_TOKEN": files.read("token"), AGENT_TOKEN: files.read("agent-token")}
         environment = {name: token.decode().strip() for name, token in tokens.items() if token}
@@ -56,8 +62,15 @@ class K3sBackupTest(BackupTest):
                 if not (server / ETCD).exists():  # some releases report a successful reset as a failure
                     raise
             sandbox.path(_SNAPSHOT).unlink()
+            _backdate([*keys, server / "cred/passwd"])  # the reset has written the current worker token there
         await sandbox.start(program, command, environment)
         return KUBECONFIG
+
+
+def _backdate(paths: Iterable[Path]) -> None:
+    """Make k3s prefer the datastore's copies of these files. It exits if a file differs from its copy and is newer."""
+    for path in filter(Path.exists, paths):
+        os.utime(path, (0, 0))
 
 
 def _flags(sandbox: Sandbox, settings: Mapping[str, SecretStr]) -> list[str]:

@@ -167,9 +167,16 @@ def _registry(root: Path, launches: Sequence[Launch]) -> Iterator[Finding]:
         file = argument_value(launch.effective, "private-registry") or REGISTRIES
         if launch.is_on("embedded-registry") and not (root / file.lstrip("/")).exists():
             message = f"the embedded registry shares nothing without {file}"
-            remedy = 'write into that file on each node: mirrors: {"*": {}}'
+            remedy = f"write into that file on each node: mirrors: {_mirrors(launch)}"
             yield Finding("embedded registry", Severity.NOTE, message, remedy)
             return
+
+
+def _mirrors(launch: Launch) -> str:
+    """Return the mirrors that share all images. Without default endpoints, `*` alone would hide the pushed images."""
+    if launch.is_on("disable-default-registry-endpoint"):
+        return '{"*": {}, "localhost:376": {endpoint: ["http://localhost:376"]}}'
+    return '{"*": {}}'
 
 
 def _cgroups(root: Path, launches: Sequence[Launch], version: Callable[[], str]) -> Iterator[Finding]:

@@ -10,7 +10,7 @@ from kairos_engine_k3s.launch import Launch, launch_of
 from kairos_engine_k3s.preflight import advise
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 
-from kairos_core import Attachment, Manifest, NodePlan, Role, Severity
+from kairos_core import Attachment, Manifest, NodePlan, Role, Severity, load_yaml
 from kairos_sdk.engine.manifests import format_manifest
 
 
@@ -79,6 +79,12 @@ def test_doctor_reports_an_embedded_registry_without_a_registry_list(tmp_path: P
     (tmp_path / "etc/rancher/k3s").mkdir(parents=True)
     (tmp_path / "etc/rancher/k3s/registries.yaml").write_text("mirrors: {'*': {}}")
     assert findings(tmp_path, launch) == {}
+
+
+def test_the_suggested_mirrors_keep_pushed_images_without_default_endpoints(tmp_path: Path) -> None:
+    launch = launched("--embedded-registry", "--disable-default-registry-endpoint", role=Role.MASTER)
+    suggested = load_yaml(findings(tmp_path, launch)["embedded registry"].partition("on each node: ")[2])
+    assert suggested == {"mirrors": {"*": {}, "localhost:376": {"endpoint": ["http://localhost:376"]}}}
 
 
 def test_doctor_reports_config_yaml_overrides_without_showing_their_values(tmp_path: Path) -> None:
