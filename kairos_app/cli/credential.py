@@ -68,8 +68,8 @@ def _dht_advice() -> str:
         return ""
     return (
         "\nKAIROS_PUBLIC_DHT is off, so the bridge does not search the internet. If you did not intend that, delete "
-        "this variable and KAIROS_PORTMAP from `env` in your kubeconfig. That takes effect when the bridge has stopped, "
-        "after ten minutes without use."
+        "this variable and KAIROS_PORTMAP from `env` in your kubeconfig. That takes effect when the bridge has "
+        "stopped, after ten minutes without use."
     )
 
 

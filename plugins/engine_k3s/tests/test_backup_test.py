@@ -42,7 +42,7 @@ class PasswordChecker(Sandbox):
 
 async def export_data(target: Path) -> None:
     target.parent.mkdir(parents=True, exist_ok=True)
-    target.touch()  # noqa: ASYNC240
+    target.touch()
 
 
 @pytest.mark.parametrize(("kind", "starts"), [("etcd", 2), ("sqlite", 1)])
