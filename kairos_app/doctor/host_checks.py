@@ -15,6 +15,7 @@ from kairos_app.doctor.file_permissions import Document, public_documents, secre
 from kairos_app.doctor.forwarding import examine_forwarding
 from kairos_app.doctor.kairos_image import examine_image
 from kairos_app.doctor.network_conflicts import examine_host_networks
+from kairos_app.doctor.reserved_ports import configured_ports, examine_reserved
 from kairos_app.doctor.route_conflicts import examine_routes
 from kairos_core.agent.assembly import make_engine
 from kairos_core.agent.plan_preview import plans_of, possible_roles, preview_roles
@@ -23,9 +24,11 @@ from kairos_core.agent.state_directory import DEFAULT_STATE
 from kairos_core.config import Config, parse_config
 from kairos_core.errors import ConfigError, KairosError
 from kairos_core.host.lan_addresses import LanAddress, attachment_of, is_linked, lan_addresses
+from kairos_core.host.netlink import interface_addresses
 from kairos_core.interfaces import Engine
 from kairos_core.model import EngineState, Finding, NodePlan, Preview, Role, Severity
 from kairos_core.registry.builtin_names import (
+    USUAL_PORT,
     lan_metrics_port,
     overlay_port,
     overlay_settings,
@@ -51,9 +54,6 @@ BORN = 1735689600
 
 MIN_FREE_BYTES = 1 << 30
 """Minimum free bytes on the disk for state, containers and images; below this, the kubelet evicts pods."""
-
-USUAL_PORT = 7373
-"""The default port of the transport."""
 
 AGENT = frozenset(("kairos", "kairos_core.cli"))
 """The names that identify an agent process in a command line."""
@@ -101,6 +101,8 @@ def examine_host(documents: Sequence[Document], *, has_agent: bool) -> Iterator[
     yield from examine_service(previews)
     if not has_agent:
         yield from examine_health(config, plugins)
+    elif previews:
+        yield from examine_reserved_ports(machine, config, plugins, previews)
 
 
 def look(documents: Sequence[Document], state: Path) -> MachineFacts:
@@ -146,6 +148,20 @@ def examine_kubernetes_ports(
             yield examine_closed(ports, machine.ruleset, has_nft=machine.has_nft)
         else:
             yield from examine_open(ports, machine.ruleset, machine.lan)
+
+
+def examine_reserved_ports(
+    machine: MachineFacts, config: Config, plugins: PluginRegistry, previews: Sequence[tuple[NodePlan, Preview]]
+) -> Iterator[Finding]:
+    """Yield findings on the ports that this node needs, and that Kubernetes could take."""
+    closed = port_filter_of(config, plugins, previews)
+    vpn = [each.own for each in interface_addresses() if each.interface == closed.interface]
+    yield from examine_reserved(
+        configured_ports(config, plugins, closed.inbound),
+        own=[each.host for each in machine.lan[:1]],
+        vpn=[str(each.ip) for each in vpn if each.version == 4],
+        has_nft=machine.has_nft,
+    )
 
 
 def examine_traffic(

@@ -45,7 +45,7 @@ from kairos_core.ledger.ledger import Ledger
 from kairos_core.model import Address, PeerId, PodNetworks, Role
 from kairos_core.node.reconciler import Sources
 from kairos_core.node.state_machine import DEPARTURE_TIME, LOOK_AT_ADDRESSES, PureNode
-from kairos_core.registry.builtin_names import wants_firewall
+from kairos_core.registry.builtin_names import network_ports, wants_firewall
 from kairos_core.registry.registry import PluginRegistry
 from kairos_core.runtime.admin_requests import obey_leave_requests
 from kairos_core.runtime.belongings import inherited_address, publish_set_aside_data
@@ -196,6 +196,7 @@ class Node:
         )
         host.introduce, host.secrets = self._introduce, cache(self._secrets)
         host.wants_firewall, host.preview_ports = wants_firewall(self.config), self._closed_ports
+        host.network_ports = network_ports(self.config)
         return host
 
     def _closed_ports(self, role: Role | None) -> ClosedPorts:

@@ -13,7 +13,7 @@ from kairos_core.errors import PluginError
 from kairos_core.host.lan_addresses import attachment_of, lan_attachment
 from kairos_core.interfaces.job import ClosedPorts
 from kairos_core.model import API_PORT, Attachment, Inbound, Join, NodePlan, Preview, Role
-from kairos_core.registry.builtin_names import elastic_ips, feature_of, is_used_by_kubernetes
+from kairos_core.registry.builtin_names import elastic_ips, feature_of, is_used_by_kubernetes, overlay_settings
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import PluginRegistry
 from kairos_core.registry.selection import selected_names
@@ -92,6 +92,7 @@ def closed_ports_of(
     overlays = (offer for offer in offers if feature_of(offer) == "overlay" and is_used_by_kubernetes(offer, p2p))
     interfaces = (offer.create(config.settings).preview().interface for offer in overlays)
     inbounds = [preview.inbound for _, preview in listed]
+    vpn = overlay_settings(config)
     return ClosedPorts(
         interface=next(filter(None, interfaces), ""),
         inbound=Inbound(
@@ -100,6 +101,8 @@ def closed_ports_of(
             _union(each.api for each in inbounds),
         ),
         endpoints=_union((elastic_ips(config), filter(None, (plan.attachment.endpoint for plan, _ in listed)))),
+        vpn_networks=(str(vpn.pool),) if vpn else (),
+        offered_networks=tuple(str(route) for route in vpn.routes if route.prefixlen) if vpn else (),
     )
 
 

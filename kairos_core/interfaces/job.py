@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from kairos_core.interfaces import Engine
     from kairos_core.interfaces.datastore import Snapshot
 
-__all__ = ["ClosedPorts"]
+__all__ = ["ClosedPorts", "ReservedPort"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +86,23 @@ class ClosedPorts:
     interface: str
     inbound: Inbound
     endpoints: tuple[str, ...] = ()
+    vpn_networks: tuple[str, ...] = ()
+    """The VPN's own address ranges."""
+    offered_networks: tuple[str, ...] = ()
+    """The subnets that this node advertises in the VPN. Their hosts may connect to `vpn_networks`."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReservedPort:
+    """A port that the nodes need, so that no Service or host port may take it.
+
+    `port` is written as firewalls do: "376/tcp", or "2379-2380/tcp". `purpose` completes "The nodes need it for".
+    With `is_only_in_vpn`, the port stays free on the nodes' other addresses.
+    """
+
+    port: str
+    purpose: str
+    is_only_in_vpn: bool = field(default=False, kw_only=True)
 
 
 class JobHost(ABC):
@@ -198,6 +215,10 @@ class JobHost(ABC):
         """Return the ports to close outside the VPN, for this node's role and all it may get. Raises KairosError."""
         raise PluginError("the agent that runs this job cannot list the ports of Kubernetes")
 
+    def reserved_ports(self) -> Sequence[ReservedPort]:
+        """Return the fixed ports of the agent and of all its jobs."""
+        return ()
+
     def redact(self, text: str) -> str:
         """Return a text without the secrets of this node's configuration, and without anything that looks like one."""
         raise PluginError("the agent that runs this job cannot remove secrets from a text")
@@ -294,6 +315,10 @@ class Job(ABC):
 
     def examine(self) -> Sequence[Finding]:
         """Return the running job's health findings for `kairos doctor`. Must be cheap and send nothing."""
+        return ()
+
+    def reserved_ports(self) -> Sequence[ReservedPort]:
+        """Return the ports on which the job listens, or may listen later. The result must depend only on settings."""
         return ()
 
     def facts(self) -> Mapping[str, str]:

@@ -13,6 +13,7 @@ from typing import Any
 
 from kairos_core.config import P2P, Config
 from kairos_core.hookspecs import Feature
+from kairos_core.interfaces.job import ReservedPort
 from kairos_core.net.vpn_settings import VpnSettings
 from kairos_core.registry.providers import Kind, Provider
 
@@ -47,6 +48,9 @@ STATE_FILES = ("dht-nodes*", "fleet", "kubevip-manifest-*", "names-used", "share
 
 RELAY_COMMAND, RELAY_DISTRIBUTION = "relay", "kairos-discovery-relay"
 """The command that `kairos install --relay` installs as a service, and the distribution that provides it."""
+
+USUAL_PORT = 7373
+"""The default port of the transport."""
 
 
 def feature_of(offer: Provider) -> Feature | None:
@@ -94,6 +98,17 @@ def overlay_port(config: Config) -> int:
     """Return the VPN's configured UDP port, or 0 if none is set. All VPN plugins share the section `VpnSettings`."""
     settings = config.settings.get("p2p.vpn")
     return getattr(settings, "port", 0) if getattr(settings, "create", False) else 0
+
+
+def network_ports(config: Config) -> list[ReservedPort]:
+    """Return the ports of the transport and of the VPN, unless the agent chooses free ones."""
+    ports = []
+    transport = getattr(config.settings.get("p2p.transport"), "port", None)
+    if transport != 0:
+        ports += [ReservedPort(f"{transport or USUAL_PORT}/{protocol}", "gossip") for protocol in ("tcp", "udp")]
+    if vpn := overlay_port(config):
+        ports.append(ReservedPort(f"{vpn}/udp", "the VPN"))
+    return ports
 
 
 def overlay_settings(config: Config) -> VpnSettings | None:

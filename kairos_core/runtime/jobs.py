@@ -23,7 +23,7 @@ from kairos_core.errors import KairosError
 from kairos_core.health.situation import Situation
 from kairos_core.interfaces import Engine, Stream
 from kairos_core.interfaces.datastore import Snapshot
-from kairos_core.interfaces.job import ClosedPorts, ClusterInfo, Job, JobHost, Member
+from kairos_core.interfaces.job import ClosedPorts, ClusterInfo, Job, JobHost, Member, ReservedPort
 from kairos_core.ledger.buckets import LEASES, MASTER_REPORTS, PEERS, REPORTS, VALUES
 from kairos_core.model import Attachment, EngineState, NodePlan, PeerId, Role
 from kairos_core.node.reconciler import RESTS
@@ -73,6 +73,7 @@ class NodeJobHost(JobHost):
         self.introduce: Callable[[], None] = lambda: None  # publishes this node's `peers` entry again
         self.secrets: Callable[[], Collection[str]] = frozenset
         self.preview_ports: Callable[[Role | None], ClosedPorts] | None = None
+        self.network_ports: Sequence[ReservedPort] = ()
         self._driver, self._reconciler, self._kubernetes_keeps_running = driver, reconciler, goes_on
 
     @property
@@ -169,6 +170,9 @@ class NodeJobHost(JobHost):
         if self.preview_ports is None:
             return await super().closed_ports()
         return await asyncio.to_thread(self.preview_ports, self.me.role)
+
+    def reserved_ports(self) -> Sequence[ReservedPort]:
+        return [*self.network_ports, *(port for job in self._jobs.values() for port in job.reserved_ports())]
 
     def redact(self, text: str) -> str:
         from kairos_core.host.redaction import redacted  # noqa: PLC0415 - few agents need it

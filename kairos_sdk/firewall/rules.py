@@ -1,4 +1,4 @@
-"""The nftables rules of `p2p.vpn.firewall`, which close Kubernetes' ports to everything but the VPN. No I/O.
+"""The nftables rules of `p2p.vpn.firewall`, which close Kubernetes' ports and networks outside the VPN. No I/O.
 
 The rules are in a table of their own and only drop packets, so any other firewall applies as well. Source: nft(8).
 """
@@ -6,7 +6,7 @@ The rules are in a table of their own and only drop packets, so any other firewa
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Any
 
@@ -15,7 +15,7 @@ from kairos_core.interfaces.job import ClosedPorts
 from kairos_core.model import Finding, Severity
 from kairos_sdk.host.nftables import Packet, Passage, Ruleset, first_port, passage
 
-__all__ = ["INSTALL_NFT", "POD_INTERFACES", "TABLE", "PortFilter"]
+__all__ = ["INSTALL_NFT", "POD_INTERFACES", "TABLE", "PortFilter", "format_chains"]
 
 TABLE_NAME = "kairos_firewall"
 TABLE = f"inet {TABLE_NAME}"
@@ -38,7 +38,7 @@ class PortFilter(ClosedPorts):
 
     @classmethod
     def of(cls, ports: ClosedPorts) -> PortFilter:
-        return cls(interface=ports.interface, inbound=ports.inbound, endpoints=ports.endpoints)
+        return cls(**{each.name: getattr(ports, each.name) for each in fields(ClosedPorts)})
 
     @property
     def is_effective(self) -> bool:
@@ -53,23 +53,55 @@ class PortFilter(ClosedPorts):
 
     def script(self, lan: Sequence[LanAddress], default_interface: str | None) -> str:
         """Return the nft commands that replace the firewall's table in one transaction."""
-        networks = [ip_network(each, strict=False) for each in self.inbound.networks]
-        uplinks = {each.interface for each in lan if _is_outside(each.host, networks)} | {default_interface or "lo"}
+        uplinks = self.uplinks(lan, default_interface)
         hook = "type filter hook {} priority filter - 10; policy accept;"
         chains = {
-            "restrict": self._restrictions(networks, uplinks),
+            "restrict": self._restrictions(uplinks),
             "input": (hook.format("input"), *(f"{_match(port)} jump restrict" for port in self.inbound.ports)),
-            "forward": (hook.format("forward"), *self._service_rules(networks)),
+            "forward": (hook.format("forward"), *self._service_rules(self.networks)),
+            "routed": self.routed_rules(lan, default_interface),
         }
-        body = "".join(f"chain {name} {{\n" + "\n".join(rules) + "\n}\n" for name, rules in chains.items())
-        return f"{DELETE_TABLE}table {TABLE} {{\n{body}}}\n"
+        return DELETE_TABLE + format_chains(TABLE, chains)
 
-    def _restrictions(self, networks: Iterable[IPv4Network | IPv6Network], uplinks: set[str]) -> Iterator[str]:
+    @property
+    def networks(self) -> list[IPv4Network | IPv6Network]:
+        """The ranges of pods and Services."""
+        return [ip_network(each, strict=False) for each in self.inbound.networks]
+
+    def uplinks(self, lan: Sequence[LanAddress], default_interface: str | None) -> list[str]:
+        """Return the interfaces that lead to the LAN or the Internet."""
+        names = {each.interface for each in lan if _is_outside(each.host, self.networks)}
+        if default_interface not in (None, self.interface):
+            names.add(str(default_interface))
+        return sorted(names)
+
+    def trusted_rules(self, uplinks: Sequence[str]) -> Iterator[str]:
+        """Yield the rules that accept replies, and all packets from the VPN, this machine and its pods."""
         yield "ct direction reply accept"
         yield from (f'iifname "{name}" accept' for name in ("lo", self.interface, *POD_INTERFACES))
         # Pods behind any other CNI plugin. On an uplink, a pod's source address is forged.
-        inside = " ".join(f'iifname != "{name}"' for name in sorted(uplinks))
-        yield from (f"{inside} {_family(network)} saddr {network} accept" for network in networks)
+        inside = "".join(f'iifname != "{name}" ' for name in uplinks)
+        yield from (f"{inside}{_family(network)} saddr {network} accept" for network in self.networks)
+
+    def routed_rules(self, lan: Sequence[LanAddress], default_interface: str | None) -> Iterator[str]:
+        """Yield a chain that stops a neighbor who routes the ranges of pods, Services or the VPN to this node.
+
+        It runs before kube-proxy translates the destination. Local containers, and other VPNs, are not affected.
+        """
+        uplinks = self.uplinks(lan, default_interface)
+        vpn = [ip_network(each) for each in self.vpn_networks]
+        yield "type filter hook prerouting priority dstnat - 30; policy accept;"
+        yield "ct direction reply accept"
+        yield "".join(f'iifname != "{name}" ' for name in uplinks) + "accept"
+        for network in _overlaps((each for each in lan if each.interface in uplinks), [*self.networks, *vpn]):
+            yield f"{_family(network)} daddr {network} accept"
+        yield from (f"{_family(network)} daddr {network} counter drop" for network in self.networks)
+        for offered in map(ip_network, self.offered_networks):
+            yield f"{_family(offered)} saddr {offered} accept"
+        yield from (f"{_family(network)} daddr {network} counter drop" for network in vpn)
+
+    def _restrictions(self, uplinks: Sequence[str]) -> Iterator[str]:
+        yield from self.trusted_rules(uplinks)
         for endpoint in self.endpoints:
             yield from (f"{_destination(endpoint)}{_match(port)} accept" for port in self.inbound.api)
         yield "counter drop"
@@ -83,6 +115,12 @@ class PortFilter(ClosedPorts):
             family = _family(network)
             no_pod = " ".join(f"{family} daddr != {each}" for each in networks if each.version == network.version)
             yield f'oifname "{self.interface}" {no_pod} ct original {family} daddr {network} jump restrict'
+
+
+def format_chains(table: str, chains: Mapping[str, Iterable[str]]) -> str:
+    """Return the nft commands that create a table, given the lines of each chain."""
+    body = "".join(f"chain {name} {{\n" + "\n".join(rules) + "\n}\n" for name, rules in chains.items())
+    return f"table {table} {{\n{body}}}\n"
 
 
 def is_own(entry: Mapping[str, Any]) -> bool:
@@ -156,6 +194,19 @@ def _is_outside(host: str, networks: Iterable[IPv4Network | IPv6Network]) -> boo
     """
     address = _address(host)
     return not address.is_link_local and not any(address in network for network in networks)
+
+
+def _overlaps(
+    lan: Iterable[LanAddress], ranges: Sequence[IPv4Network | IPv6Network]
+) -> Iterator[IPv4Network | IPv6Network]:
+    """Yield the parts of the LAN that lie in the cluster's ranges. To close them would cut the machine off."""
+    for each in lan:
+        address = _address(each.host)
+        for network in (network for network in ranges if address in network):
+            if each.network is not None and each.network.prefixlen > network.prefixlen:
+                yield each.network
+            else:
+                yield ip_network(address)
 
 
 def _match(port: str) -> str:

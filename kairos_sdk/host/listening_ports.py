@@ -7,8 +7,11 @@ from __future__ import annotations
 
 import contextlib
 import os
+import socket
+import sys
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from ipaddress import ip_address
 from itertools import pairwise
 from pathlib import Path
 
@@ -71,6 +74,32 @@ def check_ports(
     is_sure = must and (is_root() or all(users for _, users in taken))
     verdict = Severity.WRONG if is_sure else Severity.NOTE
     return Finding(check, verdict, message, ", or ".join(filter(None, (*remedies, *others))))
+
+
+def is_listening(address: str, port: int) -> bool:
+    """Return True if a TCP socket of this network namespace listens on a port of an address, or of all addresses."""
+    wanted = {(address, port), ("0.0.0.0", port), ("::", port)}  # noqa: S104 - nothing is bound
+    return any(row[3] == _LISTENS and _endpoint(row[1]) in wanted for row in _tcp_rows())
+
+
+def is_accepted_here(connection: socket.socket) -> bool:
+    """Return True if the other end of a TCP connection is also in this network namespace, and so not in a pod."""
+    port = connection.getsockname()[1]  # a firewall may masquerade the address
+    # The kernel lists its sockets in parts, and may skip one while others close.
+    return any(_endpoint(row[2])[1] == port for _ in range(3) for row in _tcp_rows())
+
+
+def _tcp_rows() -> Iterator[list[str]]:
+    for table in ("tcp", "tcp6"):
+        yield from (line.split() for line in read_or_empty(Path("/proc/net", table)).splitlines()[1:])
+
+
+def _endpoint(text: str) -> tuple[str, int]:
+    """Read an address and a port. The address consists of 32-bit words in the machine's byte order."""
+    digits, _, port = text.partition(":")
+    words = (int(digits[start : start + 8], 16) for start in range(0, len(digits), 8))
+    address = ip_address(b"".join(word.to_bytes(4, sys.byteorder) for word in words))
+    return str(getattr(address, "ipv4_mapped", None) or address), int(port, 16)
 
 
 def _taken(ports: Sequence[Port], root: Path) -> Iterator[tuple[Port, tuple[Holder, ...]]]:

@@ -6,6 +6,7 @@ Loading a table is one transaction, so any further transaction on it is foreign.
 from __future__ import annotations
 
 import asyncio
+import subprocess
 from collections.abc import Callable
 from subprocess import PIPE
 
@@ -14,7 +15,7 @@ from kairos_sdk.host.nftables import find_nft
 from kairos_sdk.host.processes import child_process
 from kairos_sdk.kernel.events import NFTABLES, Subscription, transactions
 
-__all__ = ["delete_table", "run_nft"]
+__all__ = ["delete_table", "remove_table", "run_nft"]
 
 NFT_TIMEOUT = 20.0
 """Seconds after which nft is killed."""
@@ -28,6 +29,14 @@ async def replace_table(name: str, commands: str) -> None:
 async def delete_table(name: str) -> None:
     """Delete an nftables table, such as `inet example`, if it exists. Raises NetworkError."""
     await replace_table(name, "")
+
+
+def remove_table(name: str) -> bool:
+    """Delete an nftables table, and return whether it existed. This blocks, so it also works in a cancelled task."""
+    nft = find_nft()
+    if nft is None:
+        return False
+    return subprocess.run((nft, f"delete table {name}"), capture_output=True, check=False).returncode == 0
 
 
 async def run_nft(commands: str) -> str:

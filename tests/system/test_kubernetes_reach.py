@@ -112,9 +112,8 @@ async def check_load_balancers(cluster, addresses):
     await add_load_balancer(cluster, "front", 8004)
     await until_addresses(cluster, "front", addresses.values())
 
-    # A Service that has addresses takes the API's port for a moment.
-    await add_load_balancer(cluster, "front", 6443)
-    await until_addresses(cluster, "front", ())
+    with pytest.raises(LabError, match="the nodes need TCP port 6443 for Kubernetes"):
+        await add_load_balancer(cluster, "front", 6443)
 
     node = cluster.workers[0].name
     await cluster.kubectl.run("label", "pod", (await cluster.workload.pods())[node].name, "chosen=yes")

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from kairos_core import Finding, Job, JobHost, NetworkError, Role
 from kairos_core.host.lan_addresses import default_interface, lan_addresses
-from kairos_sdk.firewall.port_filter import MARKER, remove_port_filter
+from kairos_sdk.firewall.port_filter import CHECK_INTERVAL, MARKER, remove_port_filter, with_vpn_addresses
 from kairos_sdk.firewall.rules import INSTALL_NFT, TABLE, PortFilter
 from kairos_sdk.host.nftables import find_nft
 from kairos_sdk.kernel.nft import run_nft
@@ -18,9 +18,6 @@ from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredState
 
 logger = logging.getLogger(__name__)
-
-CHECK_INTERVAL = 30.0
-"""Seconds between two reads of the LAN interfaces, which the rules name."""
 
 
 class PortFilterJob(Job):
@@ -68,7 +65,7 @@ class PortFilterJob(Job):
             self._kernel.want("firewall", DesiredState())
             await self._kernel.load_tables()
             await remove_port_filter(state)
-        elif await self._load(wanted.script(lan_addresses(), default_interface()), state):
+        elif await self._load(with_vpn_addresses(wanted).script(lan_addresses(), default_interface()), state):
             logger.info("firewall: %s", wanted)
 
     async def _load(self, script: str, state: Path) -> bool:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from ipaddress import ip_address
 from typing import Annotated
 
 from kairos_core import After, Job, JobHost, SecretStr, Settings, interface_addresses, is_lan_interface, setting
+from kairos_core.interfaces.job import ReservedPort
 
 NAME = "monitoring"
 """The name of the job, and of the ledger topic in which each machine publishes the address of its metrics port."""
@@ -50,6 +52,9 @@ class MetricsJob(Job):
         """Return the bearer token of the metrics port. The network token cannot be computed from the default token."""
         configured = self.settings.token
         return configured.get_secret_value() if configured else host.network_secret("metrics token").hex()
+
+    def reserved_ports(self) -> Sequence[ReservedPort]:
+        return [ReservedPort(f"{self.settings.port}/tcp", "metrics")] if self.settings.enable else []
 
     async def run(self, host: JobHost) -> None:
         self.host, settings = host, self.settings

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from importlib import import_module
 
-from kairos_apps.controller_jobs import LoadBalancersJob, ZonesJob
+from kairos_apps.controller_jobs import LoadBalancersJob, ServicePortsJob, ZonesJob
 from kairos_apps.job import AppsJob, AppsService, PrivatePortsJob
 from kairos_apps.settings import AppSettings
 from kairos_core import Job, PeerService, Register, VpnSettings, hookimpl
@@ -16,6 +16,7 @@ def register_job(register: Register[Job]) -> None:
     register("apps", AppsJob, needs_root=False)
     register("private-ports", PrivatePortsJob, settings=AppSettings, section="p2p.apps")
     register("load-balancers", LoadBalancersJob, settings=VpnSettings, section="p2p.vpn")
+    register("service-ports", ServicePortsJob, settings=VpnSettings, section="p2p.vpn")
     register("zones", ZonesJob)
 
 

@@ -52,7 +52,7 @@ class Controller(ABC):
                 self._changed.clear()
                 self._must_retry = False
                 try:
-                    self.findings = await self.reconcile(self._connect()) if self._is_responsible() else ()
+                    self.findings = await self.reconcile(self._connect()) if self.is_responsible() else ()
                 except EngineError as error:
                     logger.debug("%s: %s", type(self).__name__, error)
                     self.retry_soon()
@@ -88,7 +88,8 @@ class Controller(ABC):
             return RETRY
         return RESYNC if self.findings else None
 
-    def _is_responsible(self) -> bool:
+    def is_responsible(self) -> bool:
+        """Return True if this master must act now."""
         host = self.host
         me = host.me.peer
         masters = host.cluster.masters if host.cluster else ()
@@ -108,7 +109,7 @@ class Controller(ABC):
     async def _follow_members(self) -> None:
         last = None
         async for _ in self.host.changes():
-            if (current := (self.machines(), self._is_responsible())) != last:
+            if (current := (self.machines(), self.is_responsible())) != last:
                 last = current
                 self._changed.set()
 

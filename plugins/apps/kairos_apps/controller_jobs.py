@@ -1,4 +1,4 @@
-"""The jobs `load-balancers` and `zones`. Only masters load their code."""
+"""The jobs `load-balancers`, `service-ports` and `zones`. Only masters load their code."""
 # ruff: noqa: PLC0415
 
 from __future__ import annotations
@@ -24,6 +24,25 @@ class LoadBalancersJob(Job):
         from kairos_apps.load_balancers import LoadBalancers
 
         self._controller = LoadBalancers(host, self._pool)
+        await self._controller.run()
+
+    def examine(self) -> Sequence[Finding]:
+        return self._controller.findings if self._controller else ()
+
+
+class ServicePortsJob(Job):
+    """Lists the ports that Services open on the nodes, and keeps Services off the ports that the nodes need."""
+
+    def __init__(self, settings: VpnSettings | None = None) -> None:
+        vpn = settings or VpnSettings()
+        self._pool = vpn.pool if vpn.create and vpn.use else None
+        self._controller: Controller | None = None
+
+    async def run(self, host: JobHost) -> None:
+        await host.wait_until(lambda: host.kubeconfig)
+        from kairos_apps.service_ports import ServicePorts
+
+        self._controller = ServicePorts(host, self._pool)
         await self._controller.run()
 
     def examine(self) -> Sequence[Finding]:

@@ -4,14 +4,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
-from kairos_apps.listing import HEALTH, TOPIC, applications, health_entry, outages_in, responsible_master
+from kairos_apps.listing import HEALTH, SERVICE_PORTS, TOPIC, applications, health_entry, outages_in, responsible_master
 from kairos_apps.settings import AppSettings
-from kairos_core import ControlError, Finding, Job, JobHost, PeerService, Severity, Stream
+from kairos_core import ControlError, EngineState, Finding, Job, JobHost, PeerService, Severity, Stream
 from kairos_core.host.lan_addresses import lan_addresses
 from kairos_sdk.text import clean
 
@@ -124,7 +124,7 @@ class AppsService(PeerService):
 
 
 class PrivatePortsJob(Job):
-    """Closes the web ports outside the VPN, or warns while they are open on a public address."""
+    """Closes the applications' ports outside the VPN, or warns while they are open on a public address."""
 
     def __init__(self, settings: AppSettings | None = None) -> None:
         self._is_private = (settings or AppSettings()).private
@@ -144,14 +144,29 @@ class PrivatePortsJob(Job):
             marker.unlink()
 
     def examine(self) -> Sequence[Finding]:
-        if self._is_private or self._host is None or not applications(self._host):
+        if self._is_private or self._host is None or self._host.engine_state is EngineState.ABSENT:
             return ()
-        if not (public := [each.host for each in lan_addresses() if ip_address(each.host).is_global]):
-            return ()
-        message = f"the applications may be open to the Internet, on ports 80 and 443 of {public[0]}"
-        return (Finding("web ports", Severity.NOTE, message, "set p2p.apps.private: true and restart the agent"),)
+        public = [each.host for each in lan_addresses() if ip_address(each.host).is_global]
+        return list(_exposed(self._host, public[0])) if public else ()
 
     def remove(self) -> Sequence[str]:
         from kairos_apps.private_ports import open_ports
 
         return open_ports()
+
+
+def _exposed(host: JobHost, address: str) -> Iterator[Finding]:
+    """Yield a finding for the applications, and for each LoadBalancer Service, on a public address of this node."""
+    remedy = "set p2p.apps.private: true and restart the agent"
+    if applications(host):
+        message = f"the applications may be open to the Internet, on ports 80 and 443 of {address}"
+        yield Finding("web ports", Severity.NOTE, message, remedy)
+    entry = responsible_master(host, SERVICE_PORTS)[1]
+    with suppress(TypeError, ValueError):
+        for name, numbers in entry.get("balancers", ()):
+            ports = clean(", ".join(map(str, numbers)), 100)
+            message = f"the Service {clean(name, 130)} may be open to the Internet at {address} (ports: {ports})"
+            yield Finding("open Services", Severity.NOTE, message, remedy)
+    if more := _count(entry, "more"):
+        message = f"{more} more LoadBalancer Services may be open to the Internet at {address}"
+        yield Finding("open Services", Severity.NOTE, message, remedy)

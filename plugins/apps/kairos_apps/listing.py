@@ -18,6 +18,11 @@ HEALTH = "app-health"
 MAX_OUTAGES = 12
 """Broken applications that such an entry names. It counts the others."""
 
+SERVICE_PORTS = "service-ports"
+"""The topic in which each master lists the ports that Services open on the nodes."""
+
+WEB_PORTS = (80, 443)
+
 AUTHORITIES = "https/"
 """The prefix of the signed values that hold each cluster's CA certificates. The cluster's name follows it."""
 
@@ -45,9 +50,9 @@ class Application:
         return {**asdict(self), "url": self.url}
 
 
-def responsible_master(host: JobHost) -> tuple[PeerId | None, Mapping[str, Any]]:
+def responsible_master(host: JobHost, topic: str = TOPIC) -> tuple[PeerId | None, Mapping[str, Any]]:
     """Return the master whose list counts, and its entry. Online masters with a working API server come first."""
-    entries = host.published(TOPIC)
+    entries = host.published(topic)
     cluster = host.cluster if entries else None
 
     def rank(peer: PeerId) -> tuple[bool, bool, PeerId]:

@@ -19,15 +19,16 @@ from typing import NamedTuple
 from kairos_apps.controller import RETRY, Controller, internal_addresses, is_in_cloud
 from kairos_apps.other_balancers import BINDINGS, SYSTEM_PODS, installed_program
 from kairos_apps.port_holders import MAX_PORTS, Request, decide
-from kairos_core import EngineError, Finding, JobHost, PortRanges, Severity
+from kairos_core import EngineError, Finding, JobHost, Severity
+from kairos_sdk.firewall.reserved_ports import purposes_of, reserved_ports
 from kairos_sdk.kubernetes.cache import Cache, Query, findings_of
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.text import clean
 
 CHECK = "load balancers"
 
-RESERVED_PORTS = ("22", "53", "6443", "30000-32767")
-"""SSH, the nodes' DNS server, Kubernetes' API and node ports. The engine adds its own."""
+NODE_PORTS = range(30000, 32768)
+"""Kubernetes' default range of node ports."""
 
 RECORD = "kairos-ports"
 """The ConfigMap in kube-system that has the ports of each Service, under the key NAMESPACE.NAME."""
@@ -82,8 +83,7 @@ class LoadBalancers(Controller):
     def __init__(self, host: JobHost, pool: IPv4Network) -> None:
         super().__init__(host)
         self._pool = pool
-        self._reserved = PortRanges.parse(RESERVED_PORTS)
-        self._knows_engine_ports = False
+        self._reserved: set[int] = set()
         self._loopback = Cache(self._connect)
         self._writes: dict[str, _Write] = {}
 
@@ -141,11 +141,9 @@ class LoadBalancers(Controller):
         self, services: Mapping[str, Service], held: Mapping[str, str], unreadable: set[str], proxy: Object
     ) -> tuple[dict[str, str], dict[str, Problem]]:
         """Return the ports that each Service has from now on, and the Services that must have no address."""
-        if not self._knows_engine_ports:
-            inbound = (await self.host.closed_ports()).inbound
-            engine = (each.partition("/")[0] for each in (*inbound.ports, *inbound.api))
-            self._reserved = PortRanges.parse((*RESERVED_PORTS, *engine))
-            self._knows_engine_ports = True
+        if not self._reserved:
+            ports = reserved_ports(self.host.reserved_ports(), (await self.host.closed_ports()).inbound)
+            self._reserved = {*NODE_PORTS, *(number for _, number in purposes_of(ports))}
         # In this mode, every node would take the other nodes' addresses as its own.
         if _IPVS.search("".join(proxy.get("data", {}).values())):
             problem = Problem("has no address: kube-proxy runs in IPVS mode", "Change its type to NodePort")

@@ -1,58 +1,125 @@
-"""Closes ports 80 and 443, and their node ports, to everything but the VPN.
+"""Closes the ports that Kubernetes serves on a node to everything but the VPN.
 
-Host ports, k3s' ServiceLB and node ports all translate the destination, so such packets never reach an input chain. The
-rules therefore run in prerouting, before that translation. Source: nft(8).
+Host ports, k3s' ServiceLB and node ports all translate the destination, so such packets never reach an input chain, or
+the port list of a host's firewall. The rules recognize them by that translation. A new Service is therefore closed from
+its first packet, and also while no master runs. Source: nft(8).
 """
 
 from __future__ import annotations
 
-import subprocess
-from collections.abc import Iterable
+import asyncio
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 
-from kairos_apps.listing import responsible_master
-from kairos_core import JobHost, NetworkError
-from kairos_sdk.firewall.rules import POD_INTERFACES
-from kairos_sdk.host.nftables import find_nft
+from kairos_apps.listing import SERVICE_PORTS, WEB_PORTS, responsible_master
+from kairos_core import Inbound, JobHost, NetworkError
+from kairos_core.host.lan_addresses import LanAddress, default_interface, lan_addresses
+from kairos_sdk.firewall.port_filter import CHECK_INTERVAL, with_vpn_addresses
+from kairos_sdk.firewall.rules import POD_INTERFACES, PortFilter, format_chains
+from kairos_sdk.kernel.nft import remove_table
 from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredState
 
 TABLE = "inet kairos_apps"
 
+ALL_NODE_PORTS = "30000-32767"
+"""Kubernetes' default range. It stays open while no master lists the Services of the type NodePort: 0.3.0 does not."""
 
-def format_table(interface: str, node_ports: Iterable[object]) -> str:
-    """Return the nft commands that create the table. `interface` is the VPN's. UDP is closed too, for HTTP/3."""
-    ports = sorted({80, 443, *(port for port in node_ports if type(port) is int and 0 < port < 65536)})
-    rules = (
-        "type filter hook prerouting priority dstnat - 10; policy accept;",
-        "ct direction reply accept",
-        *(f'iifname "{name}" accept' for name in ("lo", interface, *POD_INTERFACES)),
-        f"meta l4proto {{ tcp, udp }} th dport {{ {', '.join(map(str, ports))} }} fib daddr type local counter drop",
-    )
-    return f"table {TABLE} {{\nchain prerouting {{\n" + "\n".join(rules) + "\n}\n}\n"
+
+def format_table(  # noqa: PLR0913 - the keyword arguments are optional
+    interface: str,
+    node_ports: Iterable[object],
+    *,
+    open_ports: Iterable[object] | None = None,
+    cluster: PortFilter | None = None,
+    lan: Sequence[LanAddress] = (),
+    default: str | None = None,
+) -> str:
+    """Return the nft commands that create the table.
+
+    `interface` is the VPN's. `node_ports` lead to ports 80 and 443, and `open_ports` to Services of the type NodePort.
+    `cluster` has the ranges of pods, Services and the VPN. `default` is the interface of the default route.
+    """
+    cluster = cluster or PortFilter(interface=interface, inbound=Inbound())
+    trusted = list(cluster.trusted_rules(cluster.uplinks(lan, default)))
+    web = _port_set((*WEB_PORTS, *node_ports))
+    exempt = ALL_NODE_PORTS if open_ports is None else _port_set(open_ports)
+    restrict = [*trusted, "ct state related accept"]
+    if exempt:
+        restrict.append(f"meta l4proto {{ tcp, udp, sctp }} ct original proto-dst {{ {exempt} }} accept")
+    chains = {
+        "restrict": (*restrict, "counter drop"),
+        "routed": cluster.routed_rules(lan, default),
+        # A program may also listen on these ports itself. UDP is for HTTP/3.
+        "prerouting": (
+            "type filter hook prerouting priority dstnat - 10; policy accept;",
+            *trusted,
+            f"meta l4proto {{ tcp, udp }} th dport {{ {web} }} fib daddr type local counter drop",
+        ),
+        "translated": _translated(cluster),
+    }
+    return format_chains(TABLE, chains)
+
+
+def _translated(cluster: PortFilter) -> Iterator[str]:
+    """Yield a chain for connections that now lead to a pod, or to a node's VPN address. Docker's lead elsewhere."""
+    yield "type filter hook prerouting priority dstnat + 10; policy accept;"
+    yield "ct status & dnat == 0 accept"
+    for network in (*cluster.inbound.networks, *cluster.vpn_networks):
+        yield f"{'ip6' if ':' in network else 'ip'} daddr {network} jump restrict"
+    for name in (cluster.interface, *POD_INTERFACES):  # a CNI plugin may have its own pod range
+        yield f'fib daddr oifname "{name}" jump restrict'
+
+
+def _port_set(ports: Iterable[object]) -> str:
+    """Return the valid ports as the elements of an nftables set. They come from another machine."""
+    return ", ".join(map(str, sorted({port for port in ports if type(port) is int and 0 < port < 65536})))
 
 
 async def keep_ports_closed(host: JobHost) -> None:
     """Keep the table loaded until cancelled. It stays while Kubernetes runs without the agent. Raises NetworkError."""
-    if not (interface := (await host.closed_ports()).interface):
+    cluster = PortFilter.of(await host.closed_ports())
+    if not cluster.interface:
         raise NetworkError("p2p.apps.private is on, but Kubernetes does not use the VPN. Remove the setting")
     kernel = KernelReconciler()
     try:
         async with kernel.running():
-            async for _ in host.changes():
-                ports = responsible_master(host)[1].get("ports")
-                table = format_table(interface, ports if isinstance(ports, list | tuple) else ())
+            while True:
+                listed = _listed_ports(host)
+                web_ports, node_ports = listed
+                table = format_table(
+                    cluster.interface,
+                    web_ports or (),
+                    open_ports=node_ports,
+                    cluster=with_vpn_addresses(cluster),
+                    lan=lan_addresses(),
+                    default=default_interface(),
+                )
                 kernel.want("apps", DesiredState(tables={TABLE: table}))
                 await kernel.load_tables()
                 if reason := kernel.table_failures.get(TABLE):
                     raise NetworkError(f"p2p.apps.private is on, but the ports are open: {reason}. Install nftables")
+                await _wait_for_other_ports(host, listed)
     finally:
         if not host.is_needed:
             open_ports()
 
 
+def _listed_ports(host: JobHost) -> list[Sequence[object] | None]:
+    """Return the node ports that lead to 80 and 443, and those that stay open. None means that no master lists them."""
+    lists = (responsible_master(host)[1].get("ports"), responsible_master(host, SERVICE_PORTS)[1].get("open"))
+    return [each if isinstance(each, list | tuple) else None for each in lists]
+
+
+async def _wait_for_other_ports(host: JobHost, listed: object) -> None:
+    """Wait until the masters list other ports, or until it is time to read the LAN's addresses again."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(CHECK_INTERVAL):
+            await host.wait_until(lambda: _listed_ports(host) != listed)
+
+
 def open_ports() -> list[str]:
     """Delete the table, and return a line if it existed."""
-    nft = find_nft()
-    if nft is None or subprocess.run((nft, f"delete table {TABLE}"), capture_output=True, check=False).returncode:
+    if not remove_table(TABLE):
         return []
-    return [f"removed the nftables table {TABLE}: ports 80 and 443 are no longer restricted to the VPN"]
+    return [f"removed the nftables table {TABLE}: the applications are no longer restricted to the VPN"]

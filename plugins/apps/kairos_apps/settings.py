@@ -9,5 +9,5 @@ class AppSettings(Settings):
     """The section `p2p.apps`."""
 
     private: bool = setting(
-        default=False, description="Close ports 80 and 443, and their node ports, to everything but the VPN."
+        default=False, description="Open ports 80 and 443, LoadBalancer Services and host ports only to the VPN."
     )

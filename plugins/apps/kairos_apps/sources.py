@@ -11,6 +11,7 @@ from kairos_apps.changes import Target
 from kairos_apps.gateways import GATEWAY_KIND, GROUP, ROUTE_KIND, read_gateway, read_route
 from kairos_apps.holders import RECORD, read_holders
 from kairos_apps.ingresses import KIND, read_ingress
+from kairos_apps.listing import WEB_PORTS
 from kairos_apps.plan import KEY_SECRET, ROOT_NAME
 from kairos_core import SecretStr
 from kairos_sdk.kubernetes.cache import Cache, Query
@@ -36,7 +37,7 @@ def _definition(resource: str) -> Query[bool]:
 def _web_node_ports(service: Object) -> tuple[str, tuple[int, ...]] | None:
     """Return when a Service was created, and its node ports for 80 and 443."""
     ports = service.get("spec", {}).get("ports") or ()
-    found = tuple(each["nodePort"] for each in ports if each["port"] in (80, 443) and each.get("nodePort"))
+    found = tuple(each["nodePort"] for each in ports if each["port"] in WEB_PORTS and each.get("nodePort"))
     return (service["metadata"].get("creationTimestamp", ""), found) if found else None
 
 

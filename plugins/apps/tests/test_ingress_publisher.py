@@ -113,7 +113,7 @@ def verify(chain, host, root=ROOT):
 
 @pytest.mark.parametrize("job", [AppsJob, PrivatePortsJob])
 async def test_the_jobs_conform(job, monkeypatch):
-    monkeypatch.setattr("kairos_apps.private_ports.find_nft", lambda: None)  # leave this machine's tables alone
+    monkeypatch.setattr("kairos_sdk.kernel.nft.find_nft", lambda: None)  # leave this machine's tables alone
     await check_job(job)
 
 

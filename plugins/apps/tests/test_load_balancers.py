@@ -15,6 +15,7 @@ from kairos_apps.load_balancers import MAX_FINDINGS, RECORD, LoadBalancers
 from kairos_apps.port_holders import MAX_PORTS, Request, decide
 
 from kairos_core import EngineError, Member, PeerId, SecretStr
+from kairos_core.interfaces.job import ReservedPort
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.jobs import FakeJobHost
 from kairos_testing.k3s.in_process import api_server
@@ -143,6 +144,7 @@ async def cluster(tmp_path, monkeypatch):
         host.me = ONE
         host.others = [TWO]
         host.closed_ports = closed_ports
+        host.reserved_ports = lambda: [ReservedPort("53/udp", "DNS", is_only_in_vpn=True), ReservedPort("376/tcp", "a")]
         host.kubeconfig = SecretStr(kubeconfig)
         made = Cluster(host, KubernetesClient(kubeconfig, "user"))
         send = KubernetesClient._request
@@ -236,7 +238,7 @@ async def test_a_service_with_only_ipv6_gets_a_reason(cluster):
 
 async def test_no_service_gets_a_port_of_the_nodes(cluster):
     with socket.create_server((ONE.address, 0)) as listener:
-        numbers = (22, 53, 2380, 6443, 7443, 30001, listener.getsockname()[1])
+        numbers = (22, 53, 376, 2380, 6443, 7443, 30001, listener.getsockname()[1])
         await cluster.create(*(service(f"shop/on-{port}", port, ASSIGNED) for port in numbers))
         said = await cluster.reconcile()
     for port in numbers:

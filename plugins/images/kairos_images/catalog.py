@@ -19,11 +19,8 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from kairos_core import ControlError, PeerId, ProtocolError
-from kairos_images.settings import prefix
+from kairos_images.settings import PORT, prefix
 from kairos_sdk.blobs.store import Blob
-
-PORT = 376
-"""The registry's port. Only root can listen on it, so no other user can serve images under its name."""
 
 REGISTRY = f"localhost:{PORT}"
 

@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from kairos_core import ControlError, Finding, Job, JobHost, Metric, PeerService, Stream
-from kairos_images.settings import NAME, USES, ImageSettings, prefix
+from kairos_core.interfaces.job import ReservedPort
+from kairos_images.settings import NAME, PORT, USES, ImageSettings, prefix
 
 if TYPE_CHECKING:
     from kairos_images.library import Library
@@ -51,6 +52,9 @@ class ImagesJob(Job):
 
     def examine(self) -> Sequence[Finding]:
         return list(self._library.findings()) if self._library else ()
+
+    def reserved_ports(self) -> Sequence[ReservedPort]:
+        return [ReservedPort(f"{PORT}/tcp", "pushed images")]
 
     def metrics(self) -> Sequence[Metric]:
         return self._library.metrics() if self._library else ()

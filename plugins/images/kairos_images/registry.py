@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
 from typing import NoReturn
 
 from starlette.applications import Starlette
@@ -15,9 +16,10 @@ from starlette.responses import JSONResponse, Response, StreamingResponse
 from starlette.routing import Route
 
 from kairos_app.api.server import serve_http
-from kairos_core import ControlError, KairosError
-from kairos_images.catalog import CURRENT, INDEX, MANIFEST, PORT
+from kairos_core import ControlError, KairosError, interface_addresses
+from kairos_images.catalog import CURRENT, INDEX, MANIFEST
 from kairos_images.fetcher import Fetcher
+from kairos_images.settings import PORT
 from kairos_sdk.blobs.store import Blob
 
 logger = logging.getLogger(__name__)
@@ -45,7 +47,9 @@ class Registry:
         try:
             while True:
                 try:
-                    async with serve_http(self.app, "127.0.0.1", PORT, advice=advice):
+                    async with AsyncExitStack() as servers:
+                        for address in _loopback_addresses():
+                            await servers.enter_async_context(serve_http(self.app, address, PORT, advice=advice))
                         self.problem = ""
                         await asyncio.Future()
                 except ControlError as error:
@@ -93,6 +97,12 @@ class Registry:
                     yield data
         except (KairosError, OSError) as error:
             logger.warning("cannot serve a file of an image: %s", error)
+
+
+def _loopback_addresses() -> list[str]:
+    """Return the addresses of `localhost`. containerd may try ::1 first, so no other program must answer there."""
+    has_ipv6 = any(each.own.ip.is_loopback and each.own.version == 6 for each in interface_addresses())
+    return ["127.0.0.1", "::1"] if has_ipv6 else ["127.0.0.1"]
 
 
 def _error(status: int, code: str, message: str) -> Response:

@@ -9,6 +9,9 @@ from kairos_core import Settings, setting
 NAME = "images"
 """The name of the job, of the peer service, of the topic, and of the directory in the agent's state."""
 
+PORT = 376
+"""The registry's port. Only root can listen on it, so no other user can serve images under its name."""
+
 USES = "image-uses"
 """The topic in which each master names the workloads that cannot pull their image."""
 

@@ -8,7 +8,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from kairos_core import Finding, Job, JobHost
-from kairos_names.settings import NamesSettings, Switch
+from kairos_core.interfaces.job import ReservedPort
+from kairos_names.settings import DNS_PORT, NamesSettings, Switch
 
 USED_MARK = "names-used"
 """Marker file in the state directory: names were written, and must be removed when `p2p.dns` is turned off."""
@@ -37,6 +38,16 @@ class Names(Job):
 
     def examine(self) -> Sequence[Finding]:
         return tuple(self._findings.values())
+
+    def reserved_ports(self) -> Sequence[ReservedPort]:
+        if not self._is_on or not self._settings.port:
+            return ()
+        # A Pi-hole in the cluster may still serve the LAN on port 53.
+        return [
+            ReservedPort(f"{number}/{protocol}", "DNS", is_only_in_vpn=number == DNS_PORT)
+            for number in sorted({DNS_PORT, self._settings.port})
+            for protocol in ("tcp", "udp")
+        ]
 
     def remove(self) -> Sequence[str]:
         from kairos_names.hosts_file import HostsFile

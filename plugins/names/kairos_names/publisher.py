@@ -19,10 +19,10 @@ from kairos_names.applications import application_records
 from kairos_names.coredns import OWNER, configure, server_block
 from kairos_names.hosts_file import HostsFile, ReadOnlyHostsError
 from kairos_names.patterns import PATTERNS, Patterns
-from kairos_names.redirect import DNS_PORT, PortRedirect, remove_tables
+from kairos_names.redirect import PortRedirect, remove_tables
 from kairos_names.resolved import routing_domain
 from kairos_names.server import DnsServer
-from kairos_names.settings import NamesSettings
+from kairos_names.settings import DNS_PORT, NamesSettings
 from kairos_names.upstream import find_upstream
 from kairos_names.zone import DOMAIN, RECORDS, Zone, make_zone
 from kairos_sdk.datastore.operations import finish_in_thread

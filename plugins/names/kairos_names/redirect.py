@@ -14,14 +14,13 @@ from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 
 from kairos_core import Address, KairosError, NetworkError
+from kairos_names.settings import DNS_PORT
 from kairos_sdk.kernel.nft import delete_table, run_nft
 from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredState
 
-DNS_PORT = 53
-
 _PREFIX = "ip kairos_names_"
-_PRIORITY = -90  # after the NAT rules of Docker and of Kubernetes' host ports (-100), so that those take precedence
+_PRIORITY = -120  # before the rules for reserved ports (-110), and those of Kubernetes and Docker (-100)
 
 
 class PortRedirect:

@@ -6,6 +6,8 @@ from ipaddress import IPv4Address
 
 from kairos_core import Settings, setting
 
+DNS_PORT = 53
+
 
 class Switch(Settings):
     """The setting `p2p.dns`, which enables DNS names."""

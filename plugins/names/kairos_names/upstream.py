@@ -9,7 +9,7 @@ from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 
 from kairos_core import Address
-from kairos_names.redirect import DNS_PORT
+from kairos_names.settings import DNS_PORT
 
 
 def find_upstream(configured: IPv4Address | None, root: Path, members: Container[str | None]) -> Address | None:

@@ -1,0 +1,152 @@
+"""On a master, tells the nodes which ports the Services open, and keeps the Services off the reserved ports."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from ipaddress import IPv4Network, ip_address
+from typing import Any, NamedTuple
+
+from kairos_apps.controller import RESYNC, Controller
+from kairos_apps.listing import SERVICE_PORTS, WEB_PORTS
+from kairos_apps.port_policies import policies
+from kairos_core import ApiServerUnavailableError, EngineError, Finding, JobHost, Severity
+from kairos_core.interfaces.job import ReservedPort
+from kairos_sdk.firewall.reserved_ports import purposes_of, reserved_ports
+from kairos_sdk.kubernetes.cache import Query, cache_of
+from kairos_sdk.kubernetes.client import KubernetesClient, Object
+from kairos_sdk.text import clean
+
+CHECK = "reserved ports"
+
+MAX_OPEN = 3000
+"""Node ports that the entry lists, at 3 bytes each. Kubernetes' default range has 2,768."""
+
+MAX_BALANCERS = 30
+"""LoadBalancer Services that the entry names, at up to 160 bytes each. It counts the others."""
+
+MAX_SHOWN = 8
+"""Ports of a Service that the entry lists."""
+
+MAX_FINDINGS = 10
+
+
+class Service(NamedTuple):
+    """A Service that can be reached from outside the cluster.
+
+    `ports` has the protocol in lower case, the port, and the node port or 0. `addresses` are its external ones.
+    """
+
+    type: str
+    has_class: bool
+    ports: tuple[tuple[str, int, int], ...]
+    addresses: tuple[str, ...]
+
+
+def read_service(item: Object) -> Service | None:
+    """Return the needed parts of a Service, or None if it has only a cluster IP."""
+    spec = item.get("spec", {})
+    ingress = item.get("status", {}).get("loadBalancer", {}).get("ingress") or ()
+    addresses = (*(spec.get("externalIPs") or ()), *(each["ip"] for each in ingress if "ip" in each))
+    if spec.get("type") not in ("NodePort", "LoadBalancer") and not addresses:
+        return None
+    ports = tuple(
+        (each.get("protocol", "TCP").lower(), each["port"], each.get("nodePort", 0))
+        for each in (spec.get("ports") or ())[:MAX_OPEN]
+    )
+    return Service(spec.get("type", ""), "loadBalancerClass" in spec, ports, addresses[:MAX_OPEN])
+
+
+class ServicePorts(Controller):
+    """Runs on every master, so that the list in the ledger outlives any of them."""
+
+    def __init__(self, host: JobHost, pool: IPv4Network | None) -> None:
+        super().__init__(host)
+        self._pool = pool
+        self._reserved: list[ReservedPort] = []
+        self._next_attempt = 0.0
+        self._policy_error = ""
+
+    def is_responsible(self) -> bool:
+        return self.host.kubeconfig is not None
+
+    async def reconcile(self, client: KubernetesClient) -> Sequence[Finding]:
+        services = self.watched("Service", read_service)
+        has_host_ports = any(map(_is_balancer, services.values())) and self._has_service_lb()
+        self.host.publish(SERVICE_PORTS, entry_for(services, has_host_ports=has_host_ports))
+        if not self._reserved:
+            inbound = (await self.host.closed_ports()).inbound
+            ports = reserved_ports(self.host.reserved_ports(), inbound)
+            self._reserved = [each for each in ports if not each.is_only_in_vpn]
+        await self._apply_policies(client)
+        findings = list(self._conflicts(services, has_host_ports=has_host_ports))[:MAX_FINDINGS]
+        if self._policy_error and has_host_ports:
+            message = f"Kubernetes does not refuse Services on the nodes' own ports: {self._policy_error}"
+            findings.append(Finding(CHECK, Severity.NOTE, message, "check that `kubectl version` shows 1.31 or later"))
+        return findings
+
+    def _has_service_lb(self) -> bool:
+        """Return True if k3s' ServiceLB runs. Its DaemonSets exist also while all their pods are refused."""
+        query = Query("apps/v1/DaemonSet", _is_of_service_lb, namespace="kube-system")
+        return bool(self.table(cache_of(self.host), query).objects)
+
+    async def _apply_policies(self, client: KubernetesClient) -> None:
+        """Write the admission policies, at most once a minute. A restore may have brought back older ones."""
+        if time.monotonic() < self._next_attempt:
+            return
+        try:
+            for item in policies(self._reserved, self._pool):
+                await client.apply(item)
+            self._policy_error = ""
+        except ApiServerUnavailableError:
+            raise
+        except EngineError as error:
+            self._policy_error = clean(str(error), 300)
+        self._next_attempt = time.monotonic() + RESYNC
+
+    def _conflicts(self, services: Mapping[str, Service], *, has_host_ports: bool) -> Iterator[Finding]:
+        purposes = purposes_of(self._reserved)
+        for key, service in sorted(services.items()):
+            is_in_vpn = self._pool and any(ip_address(each) in self._pool for each in service.addresses)
+            if not is_in_vpn and not (has_host_ports and _is_balancer(service)):
+                continue
+            if taken := [(protocol, port) for protocol, port, _ in service.ports if (protocol, port) in purposes]:
+                namespace, _, name = key.partition("/")
+                message = (
+                    f"the Service {key} cannot have port {taken[0][1]}: the nodes need it for {purposes[taken[0]]}"
+                )
+                remedy = f"Change its port, or its type to NodePort: kubectl edit service {name} -n {namespace}"
+                yield Finding(CHECK, Severity.NOTE, message, remedy)
+
+
+def entry_for(services: Mapping[str, Service], *, has_host_ports: bool) -> dict[str, Any]:
+    """Return a master's ledger entry. The plugin's README describes the format."""
+    open_ports: set[int] = set()
+    balancers = []
+    for key, service in sorted(services.items()):
+        if service.type == "NodePort":
+            open_ports.update(node_port for _, port, node_port in service.ports if port not in WEB_PORTS)
+        elif service.type == "LoadBalancer" and not _is_ingress_controller(key, service):
+            ports = [port for _, port, _ in service.ports] if has_host_ports and _is_balancer(service) else []
+            ports += [node_port for _, _, node_port in service.ports if node_port]
+            if ports:
+                balancers.append([key, list(dict.fromkeys(ports))[:MAX_SHOWN]])
+    return {
+        "open": sorted(open_ports - {0})[:MAX_OPEN],
+        "balancers": balancers[:MAX_BALANCERS],
+        "more": len(balancers[MAX_BALANCERS:]),
+    }
+
+
+def _is_balancer(service: Service) -> bool:
+    """Return True for a Service of the cluster's default load balancer."""
+    return service.type == "LoadBalancer" and not service.has_class
+
+
+def _is_ingress_controller(key: str, service: Service) -> bool:
+    """Recognize k3s' Traefik. Every cluster has it, and it matters only once there are applications."""
+    return key.startswith("kube-system/") and all(port in WEB_PORTS for _, port, _ in service.ports)
+
+
+def _is_of_service_lb(daemon_set: Object) -> bool | None:
+    return daemon_set["metadata"]["name"].startswith("svclb-") or None

@@ -1,0 +1,124 @@
+"""The list of open ports and the findings, with the fake API server. The admission policies run on real Kubernetes."""
+
+import asyncio
+from contextlib import suppress
+from ipaddress import IPv4Network
+
+import msgpack
+import pytest
+from kairos_apps import job
+from kairos_apps.job import PrivatePortsJob
+from kairos_apps.listing import SERVICE_PORTS
+from kairos_apps.service_ports import MAX_BALANCERS, ServicePorts, entry_for, read_service
+from kairos_apps.settings import AppSettings
+
+from kairos_core import EngineState, Inbound, SecretStr
+from kairos_core.host.lan_addresses import LanAddress
+from kairos_core.interfaces.job import ClosedPorts, ClusterInfo, ReservedPort
+from kairos_sdk.kubernetes.client import KubernetesClient
+from kairos_testing.jobs import FakeJobHost
+from kairos_testing.k3s.in_process import api_server
+
+POLICY = "admissionregistration.k8s.io/v1/ValidatingAdmissionPolicy"
+
+
+def service(key, kind, ports, **spec):
+    namespace, _, name = key.partition("/")
+    spec |= {"type": kind, "ports": [{"port": port, "nodePort": node_port} for port, node_port in ports.items()]}
+    return {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name, "namespace": namespace}, "spec": spec}
+
+
+def entry(*items, has_host_ports):
+    services = {"{namespace}/{name}".format(**each["metadata"]): read_service(each) for each in items}
+    return entry_for({key: each for key, each in services.items() if each}, has_host_ports=has_host_ports)
+
+
+SERVICES = (
+    service("default/db", "LoadBalancer", {5432: 31000}),
+    service("default/closed", "LoadBalancer", {5433: 0}),
+    service("default/other", "LoadBalancer", {5434: 31001}, loadBalancerClass="example.com/other"),
+    service("default/game", "NodePort", {25565: 31002, 443: 31003}),
+    service("default/inner", "ClusterIP", {22: 0}),
+    service("kube-system/traefik", "LoadBalancer", {80: 31004, 443: 31005}),
+)
+
+
+@pytest.fixture
+def host(tmp_path):
+    async def closed_ports():
+        return ClosedPorts(interface="kairos0", inbound=Inbound())
+
+    made = FakeJobHost(tmp_path)
+    made.cluster = ClusterInfo(id="a", generation=1, masters=frozenset([made.me.peer]))
+    made.engine_state = EngineState.READY
+    made.closed_ports = closed_ports
+    made.reserved_ports = lambda: [
+        ReservedPort("376/tcp", "pushed images"),
+        ReservedPort("53/tcp", "DNS", is_only_in_vpn=True),
+    ]
+    return made
+
+
+def test_only_the_type_node_port_stays_open_and_only_service_lb_opens_the_services_own_port():
+    with_service_lb = [["default/closed", [5433]], ["default/db", [5432, 31000]], ["default/other", [31001]]]
+    assert entry(*SERVICES, has_host_ports=True) == {"open": [31002], "balancers": with_service_lb, "more": 0}
+    assert entry(*SERVICES, has_host_ports=False)["balancers"] == [["default/db", [31000]], ["default/other", [31001]]]
+
+
+def test_the_largest_list_fits_into_a_ledger_entry():
+    ports = {number: number for number in range(30000, 34000)}
+    balancers = [service(f"{'n' * 63}/{number:063}", "LoadBalancer", ports) for number in range(100)]
+    largest = entry(service("default/all", "NodePort", ports), *balancers, has_host_ports=True)
+    assert set(range(30000, 32768)) <= set(largest["open"])
+    assert largest["more"] == 100 - MAX_BALANCERS
+    assert len(msgpack.packb(largest)) < 16_000
+
+
+@pytest.mark.parametrize(("address", "count"), [("1.2.3.4", 3), ("2a01::1", 3), ("192.168.1.7", 0)])
+async def test_each_load_balancer_is_reported_on_a_public_address(host, monkeypatch, address, count):
+    monkeypatch.setattr(job, "lan_addresses", lambda: [LanAddress("eth0", address)])
+    host.publish(SERVICE_PORTS, entry(*SERVICES, has_host_ports=True))
+    ports = PrivatePortsJob(AppSettings())
+    await ports.run(host)
+    messages = [each.message for each in ports.examine()]
+    assert len(messages) == count
+    if count:
+        assert f"the Service default/db may be open to the Internet at {address} (ports: 5432, 31000)" in messages
+
+    host.publish(SERVICE_PORTS, {"balancers": [["a", 5]], "more": "x"})
+    assert ports.examine() == []
+
+
+async def test_a_master_names_the_services_that_list_a_port_of_the_nodes(host, tmp_path):
+    async def until(holds):
+        async with asyncio.timeout(60):
+            while not holds():  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+
+    with api_server(tmp_path) as kubeconfig:
+        host.kubeconfig = SecretStr(kubeconfig)
+        api = KubernetesClient(kubeconfig, "user")
+        await api.create(service("default/registry", "LoadBalancer", {376: 31000}))
+        await api.create(service("default/pihole", "LoadBalancer", {53: 31001}))
+        await api.create(service("default/own", "ClusterIP", {6443: 0}, externalIPs=["192.168.1.200"]))
+        await api.create(service("default/api", "ClusterIP", {6443: 0}, externalIPs=["10.1.0.2"]))
+        master = ServicePorts(host, IPv4Network("10.1.0.0/24"))
+        task = asyncio.create_task(master.run())
+        try:
+            await until(lambda: master.findings)
+            assert [each.message for each in master.findings] == [
+                "the Service default/api cannot have port 6443: the nodes need it for Kubernetes"
+            ]
+            metadata = {"name": "svclb-registry-1", "namespace": "kube-system"}
+            await api.create({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": metadata})
+            await until(lambda: len(master.findings) > 1)
+            assert [each.message for each in master.findings[1:]] == [
+                "the Service default/registry cannot have port 376: the nodes need it for pushed images"
+            ]
+            reserved = (await api.get(POLICY, "", "kairos-host-ports"))["spec"]["variables"][0]["expression"]
+            assert '"TCP port 376"' in reserved
+            assert '"TCP port 53"' not in reserved
+        finally:
+            task.cancel()
+            with suppress(asyncio.CancelledError):
+                await task
