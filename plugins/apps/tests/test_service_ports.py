@@ -86,7 +86,7 @@ async def test_each_load_balancer_is_reported_on_a_public_address(host, monkeypa
         assert f"the Service default/db may be open to the Internet at {address} (ports: 5432, 31000)" in messages
 
     host.publish(SERVICE_PORTS, {"balancers": [["a", 5]], "more": "x"})
-    assert ports.examine() == []
+    assert not ports.examine()
 
 
 async def test_a_master_names_the_services_that_list_a_port_of_the_nodes(host, tmp_path):
