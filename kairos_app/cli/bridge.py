@@ -16,7 +16,14 @@ import click
 from kairos_app.api.clusters import selected_cluster
 from kairos_app.cli.bridge_files import files_directory
 from kairos_app.cli.ignored_flags import GoFlags, pass_over
-from kairos_app.cli.local_agent import BRIDGE_RUN, LocalAgent, choose_listening, find_users_bridge, without_tunnel
+from kairos_app.cli.local_agent import (
+    BRIDGE_RUN,
+    LocalAgent,
+    choose_listening,
+    find_users_bridge,
+    with_free_vpn_port,
+    without_tunnel,
+)
 from kairos_app.cli.options import cluster_option, config_option
 from kairos_app.cli.rootless import make_run_directory, needs_root, unprivileged
 from kairos_app.cli.run_node import Listening, run_node
@@ -120,6 +127,7 @@ def bridge(run_dir: Path | None, api: str | None, lease_dir: Path | None, **give
     run_dir = make_run_directory(run_dir or (BRIDGE_RUN if agent and agent.status else None))
     if not given["on_demand"]:
         _take_over(config)
+        config = with_free_vpn_port(config)
     other = find_users_bridge(run_dir)
     if given["on_demand"] and api is None:
         listening = Listening.on_free_port(run_dir)

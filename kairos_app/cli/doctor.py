@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -57,7 +58,9 @@ def doctor(  # noqa: PLR0913 - the options of the command
     answer = [] if machine_only else _agent(api)
     agent = [_document(answer)] if isinstance(answer, Finding) else answer
     may_be_node = IS_LINUX and (paths or machine_only or not api)
-    machine = _machine(paths, has_agent=answer is agent) if may_be_node else []
+    has_agent = answer is agent
+    guest_port = _guest_port(api) if may_be_node and has_agent and not machine_only else 0
+    machine = _machine(paths, has_agent=has_agent, guest_port=guest_port) if may_be_node else []
     # The agent repeats these findings for a network that it could not start.
     findings = [*machine, *(finding for finding in agent if finding not in machine)]
     if bundle is not None:
@@ -104,7 +107,18 @@ def _report_others(node: str | None, bundle: Path | None, api: str | None, *, as
         raise SystemExit(1)
 
 
-def _machine(paths: tuple[Path, ...], *, has_agent: bool) -> list[dict[str, Any]]:
+def _guest_port(api: str | None) -> int:
+    """Return the UDP port of the running VPN if that has WireGuard guests, or else 0."""
+    client = ApiClient(api)
+    with suppress(KairosError):  # the agent's own findings say why
+        for name in client.get("status").get("networks", ()):
+            state = client.get("networks", name)
+            if any(member.get("kind") == "guest" for member in state.get("members", ())):
+                return int(state.get("port", 0))
+    return 0
+
+
+def _machine(paths: tuple[Path, ...], *, has_agent: bool, guest_port: int = 0) -> list[dict[str, Any]]:
     """Check this machine. Without a configuration, as on an administrator's laptop, there are no findings."""
     from kairos_app.install.network_files import with_applied
     from kairos_core.host.files import read_documents
@@ -117,7 +131,7 @@ def _machine(paths: tuple[Path, ...], *, has_agent: bool) -> list[dict[str, Any]
         return []
     from kairos_app.doctor.host_checks import examine_host
 
-    return [_document(finding) for finding in examine_host(documents, has_agent=has_agent)]
+    return [_document(finding) for finding in examine_host(documents, has_agent=has_agent, guest_port=guest_port)]
 
 
 def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]], api: str | None) -> None:

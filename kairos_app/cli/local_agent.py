@@ -82,6 +82,22 @@ class LocalAgent:
         return self.status is not None and self.status.get("network_hash", network) == network
 
 
+def with_free_vpn_port(config: Config) -> Config:
+    """Let `kairos bridge` use any UDP port if the nodes' `p2p.vpn.port` is taken, as by another cluster's bridge."""
+    from kairos_core.registry.builtin_names import overlay_settings
+
+    vpn = overlay_settings(config)
+    if vpn is None or not vpn.port:
+        return config
+    try:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            probe.bind(("", vpn.port))
+    except OSError:
+        settings = {key: replace(vpn, port=0) if each is vpn else each for key, each in config.settings.items()}
+        return replace(config, settings=settings)
+    return config
+
+
 def without_tunnel(config: Config) -> Config:
     """Turn off the VPN and DNS in the configuration of `kairos bridge`, because the local agent provides both."""
     from kairos_core.agent.assembly import network_block

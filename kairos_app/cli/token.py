@@ -90,6 +90,7 @@ def new_cloud_config(nodes: int, avoid: Iterable[IPv4Network] = ()) -> str:
 
 def _config_lines(token: Token, nodes: int, pool: IPv4Network | None = None) -> Iterator[str]:
     from kairos_core.cluster.address_pool import pod_network_for
+    from kairos_core.net.vpn_settings import NEW_CLUSTER_PORT
     from kairos_sdk.overlay.random_pool import random_pool
 
     pool = pool or random_pool(nodes)
@@ -105,6 +106,7 @@ def _config_lines(token: Token, nodes: int, pool: IPv4Network | None = None) -> 
     yield "  dns: true  # names such as node-2.kairos, for machines and applications"
     yield "  vpn:"
     yield "    firewall: true  # close Kubernetes' ports to everything but the VPN"
+    yield f"    port: {NEW_CLUSTER_PORT}  # UDP; phones connect only if a machine's firewall admits it"
     yield f"    subnet: {pool}  # VPN addresses; the same on every node"
 
 

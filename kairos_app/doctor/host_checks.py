@@ -40,6 +40,7 @@ from kairos_core.registry.registry import PluginRegistry, load_plugins
 from kairos_core.registry.selection import selected_names
 from kairos_core.runtime.node_ip import saved_node_ip
 from kairos_core.system import is_root
+from kairos_sdk.firewall.guest_port import examine_guest_port
 from kairos_sdk.firewall.iptables import read_all_rules
 from kairos_sdk.firewall.port_filter import port_filter_of
 from kairos_sdk.firewall.required_ports import MDNS, examine_firewall, openings_of
@@ -75,8 +76,11 @@ class MachineFacts:
     lost_node_ip: str = field(default="", kw_only=True)  # the saved node IP, if no interface has it any more
 
 
-def examine_host(documents: Sequence[Document], *, has_agent: bool) -> Iterator[Finding]:
-    """Validate this machine's configuration files, run all checks on this machine, and yield the findings."""
+def examine_host(documents: Sequence[Document], *, has_agent: bool, guest_port: int = 0) -> Iterator[Finding]:
+    """Validate this machine's configuration files, run all checks on this machine, and yield the findings.
+
+    `guest_port` is the UDP port of the running VPN if that has WireGuard guests, or else 0.
+    """
     plugins = load_plugins()
     try:
         config = with_network(parse_config(documents, plugins.sections()), plugins)
@@ -92,6 +96,7 @@ def examine_host(documents: Sequence[Document], *, has_agent: bool) -> Iterator[
     yield from warnings or [Finding("configuration", Severity.OK, f"{files} valid")]
     previews, machine = possible_previews(config, plugins), look(documents, DEFAULT_STATE)
     yield from examine_machine(machine, config, previews)
+    yield from examine_guests(machine, config, guest_port)
     yield from examine_kubernetes_ports(machine, config, plugins, previews)
     yield from examine_traffic(machine, config, previews)
     yield from examine_host_networks(config, plugins)
@@ -136,6 +141,18 @@ def examine_machine(
     yield secrecy(machine.public, config)
     yield _firewall(machine, config, previews)
     yield _disk_space(machine)
+
+
+def examine_guests(machine: MachineFacts, config: Config, port: int) -> Iterator[Finding]:
+    """Yield a finding on whether WireGuard guests reach the VPN's UDP port. `port` is 0 if there are none."""
+    if not port:
+        return
+    found = examine_guest_port(port, machine.ruleset, machine.ufw, machine.lan)
+    if found.verdict is Severity.WRONG and not overlay_port(config):
+        # The guests' files have this port, so another one would need new files.
+        remedy = f"{found.remedy}  # to keep this port, set p2p.vpn.port: {port} on this machine"
+        found = replace(found, message=f"{found.message}, which is random without p2p.vpn.port", remedy=remedy)
+    yield found
 
 
 def examine_kubernetes_ports(
@@ -307,7 +324,7 @@ def _peer_port(config: Config) -> int | None:
 
 def _firewall(machine: MachineFacts, config: Config, previews: Sequence[tuple[NodePlan, Preview]]) -> Finding:
     port = _peer_port(config) or USUAL_PORT
-    # A dynamic port needs no rule: both ends send first, and the firewall allows replies.
+    # Between nodes, a random port needs no rule: both ends send first. For phones, see `examine_guests`.
     fixed = overlay_port(config)
     peers = (f"{port}/tcp", f"{port}/udp", *([f"{fixed}/udp"] if fixed else []))
     if metrics := lan_metrics_port(config):

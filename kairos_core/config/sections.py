@@ -52,6 +52,7 @@ class Vpn(Settings):
     )
     interface: TunnelName = setting(default=DEFAULT_TUNNEL, description="Name of the tunnel interface (extension).")
     firewall: bool = setting(default=False, description="Allow Kubernetes ports only from the VPN (extension).")
+    port: int = setting(default=0, ge=0, le=65535, description="The tunnel's UDP port; 0: a random one (extension).")
 
     @property
     def used(self) -> bool:

@@ -10,6 +10,10 @@ from kairos_core.net.prefixes import NEVER_ROUTED, Prefix
 from kairos_core.settings import After, Before, Settings, Shown, setting
 
 DEFAULT_SUBNET = IPv4Network("10.1.0.0/24")
+NEW_CLUSTER_PORT = 7376
+"""The `port` in a new cluster's file. A firewall needs a rule for phones, so it must be fixed. It is near Kairos' other
+ports, below the kernel's ephemeral range and the NodePorts, and differs from those of WireGuard and flannel
+(51820-51821) and of Tailscale (41641)."""
 OVERHEAD = 80
 """Bytes that WireGuard adds to an inner packet, at most: IPv6 header 40, UDP header 8, transport header 16, tag 16."""
 MAX_MTU = 1500 - OVERHEAD

@@ -9,7 +9,7 @@ Source: docs.k3s.io, installation/requirements.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from ipaddress import ip_network
 
 from kairos_core.host.lan_addresses import LanAddress
@@ -59,7 +59,23 @@ def examine_firewall(ruleset: Ruleset | None, ufw: str, openings: RequiredPorts,
         listed = ", ".join(openings.ports)
         return Finding("firewall", Severity.NOTE, message, f"check that these ports are allowed: {listed}")
     allowed = Allowance(openings.ports, openings.interface, openings.networks, lan[0].interface if lan else "")
-    return examine_packets("firewall", ruleset, list(_packets(openings, lan)), allowed, ufw)
+    found = examine_packets("firewall", ruleset, list(_packets(openings, lan)), allowed, ufw)
+    if found.verdict is Severity.WRONG and openings.networks:
+        return _with_forwarding(found, ruleset, openings)
+    return found
+
+
+def _with_forwarding(found: Finding, ruleset: Ruleset, openings: RequiredPorts) -> Finding:
+    """Add the commands that let traffic through to pods and from them, so that a firewall is opened only once.
+
+    ufw drops forwarded packets by default, and `kairos deploy` opens it before any pod exists.
+    """
+    allowed = Allowance(interface=openings.interface, networks=openings.networks)
+    forwarding = examine_packets(found.check, ruleset, list(_forwarded_packets(openings)), allowed)
+    if forwarding.verdict is not Severity.WRONG:
+        return found
+    commands = dict.fromkeys(f"{found.remedy}; {forwarding.remedy}".split("; "))
+    return replace(found, message=f"{found.message}; {forwarding.message}", remedy="; ".join(commands))
 
 
 def examine_packets(
@@ -113,3 +129,12 @@ def _packets(openings: RequiredPorts, lan: Sequence[LanAddress]) -> Iterator[tup
     for network in openings.networks:
         first = str(ip_network(network, strict=False)[1])
         yield f"pods and services ({network})", Packet("tcp", API_PORT, "cni0", first, destination=first)
+
+
+def _forwarded_packets(openings: RequiredPorts) -> Iterator[tuple[str, Packet]]:
+    """Yield sample packets between the VPN and a pod on this machine."""
+    pod = str(ip_network(openings.networks[0], strict=False)[2])
+    label = "the traffic of pods"
+    yield label, Packet("tcp", 443, "cni0", pod, out=openings.interface or "cni0", destination=pod)
+    if openings.interface:
+        yield label, Packet("tcp", 443, openings.interface, openings.member, out="cni0", destination=pod)

@@ -17,6 +17,7 @@ from kairos_app.cli.run_node import Listening
 from kairos_core.config import Config
 from kairos_core.crypto.token import format_token, new_token, parse_token
 from kairos_core.errors import ConfigError
+from kairos_core.net.vpn_settings import VpnSettings
 
 TOKEN = format_token(new_token(lambda alphabet: alphabet[6]))
 
@@ -233,3 +234,15 @@ def test_a_bridge_that_conflicts_with_another_does_not_join_and_says_how_to_stop
     assert f"with {flag}" in error
     assert error.endswith(f"kill {os.getpid()}")
     assert not hasattr(run, "config")
+
+
+def test_a_bridge_takes_any_vpn_port_if_the_port_of_the_nodes_is_in_use(run: Run, tmp_path: Path) -> None:
+    file = tmp_path / "kairos.yaml"
+    with socket.socket(type=socket.SOCK_DGRAM) as taken:
+        taken.bind(("127.0.0.1", 0))
+        port = taken.getsockname()[1]
+        file.write_text(f"p2p:\n  network_token: {TOKEN}\n  vpn: {{port: {port}, mtu: 1300}}\n")
+        bridge(tmp_path, "--config", str(file))
+        assert run.config.settings["p2p.vpn"] == VpnSettings(mtu=1300)
+    bridge(tmp_path, "--config", str(file))
+    assert run.config.settings["p2p.vpn"] == VpnSettings(mtu=1300, port=port)

@@ -6,7 +6,14 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
-from kairos_app.doctor.host_checks import BORN, MIN_FREE_BYTES, MachineFacts, examine_health, examine_machine
+from kairos_app.doctor.host_checks import (
+    BORN,
+    MIN_FREE_BYTES,
+    MachineFacts,
+    examine_guests,
+    examine_health,
+    examine_machine,
+)
 from kairos_core.config import Config, parse_config
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.errors import EngineError
@@ -138,3 +145,13 @@ def test_kubernetes_health_is_checked_without_an_agent(
 def test_doctor_reports_an_unreadable_state_file_of_the_kubernetes_service(config: Config) -> None:
     [found] = health(Left(trouble="the record is readable only by root"), config)
     assert (found.verdict, found.message) == (Severity.WRONG, "the record is readable only by root")
+
+
+def test_a_blocked_random_port_is_a_problem_only_with_guests(config: Config) -> None:
+    shut = replace(HEALTHY, ruleset=SHUT)
+    assert list(examine_guests(shut, config, 0)) == []
+    assert [each.verdict for each in examine_guests(HEALTHY, config, 40123)] == [Severity.OK]
+    [finding] = examine_guests(shut, config, 40123)
+    assert finding.verdict is Severity.WRONG
+    assert "blocks 40123/udp, the VPN's port, which is random without p2p.vpn.port" in finding.message
+    assert "udp dport '{ 40123 }' accept" in finding.remedy

@@ -111,3 +111,15 @@ def test_the_ufw_firewall_is_checked_by_reading_its_rules_file() -> None:
     assert "8472/udp on kairos0" in inside.message
     trusted = ALLOWED + "### tuple ### allow any any 0.0.0.0/0 any 0.0.0.0/0 in_kairos0\n"
     assert examine_firewall(UFW, trusted, openings("kairos0"), LAN).verdict is Severity.OK
+
+
+def test_the_commands_that_open_ufw_also_let_it_forward_to_pods() -> None:
+    forward = {"chain": {"family": "ip", "table": "filter", "name": "FORWARD", "hook": "forward", "policy": "drop"}}
+    found = examine_firewall([*UFW, forward], ALLOWED, openings("kairos0"), LAN)
+    assert found.remedy.split("; ")[-3:] == [
+        "ufw route allow in on kairos0",
+        "ufw route allow from 10.42.0.0/16",
+        "ufw route allow from 10.43.0.0/16",
+    ]
+    # Flannel adds rules of its own, so a policy such as Docker's alone keeps no machine from becoming a node.
+    assert examine_firewall([forward], "", openings("kairos0"), LAN).verdict is Severity.OK

@@ -147,6 +147,8 @@ def _network_lines(p2p: dict[str, Any], choices: Choices, peers: Sequence[str]) 
     yield "  vpn:"
     yield "    # Addresses of the machines in the VPN. No machine may use this network for anything else."
     yield f"    subnet: {p2p['vpn']['subnet']}"
+    yield "    # The VPN's UDP port. Phones connect only if a machine's firewall admits it."
+    yield f"    port: {p2p['vpn']['port']}"
     yield "    # Close Kubernetes' ports to everything but the VPN. Needs nftables."
     yield "    firewall: true"
     yield "  # Masters in addition to the first. With 2, the cluster survives the loss of one."

@@ -29,6 +29,9 @@ MAX_SEEDS = 5
 
 FIREWALL = "firewall"
 
+OTHER_VPN_PORT = "mkdir -p /etc/kairos; echo 'p2p: {vpn: {port: 7377}}' >/etc/kairos/kairos_port.yaml"
+"""The agent reads that file after kairos.yaml, which a new cluster does not have yet."""
+
 TOLERATED = frozenset(("VPN firewall", "MTU", "secrecy", "forwarding"))
 """The checks whose problems do not keep a cluster from forming. They are only printed."""
 
@@ -158,6 +161,8 @@ async def examine_machines(
 def _describe(problem: Finding) -> str:
     if problem.check == FIREWALL:
         return f"{problem.message}. Repeat this command with --open-firewall, or run there as root: {problem.remedy}"
+    if problem.check == "VPN port":  # the machines need not have the same port
+        return f"{problem.message}. To give this machine another port, run there as root: {OTHER_VPN_PORT}"
     if problem.check == "cgroup v1":  # a new cluster has no file yet in which to set a flag
         return f"{problem.message}. For a new cluster, add --k3s-version v1.34; otherwise {problem.remedy}"
     return f"{problem.message}. To fix it: {problem.remedy}" if problem.remedy else f"{problem.message}."

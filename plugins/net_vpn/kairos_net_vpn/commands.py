@@ -13,17 +13,26 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.api.sessions import sudo_or_own_uid
 from kairos_app.cli.options import api_option, complete_nodes, json_option
-from kairos_app.cli.output import format_columns, print_json
+from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_app.cli.progress import WholeSeconds
-from kairos_core import ControlError, GuestAccess
+from kairos_core import ControlError, GuestAccess, unknown_name_message
 from kairos_core.system.files import open_private
 from kairos_net_vpn.approval import approve_routes, approving
 from kairos_net_vpn.members import wgquick
+from kairos_net_vpn.public_endpoints import parse_public_endpoints, with_public_endpoints
 
 _STATUS_LABELS = {"interface": "interface", "address": "address", "port": "UDP port", "mtu": "MTU", "peers": "peers",
             "sessions": "sessions", "bytes_sent": "bytes sent", "bytes_received": "bytes received"}  # fmt: skip
 
 _via_option = click.option("--via", metavar="NODE", help="On a bridge: the node that adds, or has added, the guest.")
+
+_public_option = click.option(
+    "--public-endpoint",
+    "public",
+    metavar="NODE=HOST:PORT",
+    multiple=True,
+    help="The address at which your router forwards UDP to NODE, for use away from home; repeatable.",
+)
 
 
 @click.group()
@@ -127,6 +136,7 @@ def peer() -> None:
 )
 @click.option("--keepalive", type=WholeSeconds(0, 3600), default=0, help="Keepalive interval; use 25s behind NAT.")
 @click.option("--output", type=click.Path(path_type=Path, dir_okay=False), help="Write to this file (mode 0600).")
+@_public_option
 @_via_option
 @api_option
 @json_option
@@ -143,12 +153,14 @@ def add_peer(  # noqa: PLR0913, PLR0917 - one for each option
     api: str | None,
     as_json: bool,
     allow: tuple[str, ...] = (),
+    public: tuple[str, ...] = (),
 ) -> None:
     """Add the guest NAME and print its wg-quick configuration. Run it again to change the key or endpoint."""
     if bool(public_key) is generate_key:
         raise click.UsageError("give either --public-key KEY or --generate-key.")
     if output is not None and output.exists():
         raise ControlError(f"{output} already exists. Move it, or choose another --output.")
+    endpoints = _public_endpoints(public, api)
     private_key, key = wgquick.generate_key() if generate_key else (None, public_key)
     guest: dict[str, Any] = {"name": name, "key": key, "endpoint": endpoint, "address": address, "keepalive": keepalive}
     guest["routes"] = [route.strip() for route in routes.split(",")] if routes else []
@@ -156,19 +168,23 @@ def add_peer(  # noqa: PLR0913, PLR0917 - one for each option
         guest["allow"] = [_with_address(rule, api) for rule in allow]
     with approving(ApiClient(api), name, guest):
         answer = ApiClient(api).post({"peer_add": guest, **_via(via)}, "networks", "vpn")
-    _print_config(answer, private_key, output, as_json)
+    _print_config(with_public_endpoints(answer, endpoints), private_key, output, as_json)
 
 
 @peer.command("show")
 @click.argument("name")
 @click.option("--output", type=click.Path(path_type=Path, dir_okay=False), help="Write to this file (mode 0600).")
+@_public_option
 @_via_option
 @api_option
 @json_option
-def show_peer(name: str, output: Path | None, api: str | None, as_json: bool, via: str | None = None) -> None:
+def show_peer(  # noqa: PLR0913, PLR0917 - one for each option
+    name: str, output: Path | None, api: str | None, as_json: bool, via: str | None = None, public: tuple[str, ...] = ()
+) -> None:
     """Print the current wg-quick configuration of the guest NAME, without its private key."""
+    endpoints = _public_endpoints(public, api)
     answer = ApiClient(api).post({"peer_show": {"name": name}, **_via(via)}, "networks", "vpn")
-    _print_config(answer, None, output, as_json)
+    _print_config(with_public_endpoints(answer, endpoints), None, output, as_json)
 
 
 @peer.command("remove")
@@ -197,6 +213,15 @@ def _with_address(rule: str, api: str | None) -> str:
     return f"{found[0]}{colon}{ports}" if found else rule
 
 
+def _public_endpoints(texts: tuple[str, ...], api: str | None) -> dict[str, str]:
+    endpoints = parse_public_endpoints(texts)
+    names = [each["name"] for each in ApiClient(api).get("machines")] if endpoints else []
+    for name in endpoints:
+        if name not in names:
+            raise ControlError(unknown_name_message(name, names))
+    return endpoints
+
+
 def _via(node: str | None) -> dict[str, str]:
     return {"via": node} if node else {}
 
@@ -217,6 +242,8 @@ def _print_config(answer: dict[str, Any], private_key: str | None, output: Path 
         print_json(answer if output is not None else {**answer, "file": text})
     elif output is None:
         click.echo(text, nl=False)
+    for warning in answer.get("warnings", {}).values():
+        click.echo(printable(f"Warning: {warning}"), err=True)
 
 
 def _write(output: Path, text: str) -> None:

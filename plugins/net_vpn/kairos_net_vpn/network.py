@@ -18,7 +18,7 @@ from kairos_net_vpn.host import masquerade
 from kairos_net_vpn.host.device import TunDevice
 from kairos_net_vpn.host.lan import is_up
 from kairos_net_vpn.host.offloads import Offloads
-from kairos_net_vpn.members.admin_requests import AdminRequests, ThisNode
+from kairos_net_vpn.members.admin_requests import UNCHECKED, AdminRequests, ThisNode
 from kairos_net_vpn.members.checks import DROP_WINDOW, Condition, diagnose
 from kairos_net_vpn.members.exits import Exits, remove_leftovers
 from kairos_net_vpn.members.external_endpoints import OutsideEndpoints
@@ -34,6 +34,7 @@ from kairos_net_vpn.supervision import handover
 from kairos_net_vpn.supervision.supervisor import DataPlaneSupervisor
 from kairos_net_vpn.wireguard.spec import Timing
 from kairos_sdk.firewall.guest_filter import GuestFilter
+from kairos_sdk.host.nftables import find_nft
 from kairos_sdk.overlay.attachment import PSK_PURPOSE, lease_address, preview_attachment, require_free_pool
 from kairos_sdk.overlay.entries import RECORD_VERSION, VPN_TOPIC
 from kairos_sdk.overlay.forwarding import RP_FILTER, want_forwarding
@@ -208,7 +209,10 @@ class _AttachedNode:
         mtu = settings.inner_mtu(lan.mtu)
         ula = device.ipv6.network if device.ipv6 is not None else None
         self._node = ThisNode(device.name, device.address.ip, settings.pool, port, mtu, host.secret(PSK_PURPOSE), ula)
-        self.admin_requests = AdminRequests(host, self._node)
+        self.admin_requests = AdminRequests(host, self._node, is_port_fixed=bool(settings.port))
+        self._guest_port = UNCHECKED
+        self._guests_changed = asyncio.Event()
+        self._has_nft = find_nft() is not None
         self.exits = Exits(host, settings, self._node, kernel=device.kernel)
         self._guests = GuestRules(
             GuestFilter(settings, host.state_directory, address=device.address.ip, ula=ula, kernel=device.kernel)
@@ -228,6 +232,7 @@ class _AttachedNode:
             asyncio.create_task(_retry_forever("maintenance", self._maintain)),
             asyncio.create_task(_retry_forever("answering bridges", self.admin_requests.delegation.serve)),
             asyncio.create_task(_retry_forever("filtering guests", filtering)),
+            asyncio.create_task(_retry_forever("checking the guests' port", self._watch_guest_port)),
         ]
         self._publish()
         try:
@@ -258,7 +263,8 @@ class _AttachedNode:
         entry |= {"ipv6": self._device.ipv6 is not None, "routes": list(map(str, self._settings.offered))}
         entry |= {"pods": self._pods.pods.document} if self._pods.pods.own else {}
         entry |= {"exit": True} if self.exits.is_offered else {}
-        entry |= {"guest_rules": True}
+        entry |= {"guest_rules": True, "guest_port": self._guest_port}
+        entry |= {} if self._has_nft else {"nft": False}
         self._host.publish(VPN_TOPIC, entry)
 
     async def _follow(self) -> None:
@@ -266,6 +272,21 @@ class _AttachedNode:
         self._refresh()
         async for _ in changes:
             self._refresh()
+
+    async def _watch_guest_port(self) -> None:
+        """Publish whether this machine's firewall admits WireGuard guests, as long as there are any."""
+        while not self._admitted:
+            self._guests_changed.clear()
+            await self._guests_changed.wait()
+        from kairos_net_vpn.members.guest_port import watch_port  # noqa: PLC0415 - most networks have no guests
+
+        await watch_port(self._port, self._guests_changed, self._set_guest_port, is_needed=lambda: bool(self._admitted))
+        self._set_guest_port(UNCHECKED)
+
+    def _set_guest_port(self, state: str) -> None:
+        if state != self._guest_port:
+            self._guest_port = state
+            self._publish()
 
     async def _maintain(self) -> None:
         made = self._device.made
@@ -284,6 +305,9 @@ class _AttachedNode:
             before, self._lan = self._lan, self._lan_cache.get()
             if self._lan.hosts != before.hosts:
                 self._supervisor.report_address_change()
+                self._publish()
+            if not self._has_nft and find_nft() is not None:
+                self._has_nft = True
                 self._publish()
             stats = await self._supervisor.stats()
             if stats is not None:
@@ -326,7 +350,10 @@ class _AttachedNode:
             detours={link.peer: at for link in links if (at := host.detour(VPN_TOPIC, self._port, link.peer))},
         )
         node_keys = [value.get("key") for value in view.entries.values()]
-        self._admitted, malformed = admitted_guests(host.published(GUESTS_TOPIC), view.leases, node_keys)
+        admitted, malformed = admitted_guests(host.published(GUESTS_TOPIC), view.leases, node_keys)
+        if admitted.keys() != self._admitted.keys():
+            self._guests_changed.set()
+        self._admitted = admitted
         view = add_to_view(view, self._admitted)
         if self._roster is None or self._roster[0] != view:  # most ledger changes do not affect the VPN
             self._roster = view, make_roster(view)

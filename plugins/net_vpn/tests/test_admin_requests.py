@@ -329,3 +329,55 @@ async def test_a_guest_gets_the_nodes_that_resolve_all_names_as_dns_servers(
     requests, host = make_requests(ledger, 1)
     host.publish("names", {"port": 7353})
     assert ("DNS = 10.1.0.2\n" in wgquick.format_file(await add(requests, **fields))) is has_dns
+
+
+def publish_more(host: FakeNetworkHost, **fields: Any) -> None:
+    host.publish("vpn", {**host.published("vpn")[host.identity.peer_id], **fields})
+
+
+async def test_a_node_with_a_public_address_is_the_first_dns_server(ledger: SharedLedger) -> None:
+    for number in (1, 2, 3):
+        requests, host = make_requests(ledger, number)
+        host.publish("names", {"port": 7353, "guests": True})
+    assert "resolves no names at all" in (await add(requests))["warnings"]["private_endpoints"]
+    publish_more(host, hosts=["192.88.98.1"])  # nothing is sent to it
+    answer = await add(requests)
+    assert answer["dns"] == ["10.1.0.3", "10.1.0.1"]
+    assert answer["warnings"] == {}
+
+
+@pytest.mark.parametrize(
+    ("names", "entry", "allow", "reason"),
+    [
+        (None, {}, ["default"], "p2p.dns: true"),
+        ({"port": 7353}, {"nft": False}, ["all"], "needs nftables"),
+        ({"port": 7353}, {}, ["default"], "no other program on that port"),
+        ({"port": 7353, "guests": True}, {}, ["nodes:443"], "--allow nodes:53"),
+    ],
+)
+async def test_a_missing_dns_line_is_explained(
+    ledger: SharedLedger, names: dict[str, Any] | None, entry: dict[str, Any], allow: list[str], reason: str
+) -> None:
+    requests, host = make_requests(ledger, 1)
+    host.publish("names", names)
+    publish_more(host, guest_port="open", **entry)
+    warnings = (await add(requests, allow=allow))["warnings"]
+    assert warnings.keys() == {"no_dns"}
+    assert reason in warnings["no_dns"]
+    assert (await add(requests, allow=allow, routes=["192.168.7.0/24"]))["warnings"] == {}
+
+
+async def test_the_answer_waits_for_the_firewall_checks_and_names_the_nodes_that_block_a_guest(
+    ledger: SharedLedger,
+) -> None:
+    requests, host = make_requests(ledger, 1)
+    publish_more(host, guest_port="unchecked")
+    publish_more(make_requests(ledger, 2)[1], port=7002, guest_port="open", nft=False)
+    publish_more(make_requests(ledger, 3)[1], port=7003, guest_port=["from a hostile node"])
+    adding = asyncio.create_task(add(requests))
+    await asyncio.sleep(0)
+    publish_more(host, guest_port="blocked")
+    warnings = (await adding)["warnings"]
+    assert "port: 7000 on node-1?PostUp = reboot. Without p2p.vpn.port" in warnings["firewall"]
+    assert "there: 7003 on node-3" in warnings["random_port"]
+    assert "reaches nothing on node-2" in warnings["nftables"]

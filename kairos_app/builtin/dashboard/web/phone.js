@@ -97,6 +97,7 @@ function showCode(overview, answer, secret) {
     h("ol", { class: "how" }, h("li", null, "Open WireGuard on the phone, tap +, and scan this."),
       h("li", null, "Turn the tunnel on. The phone's address is ", h("code", null, answer.addresses[0].split("/")[0]), ".")),
     first.length < answer.nodes.length && h("p", { class: "warn" }, `The code has room for ${joinNames(first.map((node) => node.name))}. The file reaches all ${answer.nodes.length} machines.`),
+    ...Object.values(answer.warnings ?? {}).map((text) => hint(text)),
     buttons(button("Save the file", () => save(`${name}.conf`, wgQuick(answer, secret)))),
     hint("Its private key was generated in this browser and is not stored anywhere. Closing this dialog discards it."));
 }

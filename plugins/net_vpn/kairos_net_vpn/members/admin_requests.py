@@ -5,6 +5,7 @@ The requests arrive through the agent's API, at `Network.order`.
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import binascii
 import shlex
@@ -13,7 +14,7 @@ from dataclasses import dataclass, replace
 from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address
 from typing import Any, NoReturn
 
-from kairos_core import GuestAccess, NetworkError, NetworkHost, PeerId, VpnSettings, write_guests
+from kairos_core import Address, GuestAccess, NetworkError, NetworkHost, PeerId, VpnSettings, write_guests
 from kairos_net_vpn.members.delegation import Delegation
 from kairos_sdk.overlay.attachment import PSK_PURPOSE
 from kairos_sdk.overlay.entries import VPN_TOPIC, VpnEntry, parse_entry
@@ -35,6 +36,12 @@ _FIELDS = frozenset({"name", "key", "address", "endpoint", "routes", "keepalive"
 
 _DNS_RULES = ("all", "nodes", *GuestAccess.parse(["default", "nodes:53"]).texts)
 """The access rules with which a guest gets DNS servers."""
+
+UNCHECKED = "unchecked"
+"""The field `guest_port` of a node that has not checked its firewall. See `guest_port.py` for the other values."""
+
+CHECK_TIMEOUT = 4.0
+"""Seconds that a request waits for the nodes to check their firewalls, which they do once the first guest exists."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,19 +69,72 @@ class AdminRequests:
     added the guest, or this bridge for a new guest.
     """
 
-    def __init__(self, host: NetworkHost, node: ThisNode) -> None:
-        self._host, self._node = host, node
-        self.delegation = Delegation(host, self.handle)
+    def __init__(self, host: NetworkHost, node: ThisNode, *, is_port_fixed: bool = False) -> None:
+        self._host = host
+        self._node = node
+        self._is_port_fixed = is_port_fixed
+        self.delegation = Delegation(host, self._execute)
 
     @classmethod
     def without_tunnel(cls, host: NetworkHost, settings: VpnSettings) -> AdminRequests:
         """Return the request handler for a bridge without a tunnel. Only nodes add its WireGuard guests."""
         ula = ula_subnet(host.secret(ULA_PURPOSE)) if settings.ipv6 else None
         mtu = settings.inner_mtu(read_lan(settings.interface).mtu)
-        return cls(host, ThisNode("", settings.pool[1], settings.pool, 0, mtu, host.secret(PSK_PURPOSE), ula))
+        node = ThisNode("", settings.pool[1], settings.pool, 0, mtu, host.secret(PSK_PURPOSE), ula)
+        return cls(host, node, is_port_fixed=bool(settings.port))
 
     async def handle(self, request: Mapping[str, Any]) -> dict[str, Any]:
         """Execute a request and return the response. Raises NetworkError."""
+        answer = await self._execute(request)
+        if "nodes" not in answer:
+            return answer
+        await self._wait_for_checks()
+        return {**answer, "warnings": self._warnings(answer)}
+
+    async def _wait_for_checks(self) -> None:
+        def is_checking() -> bool:
+            entries = self._host.published(VPN_TOPIC)
+            live = (self._host.identity.peer_id, *(link.peer for link in self._host.links() if link.alive))
+            return any(entries.get(peer, {}).get("guest_port") == UNCHECKED for peer in live)
+
+        deadline = asyncio.get_running_loop().time() + CHECK_TIMEOUT
+        while is_checking() and asyncio.get_running_loop().time() < deadline:  # noqa: ASYNC110 - rare and short
+            await asyncio.sleep(0.1)
+
+    def _warnings(self, answer: Mapping[str, Any]) -> dict[str, str]:
+        """Return what will not work with a guest's file, by code."""
+        from kairos_net_vpn.members import guest_warnings  # noqa: PLC0415 - most networks have no guests
+
+        leases = self._host.leases(self._node.pool)
+        entries = self._host.published(VPN_TOPIC)
+        names = self._host.published("names")
+        nodes = []
+        for node in answer["nodes"]:
+            holder = leases.get(_address_of(node))
+            if holder is None:  # it has left during the wait
+                continue
+            entry = entries.get(holder, {})
+            nodes.append(
+                guest_warnings.ListedNode(
+                    name=node["name"],
+                    port=Address.parse(node["endpoint"]).port,
+                    is_public=_is_public(node),
+                    is_dns_server=str(_address_of(node)) in answer.get("dns", ()),
+                    has_names=holder in names,
+                    lacks_nft=entry.get("nft") is False,
+                    guest_port=entry.get("guest_port"),
+                )
+            )
+        # A bridge may have read the cluster's file without the settings that were applied later.
+        is_port_fixed = self._is_port_fixed or (len(nodes) > 1 and len({node.port for node in nodes}) == 1)
+        found = dict(guest_warnings.port_warnings(nodes, is_port_fixed=is_port_fixed))
+        if "all" not in answer["allow"]:
+            found.update(guest_warnings.nft_warnings(nodes))
+        if not answer["routes"]:  # a router keeps its own DNS servers
+            found.update(guest_warnings.dns_warnings(nodes, may_use_dns=_may_use_dns(answer["allow"])))
+        return found
+
+    async def _execute(self, request: Mapping[str, Any]) -> dict[str, Any]:
         match dict(request):
             case {"via": str(via), **asked}:
                 return await self._delegate(self.delegation.find_node(via), asked)
@@ -294,27 +354,33 @@ class AdminRequests:
             "mtu": self._node.mtu,
             "keepalive": peer.keepalive,
             "allow": peer.access.texts,
+            "routes": [str(route) for route in peer.routes],
             "psk": base64.b64encode(guest_psk(self._node.secret, peer.key)).decode(),
             "nodes": nodes,
             **({"dns": servers} if (servers := self._dns_servers(peer, nodes)) else {}),
         }
 
     def _dns_servers(self, guest: Guest, nodes: Sequence[Mapping[str, Any]]) -> list[str]:
-        """Return up to two nodes that resolve all names for a guest. A router keeps its own DNS servers."""
-        if guest.routes or not any(rule in guest.access.texts for rule in _DNS_RULES):
+        """Return up to two nodes that resolve all names for a guest. A router keeps its own DNS servers.
+
+        Live nodes come first, and then those with a public address, which a phone also reaches away from home.
+        """
+        if guest.routes or not _may_use_dns(guest.access.texts):
             return []
-        entries, leases = self._host.published("names"), self._host.leases(self._node.pool)
+        leases = self._host.leases(self._node.pool)
         dead = {link.peer for link in self._host.links() if not link.alive}
-        addresses = (IPv4Network(node["allowed"][0]).network_address for node in nodes)
-        servers = [each for each in addresses if entries.get(leases[each], {}).get("guests") is True]
-        return [str(each) for each in sorted(servers, key=lambda each: leases[each] in dead)[:2]]
+        servers = [node for node in nodes if node["dns"]]
+        servers.sort(key=lambda node: (leases[_address_of(node)] in dead, not _is_public(node)))
+        return [str(_address_of(node)) for node in servers[:2]]
 
     def _nodes(self, guest: Guest) -> list[dict[str, Any]]:
         """Return the nodes that publish an endpoint, sorted by VPN address: name, key, endpoint and allowed IPs.
 
-        Bridges are temporary, so only the bridge that has added the WireGuard guest is included.
+        `dns` says whether a node resolves all names for guests. Bridges are temporary, so only the bridge that has
+        added the WireGuard guest is included.
         """
         names, found, leases = names_of(self._host), [], self._host.leases(self._node.pool)
+        dns_servers = self._host.published("names")
         for address, holder in sorted(leases.items()):
             if self.delegation.is_bridge(holder) and holder != leases.get(guest.address):
                 continue
@@ -323,7 +389,11 @@ class AdminRequests:
             hosts = [host for host in entry.hosts if _is_address(host)] if entry is not None else []
             if entry is not None and entry.port and hosts and published.get("address") == str(address):
                 host = f"[{hosts[0]}]" if ":" in hosts[0] else hosts[0]
-                node = {"name": names.get(holder, holder.short), "key": base64.b64encode(entry.key).decode()}
+                node: dict[str, Any] = {
+                    "name": names.get(holder, holder.short),
+                    "key": base64.b64encode(entry.key).decode(),
+                }
+                node["dns"] = dns_servers.get(holder, {}).get("guests") is True
                 found.append({**node, "endpoint": f"{host}:{entry.port}", "allowed": self._allowed(address, entry)})
         return found
 
@@ -331,6 +401,20 @@ class AdminRequests:
         """Return the AllowedIPs of a node: its IPv4 address, and its IPv6 address where it has one."""
         ula = self._node.ula if entry.has_ipv6 else None
         return [f"{address}/32", *([f"{ula_address(ula, address)}/128"] if ula is not None else [])]
+
+
+def _may_use_dns(rules: Sequence[str]) -> bool:
+    return any(rule in rules for rule in _DNS_RULES)
+
+
+def _address_of(node: Mapping[str, Any]) -> IPv4Address:
+    """Return the VPN address of a node in a guest's file."""
+    return IPv4Network(node["allowed"][0]).network_address
+
+
+def _is_public(node: Mapping[str, Any]) -> bool:
+    """Return True if a node's endpoint in a guest's file is an address of the internet."""
+    return ip_address(Address.parse(node["endpoint"]).host).is_global
 
 
 def _is_address(host: str) -> bool:
