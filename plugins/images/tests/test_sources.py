@@ -139,3 +139,22 @@ except ControlError as error:
     [line] = done.stderr.decode().splitlines()
     assert f"no room for temporary files in {tmp_path}/kairos/image-push" in line
     assert not list(tmp_path.glob("kairos/image-push/*"))
+
+
+def test_a_snap_that_cannot_write_to_inherited_files_still_reports_its_error(install):
+    noise = "i=0; while [ $i -lt 20000 ]; do echo a warning >&2; i=$((i+1)); done"  # more than a pipe holds
+    snap = f"[ -p /dev/stdout ] && [ -p /dev/stderr ] || exit 1; {noise}; echo no space left >&2; exit 1"
+    install("docker", script=PROGRAM.replace('printf %s "$0 $*"', snap))
+    with pytest.raises(ControlError, match="no space left"), open_source("shop") as file, open_archive(file, "shop"):
+        pass
+
+
+def test_an_archive_that_powershell_has_turned_into_text_is_recognized(tmp_path):
+    (tmp_path / "shop.tar").write_bytes(oci_archive("shop:1", [{"/page": b"shop"}]).decode("cp437").encode("utf-16"))
+    advice = "docker save --output"
+    with (
+        pytest.raises(ControlError, match=advice),
+        (tmp_path / "shop.tar").open("rb") as file,
+        open_archive(file, "it"),
+    ):
+        pass

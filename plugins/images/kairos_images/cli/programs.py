@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
 import subprocess
-import tempfile
+import threading
+from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -25,6 +27,9 @@ PATIENCE = 30.0
 
 LAST_WORDS = 1.0
 """Seconds for a program to exit after its output has ended early."""
+
+KEPT_LINES = 10
+"""Lines at the end of a program's messages in which its error is looked for."""
 
 _ID = re.compile(r"(?:sha256:)?[0-9a-f]{3,64}")
 _UNKNOWN = re.compile(r"no such (?:image|object)|not known|does not exist|failed to find image", re.IGNORECASE)
@@ -67,21 +72,31 @@ def find_image(program: str, text: str) -> StoredImage:
 def save_image(image: StoredImage) -> Iterator[IO[bytes]]:
     """Provide the output of `save`. If the program fails, raise its message as a ControlError."""
     command = [shutil.which(image.program) or image.program, "save", *image.save_arguments]
-    with (
-        tempfile.TemporaryFile() as messages,
-        subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=messages) as process,
-    ):
+    # Both outputs are pipes: AppArmor does not let a snap inherit an open file.
+    with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         assert process.stdout is not None
+        assert process.stderr is not None
+        messages: deque[bytes] = deque(maxlen=KEPT_LINES)
+        reader = threading.Thread(target=_keep_lines, args=(os.dup(process.stderr.fileno()), messages), daemon=True)
+        reader.start()
         try:
             yield process.stdout
         except ControlError:
             with suppress(subprocess.TimeoutExpired):
                 if process.wait(LAST_WORDS):
-                    messages.seek(0)
-                    raise ControlError(f"`{image.program} save` has failed: {_last_line(messages.read())}") from None
+                    reader.join(LAST_WORDS)
+                    reason = _last_line(b"".join(messages.copy()))
+                    raise ControlError(f"`{image.program} save` has failed: {reason}") from None
             raise
         finally:
             process.terminate()
+
+
+def _keep_lines(descriptor: int, lines: deque[bytes]) -> None:
+    """Read a pipe to its end and close it. A program would stop at a full pipe."""
+    with open(descriptor, "rb") as pipe:
+        for line in pipe:
+            lines.append(line)
 
 
 def _inspect(program: str, reference: str) -> StoredImage:

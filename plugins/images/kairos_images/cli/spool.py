@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import bz2
+import codecs
 import gzip
 import io
 import lzma
@@ -39,6 +40,11 @@ def seekable(file: IO[bytes]) -> Iterator[IO[bytes] | Spool]:
     """Provide the uncompressed content of a file. Raises ControlError or OSError."""
     is_at_start = file.seekable() and file.tell() == 0
     head = file.read(_HEAD)
+    if head.startswith(codecs.BOM_UTF16_LE):
+        raise ControlError(
+            "the archive is UTF-16 text, as `>` in Windows PowerShell writes it, and cannot be repaired. Push the "
+            "image by its name, or save it with: docker save --output FILE"
+        )
     if is_at_start and not head.startswith((*_DECOMPRESSORS, ZSTD_MAGIC)):
         file.seek(0)
         yield file
