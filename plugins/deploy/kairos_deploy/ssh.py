@@ -237,7 +237,10 @@ def _chunks(file: Path) -> Iterator[bytes]:
 def _login_error(destination: str, output: Output) -> DeployError:
     text = output.stderr
     if "IDENTIFICATION HAS CHANGED" in text:
-        return DeployError(f"the machine's SSH host key has changed. For the details, run: ssh {destination}")
+        return DeployError(
+            "the machine's SSH host key has changed. If you have reinstalled it, remove the old key with "
+            f"`ssh-keygen -R HOST`. For the details, run: ssh {destination}"
+        )
     if "Host key verification failed" in text:
         return PromptNeededError(f"the machine's SSH host key is unknown. Check and accept it once: ssh {destination}")
     if re.search(r"Permission denied \(.*(password|keyboard-interactive)", text):
