@@ -1,6 +1,8 @@
-"""Formats sizes, ages and peers' text for messages."""
+"""Formats sizes, ages and peers' text for messages, and decodes users' files."""
 
-__all__ = ["clean", "format_age", "format_size"]
+from kairos_core.yaml.encoding import decode_text
+
+__all__ = ["clean", "decode_text", "format_age", "format_size"]
 
 
 def clean(value: object, limit: int = 80) -> str:

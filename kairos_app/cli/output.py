@@ -7,11 +7,14 @@ import os
 import sys
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext, redirect_stdout
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import click
 
-__all__ = ["format_columns", "print_json", "printable"]
+from kairos_core.errors import ControlError
+
+__all__ = ["format_columns", "print_json", "print_or_save", "printable"]
 
 VERDICT_COLORS = {"ok": "green", "note": "yellow", "wrong": "red"}
 
@@ -83,3 +86,22 @@ def print_json(value: Any, *, indent: int | None = 2) -> None:
 def print_result(value: Any, text: str, *, as_json: bool) -> None:
     """Print a command's result: the value as JSON, or else the text."""
     click.echo(json.dumps(value, indent=2) if as_json else text)
+
+
+def print_or_save(text: str, file: Path | None, *, is_secret: bool) -> None:
+    """Print text, or write it to the file of an option --output. Raises ControlError.
+
+    The file is UTF-8, whereas `>` in Windows PowerShell writes UTF-16. A secret goes only into a new, private file.
+    """
+    from kairos_core.system.files import open_private
+
+    if file is None:
+        click.echo(text, nl=False)
+        return
+    try:
+        with open(file, "xb", opener=open_private) if is_secret else open(file, "wb") as stream:
+            stream.write(text.encode())
+    except FileExistsError:
+        raise ControlError(f"{file} already exists. Move it, or choose another --output.") from None
+    except OSError as error:
+        raise ControlError(f"cannot write {file}: {error.strerror}. Choose another --output.") from None

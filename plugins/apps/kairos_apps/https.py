@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import sys
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TextIO, TypeVar
+from typing import BinaryIO, TypeVar
 
 import click
 from cryptography import x509
@@ -17,15 +17,16 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.options import api_option
-from kairos_app.cli.output import printable
+from kairos_app.cli.output import print_or_save, printable
 from kairos_app.cli.progress import Progress
 from kairos_app.cli.signing import Signer
 from kairos_apps.authority import INTERMEDIATE_RENEWAL, ONLY_KAIROS, Authority, is_valid, parse, public_key_of
 from kairos_apps.listing import AUTHORITIES
 from kairos_apps.report import Report, matching
 from kairos_apps.table import get_reports
-from kairos_apps.trust_stores import TrustStore, trust_stores
+from kairos_apps.trust_stores import TrustStore, trust_stores, unreached_browsers
 from kairos_core import ControlError
+from kairos_sdk.text import decode_text
 
 WAIT = 30.0
 """Seconds that a command waits for a master."""
@@ -47,33 +48,35 @@ def enable(yes: bool, api: str | None) -> None:
     """Create or renew the cluster's CA, and offer to trust it on this device."""
     client = ApiClient(api)
     _sign_authority(client)
-    click.echo("HTTPS is enabled. For phones and other devices: kairos https certificate > kairos-ca.crt")
+    click.echo("HTTPS is enabled. For phones and other devices: kairos https certificate --output kairos-ca.crt")
     with _errors_as_notes():
         _offer_trust(client, yes=yes)
 
 
 @group.command()
+@click.option("--output", type=click.Path(path_type=Path, dir_okay=False), help="Write it to this file.")
 @api_option
-def certificate(api: str | None) -> None:
+def certificate(api: str | None, output: Path | None = None) -> None:
     """Print the root certificate, in PEM format."""
-    click.echo(_root(ApiClient(api)), nl=False)
+    print_or_save(_root(ApiClient(api)), output, is_secret=False)
 
 
 @group.command()
 @api_option
 def trust(api: str | None) -> None:
     """Make this user's browsers trust the root certificate."""
-    _offer_trust(ApiClient(api), yes=True)
+    if not _offer_trust(ApiClient(api), yes=True):
+        _note_unreached()
 
 
 @group.command()
-@click.argument("file", required=False, type=click.File(errors="replace"))
+@click.argument("file", required=False, type=click.File("rb"))
 @api_option
-def untrust(file: TextIO | None, api: str | None) -> None:
+def untrust(file: BinaryIO | None, api: str | None) -> None:
     """Undo `kairos https trust`. FILE is a saved root certificate, for a cluster that is gone."""
-    with _stores(file.read() if file else _root(ApiClient(api))) as stores:
-        for store in filter(TrustStore.has_certificate, stores):
-            store.change(is_trusted=False)
+    root = decode_text(file.read(), is_lenient=True) if file else _root(ApiClient(api))
+    with _stores(root) as stores:
+        for store in _change_each(list(filter(TrustStore.has_certificate, stores)), is_trusted=False):
             click.echo(f"Removed the root certificate from {store.name}.")
 
 
@@ -185,13 +188,35 @@ def _stores(root: str) -> Iterator[list[TrustStore]]:
         yield trust_stores(name, file)
 
 
-def _offer_trust(client: ApiClient, *, yes: bool) -> None:
+def _offer_trust(client: ApiClient, *, yes: bool) -> bool:
+    """Add the root to the stores that do not trust it yet. Return False if there are none."""
     with _stores(_root(client)) as stores:
-        if not (missing := [store for store in stores if not store.has_certificate()]):
-            return
+        if not (missing := [store for store in stores if not store.is_trusting()]):
+            return False
         question = "Make your browsers trust the cluster's root certificate? It is valid only for names below .kairos."
         if not yes and not (sys.stdin.isatty() and click.confirm(question, default=True, err=True)):
             raise ControlError("your browsers do not trust the cluster's certificates. Run: kairos https trust")
-        for store in missing:
-            store.change(is_trusted=True)
+        _note_unreached()
+        for store in _change_each(missing, is_trusted=True):
             click.echo(f"Added the root certificate to {store.name}. Restart browsers that are open.", err=True)
+    return True
+
+
+def _note_unreached() -> None:
+    for name in unreached_browsers():
+        note = f"Note: {name} has no certificate database yet, so it does not trust the root certificate."
+        click.echo(printable(f"{note} Open any HTTPS site with it. Then run: kairos https trust"), err=True)
+
+
+def _change_each(stores: Sequence[TrustStore], *, is_trusted: bool) -> Iterator[TrustStore]:
+    """Change the stores, and yield those that have changed. A failure is raised last, so it stops no other store."""
+    failures = []
+    for store in stores:
+        try:
+            store.change(is_trusted=is_trusted)
+        except ControlError as error:
+            failures.append(str(error).rstrip("."))
+        else:
+            yield store
+    if failures:
+        raise ControlError("; ".join(failures))

@@ -23,6 +23,7 @@ from kairos_apps.proxy.sites import UNVERIFIED, VERIFIED, Sites
 from kairos_apps.table import show_applications
 from kairos_apps.waiting import Page, Waiter
 from kairos_core import ControlError
+from kairos_core.system import IS_WINDOWS
 from kairos_core.system.event_loop import run as run_loop
 
 NAME_TIMEOUT = 20.0
@@ -142,10 +143,13 @@ def _explain(proxy: LocalProxy, page: Page) -> None:
         lines.append(f"The certificate of {page.host} is not from Kairos, so the link does not verify it.")
     if page.host not in proxy.sites.connector.bypassed:
         option = " --cacert kairos-ca.crt" if page.site == VERIFIED else ""
+        if option and IS_WINDOWS:  # there, curl fails for a certificate that names no list of revocations
+            option = f" --ssl-no-revoke{option}"
         lines.append("Other programs can use the real name:")
         if page.site == VERIFIED:
-            lines.append("  kairos https certificate > kairos-ca.crt")
-        lines.append(f"  curl --proxy http://127.0.0.1:{proxy.port}{option} {page.site.scheme}://{page.host}")
+            lines.append("  kairos https certificate --output kairos-ca.crt")
+        curl = "curl.exe" if IS_WINDOWS else "curl"  # in Windows PowerShell, `curl` is another command
+        lines.append(f"  {curl} --proxy http://127.0.0.1:{proxy.port}{option} {page.site.scheme}://{page.host}")
     click.echo("\n".join(lines), err=True)
 
 

@@ -6,14 +6,12 @@ Sources: certutil(1) of NSS, security(1) of macOS, and certutil of Windows.
 from __future__ import annotations
 
 import subprocess
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
+from kairos_apps.browser_databases import find_browsers
 from kairos_core import ControlError
 from kairos_core.system import IS_LINUX, IS_WINDOWS
-
-_CHROMIUM = (".pki/nssdb", ".local/share/pki/nssdb", "snap/chromium/current/.pki/nssdb")
-_FIREFOX = (".mozilla/firefox/*", ".config/mozilla/firefox/*", "snap/firefox/common/.mozilla/firefox/*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,15 +23,23 @@ class TrustStore:
     add_command: tuple[str, ...]
     remove_command: tuple[str, ...]
     directory: Path | None = None
+    verify_command: tuple[str, ...] = field(default=(), kw_only=True)
 
     def has_certificate(self) -> bool:
-        """Return True if the store trusts the certificate."""
+        """Return True if the store has the certificate."""
         return _run(self.find_command).returncode == 0
+
+    def is_trusting(self) -> bool:
+        """Return True if the store trusts the certificate. After a wrong password, NSS has it without trusting it."""
+        return _run(self.verify_command or self.find_command).returncode == 0
 
     def change(self, *, is_trusted: bool) -> None:
         """Add or remove the certificate. macOS and Windows ask the user in a window of their own."""
-        if self.directory is not None:
-            self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        try:
+            if self.directory is not None:
+                self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        except OSError as error:
+            raise ControlError(f"cannot create {self.name}: {error.strerror}") from None
         if (done := _run(self.add_command if is_trusted else self.remove_command)).returncode:
             raise ControlError(f"cannot change {self.name}: {(done.stderr or done.stdout).strip()}")
 
@@ -49,19 +55,21 @@ def trust_stores(name: str, file: Path) -> list[TrustStore]:
         find = ("security", "verify-cert", "-L", "-l", "-c", str(file))
         add = ("security", "add-trusted-cert", "-r", "trustRoot", "-k", keychain, str(file))
         return [TrustStore("your keychain", find, add, ("security", "delete-certificate", "-t", "-c", name, keychain))]
-    chromium, firefox = _databases(_CHROMIUM), _databases(_FIREFOX)
-    return [nss_store(each, name, file) for each in (*(chromium or [Path.home() / _CHROMIUM[0]]), *firefox)]
+    return [nss_store(directory, name, file, owner) for directory, owner in find_browsers().databases.items()]
 
 
-def _databases(patterns: tuple[str, ...]) -> list[Path]:
-    return [found.parent for pattern in patterns for found in sorted(Path.home().glob(f"{pattern}/cert9.db"))]
+def unreached_browsers() -> list[str]:
+    """Return the installed browsers that read none of the `trust_stores`, because they have never run."""
+    return find_browsers().unreached if IS_LINUX else []
 
 
-def nss_store(directory: Path, name: str, file: Path) -> TrustStore:
-    """Return the NSS database in a directory, such as a profile of Firefox."""
+def nss_store(directory: Path, name: str, file: Path, owner: str = "") -> TrustStore:
+    """Return the NSS database in a directory, such as a profile of Firefox. `owner` names the browser."""
     command = ("certutil", "-d", f"sql:{directory}", "-n", name)
     add = (*command, "-A", "-t", "C,,", "-i", str(file))
-    return TrustStore(str(directory), (*command, "-L"), add, (*command, "-D"), directory)
+    verify = (*command, "-V", "-u", "L")  # as a CA for TLS servers
+    label = f"{directory} (for {owner})" if owner else str(directory)
+    return TrustStore(label, (*command, "-L"), add, (*command, "-D"), directory, verify_command=verify)
 
 
 def _run(command: tuple[str, ...]) -> subprocess.CompletedProcess[str]:

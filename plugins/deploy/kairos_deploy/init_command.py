@@ -13,6 +13,7 @@ from typing import Any
 
 import click
 
+from kairos_app.cli.output import print_or_save
 from kairos_app.cli.sudo import runnable
 from kairos_core import ConfigError
 from kairos_deploy.config_file import ConfigFile, default_path
@@ -57,6 +58,9 @@ sh -c "$script" install.sh "$from" &&
     default=None,
     help="With --cloud-init: the machines only join an existing cluster.  [default: join after kairos deploy]",
 )
+@click.option(
+    "--output", type=click.Path(path_type=Path, dir_okay=False), help="With --cloud-init: write to this new file."
+)
 @click.option("--yes", is_flag=True, help="Ask nothing, and use the defaults.")
 def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool, **chosen: Any) -> None:
     """Write a commented configuration file for a new cluster.
@@ -66,8 +70,10 @@ def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool
     """
     if release_url and not (cloud_init and re.fullmatch(r"(https?|file)://[!-~]+", release_url)):
         raise click.UsageError("--release-url needs --cloud-init, and an https, http or file URL.")
-    if (join := chosen.pop("join", None)) is not None and not cloud_init:
-        raise click.UsageError("--join and --no-join need --cloud-init.")
+    join = chosen.pop("join", None)
+    output = chosen.pop("output", None)
+    if not cloud_init and (join is not None or output is not None):
+        raise click.UsageError("--output, --join and --no-join need --cloud-init.")
     path, choices = path or default_path(), Choices(**chosen)
     config = ConfigFile.read(path)
     if join and not (config and config.summary.quorum):  # without a quorum in the token, minimum_nodes sets the quorum
@@ -81,7 +87,7 @@ def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool
     if cloud_init:
         if join is None:
             join = config.is_deployed and bool(config.summary.quorum)
-        click.echo(user_data(config, release_url, join=join), nl=False)
+        print_or_save(user_data(config, release_url, join=join), output, is_secret=True)
         if join:
             click.echo("# These machines only join the existing cluster. For a new one, add --no-join.", err=True)
         elif config.summary.quorum:

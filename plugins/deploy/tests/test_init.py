@@ -175,3 +175,18 @@ def test_user_data_starts_no_cluster_once_the_cluster_was_deployed(nodes: int) -
 
 def test_the_timeout_of_deploy_is_a_duration() -> None:
     assert deploy.make_context("deploy", ["node", "--timeout=1h30m"]).params["timeout"] == 5400
+
+
+def test_user_data_is_saved_only_in_a_new_private_file(tmp_path: Path) -> None:
+    file = tmp_path / "user-data"
+    assert "need --cloud-init" in init(f"--output={file}").output
+    init("--engine=kubeadm")
+    assert init("--cloud-init", f"--output={file}").stdout == ""
+    assert file.read_bytes() == init("--cloud-init").stdout.encode()
+    assert file.stat().st_mode & 0o777 == 0o600
+    assert "already exists" in init("--cloud-init", f"--output={file}").output
+
+
+def test_a_new_cluster_has_a_fixed_vpn_port() -> None:
+    init("--engine=kubeadm")
+    assert yaml.safe_load(written().text)["p2p"]["vpn"]["port"] == 7376
