@@ -135,7 +135,7 @@ async def make_scene(lab: Lab) -> Scene:
     await shop.run("kairos", "vpn", "exit", "gate")
     scene.traffic += f"{sys.executable} -ISc '{VISIT}' {web.ipv4} {gate.ipv4}"
     await scene.wait_until_repaired(scene.gate, "choosing the exit node", STARTED)
-    await gate.run("sh", "-c", "until [ $(nft list tables | wc -l) = 3 ]; do sleep 0.2; done")
+    await gate.run("sh", "-c", "until [ $(nft list tables | wc -l) = 4 ]; do sleep 0.2; done")
     for agent, foreign in zip(agents, before, strict=True):
         scene.own[agent] = {
             key: value for key, value in (await read_pieces(agent.machine)).items() if key not in foreign
