@@ -108,12 +108,14 @@ def _report_others(node: str | None, bundle: Path | None, api: str | None, *, as
 
 
 def _guest_port(api: str | None) -> int:
-    """Return the UDP port of the running VPN if that has WireGuard guests, or else 0."""
+    """Return the UDP port of the running VPN if a WireGuard guest is not connected to it, or else 0."""
     client = ApiClient(api)
     with suppress(KairosError):  # the agent's own findings say why
         for name in client.get("status").get("networks", ()):
             state = client.get("networks", name)
-            if any(member.get("kind") == "guest" for member in state.get("members", ())):
+            guests = (member for member in state.get("members", ()) if member.get("kind") == "guest")
+            # A router with a fixed endpoint connects through a closed firewall, because the node sends first.
+            if any(guest.get("state") != "up" for guest in guests):
                 return int(state.get("port", 0))
     return 0
 

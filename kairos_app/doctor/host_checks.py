@@ -79,7 +79,7 @@ class MachineFacts:
 def examine_host(documents: Sequence[Document], *, has_agent: bool, guest_port: int = 0) -> Iterator[Finding]:
     """Validate this machine's configuration files, run all checks on this machine, and yield the findings.
 
-    `guest_port` is the UDP port of the running VPN if that has WireGuard guests, or else 0.
+    `guest_port` is the UDP port of the running VPN if a WireGuard guest is not connected to it, or else 0.
     """
     plugins = load_plugins()
     try:
@@ -144,7 +144,7 @@ def examine_machine(
 
 
 def examine_guests(machine: MachineFacts, config: Config, port: int) -> Iterator[Finding]:
-    """Yield a finding on whether WireGuard guests reach the VPN's UDP port. `port` is 0 if there are none."""
+    """Yield a finding on whether WireGuard guests reach the VPN's UDP port. `port` is 0 if none needs to."""
     if not port:
         return
     found = examine_guest_port(port, machine.ruleset, machine.ufw, machine.lan)

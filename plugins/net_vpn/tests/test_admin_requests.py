@@ -381,3 +381,4 @@ async def test_the_answer_waits_for_the_firewall_checks_and_names_the_nodes_that
     assert "port: 7000 on node-1?PostUp = reboot. Without p2p.vpn.port" in warnings["firewall"]
     assert "there: 7003 on node-3" in warnings["random_port"]
     assert "reaches nothing on node-2" in warnings["nftables"]
+    assert "firewall" not in (await add(requests, endpoint="192.0.2.77:51820", keepalive=25))["warnings"]

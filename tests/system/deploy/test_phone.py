@@ -100,6 +100,7 @@ async def test_the_advice_for_a_random_or_taken_port_lets_a_guest_connect(site):
     assert "random without p2p.vpn.port" in blocked["message"]
     await sh(one, blocked["remedy"])
     await eventually(lambda: phone.run("ping", "-c1", "-W2", "one.kairos"), 60)
+    await site.sh(ADD_PHONE.replace("phone", "tablet"))  # the port is checked only for a guest that is not connected
     assert (await finding())["verdict"] == "ok"
     await one.run("systemctl", "restart", "kairos", timeout=120)
     await eventually(lambda: phone.run("ping", "-c1", "-W2", "one.kairos"), 60)

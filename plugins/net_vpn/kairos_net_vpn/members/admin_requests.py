@@ -127,7 +127,9 @@ class AdminRequests:
             )
         # A bridge may have read the cluster's file without the settings that were applied later.
         is_port_fixed = self._is_port_fixed or (len(nodes) > 1 and len({node.port for node in nodes}) == 1)
-        found = dict(guest_warnings.port_warnings(nodes, is_port_fixed=is_port_fixed))
+        found: dict[str, str] = {}
+        if not (answer["endpoint"] and answer["keepalive"]):  # otherwise the nodes send first
+            found.update(guest_warnings.port_warnings(nodes, is_port_fixed=is_port_fixed))
         if "all" not in answer["allow"]:
             found.update(guest_warnings.nft_warnings(nodes))
         if not answer["routes"]:  # a router keeps its own DNS servers
@@ -353,6 +355,7 @@ class AdminRequests:
             ],
             "mtu": self._node.mtu,
             "keepalive": peer.keepalive,
+            "endpoint": peer.endpoint,
             "allow": peer.access.texts,
             "routes": [str(route) for route in peer.routes],
             "psk": base64.b64encode(guest_psk(self._node.secret, peer.key)).decode(),
