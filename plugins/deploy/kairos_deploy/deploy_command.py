@@ -61,6 +61,9 @@ def _checked_release(location: str | None, key: Path | None) -> Release | None:
 @click.option("--yes", "-y", is_flag=True, help="Let a blank machine replace its offline namesake, without asking.")
 @click.option("--open-firewall", is_flag=True, help="Let the cluster through the machines' firewalls, without asking.")
 @click.option(
+    "--enable-cgroup", is_flag=True, help="Turn on the memory cgroup of Raspberry Pis and reboot them, without asking."
+)
+@click.option(
     "--bridge",
     type=click.Choice(["service", "background", "none"]),
     help="Keep the bridge running as a service or until you log out, or stop it now.  [default: start it on demand]",
@@ -71,7 +74,7 @@ def _checked_release(location: str | None, key: Path | None) -> Release | None:
     default="15m",
     show_default=True,
     metavar="DURATION",
-    help="How long to wait for Kubernetes.",
+    help="How long to wait for Kubernetes, or for a reboot.",
 )
 def deploy(hosts: list[str], path: Path | None, **given: Any) -> None:
     """Set up or extend a cluster on machines over SSH.
@@ -86,7 +89,7 @@ def deploy(hosts: list[str], path: Path | None, **given: Any) -> None:
             f"{default_path()}"
         )
     release = _checked_release(given.pop("release"), given.pop("release_key"))
-    names = ("bring_k3s", "update", "bridge", "timeout", "yes", "open_firewall")
+    names = ("bring_k3s", "update", "bridge", "timeout", "yes", "open_firewall", "enable_cgroup")
     own = {name: given.pop(name) for name in names}
     options = Options(path=path or default_path(), choices=Choices(**given), release=release, **own)
     try:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -24,8 +23,9 @@ from kairos_deploy.facts import CONFIG
 from kairos_deploy.k3s_supply import K3sSupply, choose_version
 from kairos_deploy.kubectl_access import set_up_kubectl
 from kairos_deploy.machine import K3S_SOURCE, Machine, on_each, raise_for
+from kairos_deploy.memory_cgroup import MemoryCgroups
 from kairos_deploy.new_config import Choices, new_config
-from kairos_deploy.preflight import UNCHANGED, check_machines, examine_machines, find_seeds
+from kairos_deploy.preflight import NOT_INSTALLED, UNCHANGED, check_machines, examine_machines, find_seeds
 from kairos_deploy.processes import DeployError
 from kairos_deploy.readiness import replace_namesakes, wait_for_other_machines, wait_until_ready
 from kairos_deploy.restic_supply import bring_restic
@@ -55,6 +55,7 @@ class Options:
     timeout: float
     yes: bool = False
     open_firewall: bool = False
+    enable_cgroup: bool = False
 
 
 class Deployment:
@@ -63,6 +64,7 @@ class Deployment:
     def __init__(self, machines: Sequence[Machine], options: Options, scratch: Path) -> None:
         self._machines, self._options, self._scratch = machines, options, scratch
         self._archives: dict[str, Archive] = {}
+        self._cgroups = MemoryCgroups(is_allowed=options.enable_cgroup, timeout=options.timeout)
 
     async def run(self) -> None:
         """Check the machines, install Kairos on them, and wait for the cluster. Raises KairosError."""
@@ -73,7 +75,8 @@ class Deployment:
             choices.check_against(existing)
         else:
             choices.check()
-        await check_machines(self._machines, existing.summary.engine if existing else choices.engine or "k3s", existing)
+        engine = existing.summary.engine if existing else choices.engine or "k3s"
+        await check_machines(self._machines, engine, existing, self._cgroups)
         await self._find_archives()
         config = existing or await self._create_config(choices)
         for warning in config.summary.warnings:
@@ -108,7 +111,7 @@ class Deployment:
                 config.path.unlink()
                 click.echo(f"Deleted {config.path} again.")
             raise
-        if any(map(_is_this_machine, changing)):
+        if any(machine.is_local for machine in changing):
             await bridge.stop()  # the agent needs the usual port and socket, and the bridge then chooses others
         await self._install(changing, bridge)
         await bridge.start()
@@ -213,11 +216,11 @@ class Deployment:
         # A node that works is not refused for what the doctor finds.
         doubtful = [machine for machine in self._machines if not machine.status.is_ready]
         errors = await on_each(machines, stage) or await examine_machines(
-            doubtful, machines, open_firewall=self._options.open_firewall
+            doubtful, machines, open_firewall=self._options.open_firewall, cgroups=self._cgroups
         )
         if errors:
             await on_each(machines, lambda machine: machine.ssh.step("discard"))
-            raise_for(errors, UNCHANGED)
+            raise_for(errors, NOT_INSTALLED if self._cgroups.has_changed_machines else UNCHANGED)
 
     async def _install(self, changing: Sequence[Machine], bridge: Bridge) -> None:
         """Start new machines together. Restart working nodes one at a time, masters first, as upgrades require."""
@@ -247,9 +250,3 @@ class Deployment:
 def _is_installed(machine: Machine) -> bool:
     facts = machine.facts
     return facts.has("service") and not facts.has("unfinished") and bool(facts.files or machine.status.peer)
-
-
-def _is_this_machine(machine: Machine) -> bool:
-    with suppress(OSError):
-        return machine.facts.get("boot") == Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    return False

@@ -21,6 +21,8 @@ ARCHITECTURES = {"x86_64": "amd64", "amd64": "amd64", "aarch64": "arm64", "arm64
 NEEDED_MB = {"/opt/kairos": 200, "/var/lib/kairos": 2000, "/usr/local/bin": 100, "/etc/kairos": 1}
 """Free space by directory: Kairos, packed and unpacked; Kubernetes and its own images; the k3s binary; files."""
 
+CGROUP_OFF = "its memory cgroup is off, and Kubernetes needs it."
+
 _WRITABLE_BINARIES = (
     "Kairos and Kubernetes install their programs there. To keep them in /opt instead, run there as root: mkdir -p "
     "/opt/local-bin && cp -a /usr/local/bin/. /opt/local-bin && echo '/opt/local-bin /usr/local/bin none bind 0 0' "
@@ -29,6 +31,14 @@ _WRITABLE_BINARIES = (
 _TOOLS = ("tar", "gzip", "sha256sum", "sed", "df")
 _ENGINE_PROGRAMS = {"kubeadm": ("kubeadm", "kubelet"), "k0s": ("k0s",)}
 _TOKEN = re.compile(r"^[^#\n]*network_token[\"']?\s*:(?!\s*(\"\"|'')\s*$)", re.MULTILINE)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FileSystem:
+    """The file system that holds a directory."""
+
+    mount: str
+    free_kb: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +55,11 @@ class Facts:
 
     def has(self, feature: str) -> bool:
         return feature in self.all("has")
+
+    def disk(self, directory: str) -> FileSystem | None:
+        # The columns of `df -P`: file system, size, used, available, capacity, mount point.
+        match = re.search(r" (\d{1,18}) +\S+% +(.+)", self.get(f"disk.{directory}"))
+        return FileSystem(mount=match[2], free_kb=int(match[1])) if match else None
 
     @property
     def arch(self) -> str:
@@ -78,10 +93,16 @@ class Facts:
                     yield network
 
 
-def find_problems(facts: Facts, engine: str, config: ConfigFile | None) -> Iterator[str]:
-    """Yield the reasons why a machine cannot join, each with its fix. `config` is None for a new network."""
+def find_problems(facts: Facts, engine: str, config: ConfigFile | None, *, is_pi: bool = False) -> Iterator[str]:
+    """Yield the reasons why a machine cannot join, each with its fix. `config` is None for a new network.
+
+    The memory cgroup of a Raspberry Pi is left to `MemoryCgroups`.
+    """
     if facts.get("system") != "Linux" or not facts.arch:
         yield f"it runs {facts.get('system')} on {facts.get('machine')}. Install a 64-bit Linux (amd64 or arm64)."
+        return
+    if facts.has("nixos") and not facts.has("service"):
+        yield "it runs NixOS, where Kairos cannot install its services. Use another distribution."
         return
     if missing := [tool for tool in _TOOLS if not facts.get(f"program.{tool}")]:
         yield f"it lacks {', '.join(missing)}. Install the missing programs."
@@ -97,6 +118,7 @@ def find_problems(facts: Facts, engine: str, config: ConfigFile | None) -> Itera
         )
     if not facts.has("service"):
         yield from _system_problems(facts, engine, config)
+        yield from _cgroup_problems(facts, is_pi=is_pi)
         yield from disk_problems(facts)
 
 
@@ -107,10 +129,9 @@ def disk_problems(facts: Facts, extra_mb: int = 0) -> Iterator[str]:
     needed: Counter[str] = Counter()
     free = {}
     for directory, size in NEEDED_MB.items():
-        # The columns of `df -P`: file system, size, used, available, capacity, mount point.
-        if match := re.search(r" (\d{1,18}) +\S+% +(.+)", facts.get(f"disk.{directory}")):
-            needed[match[2]] += size + (extra_mb if directory == "/opt/kairos" else 0)
-            free[match[2]] = int(match[1]) >> 10
+        if disk := facts.disk(directory):
+            needed[disk.mount] += size + (extra_mb if directory == "/opt/kairos" else 0)
+            free[disk.mount] = disk.free_kb >> 10
     for mount, size in needed.items():
         if free[mount] < size:
             yield f"{mount} has {free[mount]} MB free, and needs {size} MB. Free some disk space."
@@ -127,16 +148,19 @@ def _system_problems(facts: Facts, engine: str, config: ConfigFile | None) -> It
             f"{mount} is mounted noexec, and programs must run from there. Remove that option from /etc/fstab, and "
             f"run there as root: mount -o remount,bind,exec {mount}"
         )
-    if facts.has("unmounted-cgroups"):
-        yield "no cgroups are mounted. Run there as root: rc-update add cgroups boot && rc-service cgroups start"
-    elif not facts.has("memory-cgroup"):
-        yield (
-            "its memory cgroup is off, and Kubernetes needs it. Add cgroup_enable=memory cgroup_memory=1 to the kernel "
-            "command line (Raspberry Pi OS: /boot/firmware/cmdline.txt), and reboot."
-        )
     missing = [name for name in _ENGINE_PROGRAMS.get(engine, ()) if not facts.get(f"program.{name}")]
     if missing and not (config and config.install_setting("source")):
         yield f"it lacks {' and '.join(missing)}, which the engine {engine} does not download. Install that first."
+
+
+def _cgroup_problems(facts: Facts, *, is_pi: bool) -> Iterator[str]:
+    if facts.has("unmounted-cgroups"):
+        yield "no cgroups are mounted. Run there as root: rc-update add cgroups boot && rc-service cgroups start"
+    elif not (facts.has("memory-cgroup") or is_pi):
+        yield (
+            f"{CGROUP_OFF} Remove cgroup_disable=memory from the kernel command line, or add cgroup_enable=memory at "
+            "its end, and reboot. On a Raspberry Pi, check that /boot/firmware is mounted."
+        )
 
 
 def _other_network(facts: Facts, config: ConfigFile | None) -> str:

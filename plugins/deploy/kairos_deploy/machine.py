@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -99,6 +100,13 @@ class Machine:
 
     async def refresh_status(self) -> None:
         self.status = AgentStatus.parse(Facts(await self.ssh.step("status", timeout=STATUS_TIMEOUT)).get("status"))
+
+    @property
+    def is_local(self) -> bool:
+        """Whether this is the machine on which `kairos deploy` runs."""
+        with suppress(OSError):
+            return self.facts.get("boot") == Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+        return False
 
     @property
     def doctor_command(self) -> str:

@@ -16,10 +16,12 @@ from kairos_core import Address, Finding, KairosError, Severity
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.facts import Facts, find_problems
 from kairos_deploy.machine import MAX_LINE, Machine, on_each, raise_for
+from kairos_deploy.memory_cgroup import MemoryCgroups
 from kairos_deploy.processes import DeployError, interruptible
 from kairos_deploy.ssh import PromptNeededError, SudoPasswordError
 
 UNCHANGED = "nothing was changed, because these machines are not ready:"
+NOT_INSTALLED = "Kairos was not installed, because these machines are not ready:"
 
 PASSWORD_ATTEMPTS = 3
 
@@ -28,6 +30,7 @@ MAX_SEEDS = 5
 """Machines whose addresses a new file lists. One reachable seed is enough, and every agent dials all of them."""
 
 FIREWALL = "firewall"
+CGROUPS = "cgroups"
 
 OTHER_VPN_PORT = "mkdir -p /etc/kairos; echo 'p2p: {vpn: {port: 7377}}' >/etc/kairos/kairos_port.yaml"
 """The agent reads that file after kairos.yaml, which a new cluster does not have yet."""
@@ -38,20 +41,28 @@ TOLERATED = frozenset(("VPN firewall", "MTU", "secrecy", "forwarding"))
 DOCTOR_TIMEOUT = 300.0
 
 
-async def check_machines(machines: Sequence[Machine], engine: str, config: ConfigFile | None) -> None:
-    """Log in, and gather each machine's facts. Raises DeployError with one line for each unfit machine."""
+async def check_machines(
+    machines: Sequence[Machine], engine: str, config: ConfigFile | None, cgroups: MemoryCgroups
+) -> None:
+    """Log in, gather each machine's facts, and ask about reboots. Raises DeployError with a line per unfit machine."""
     errors = await _log_in(machines)
     errors |= await on_each([machine for machine in machines if machine not in errors], Machine.inspect)
+    obstacles = await on_each([machine for machine in machines if machine not in errors], cgroups.plan)
     first_names: dict[str, str] = {}
     for machine in machines:
         if machine in errors:
             continue
         first = first_names.setdefault(machine.facts.get("boot") or machine.name, machine.name)
+        is_pi = machine in obstacles or machine in cgroups.pending
+        problems = list(find_problems(machine.facts, engine, config, is_pi=is_pi))
+        if machine in obstacles:
+            problems.append(str(obstacles[machine]))
         if first != machine.name:
             errors[machine] = DeployError(f"this host is the same machine as {first}. Name each machine once.")
-        elif problems := list(find_problems(machine.facts, engine, config)):
+        elif problems:
             errors[machine] = DeployError(" Also, ".join(problems))
     raise_for({machine: errors[machine] for machine in machines if machine in errors}, UNCHANGED)
+    raise_for(cgroups.ask(), UNCHANGED)
 
 
 async def find_seeds(machines: Sequence[Machine]) -> list[str]:
@@ -124,18 +135,26 @@ def parse_problems(text: str) -> list[Finding]:
 
 
 async def examine_machines(
-    machines: Sequence[Machine], staged: Collection[Machine], *, open_firewall: bool
+    machines: Sequence[Machine],
+    staged: Collection[Machine],
+    *,
+    open_firewall: bool,
+    cgroups: MemoryCgroups | None = None,
 ) -> Mapping[Machine, KairosError]:
     """Return an error for each machine that cannot become a node. Those in `staged` are checked with their new files.
 
-    Firewalls are opened only if no machine has another problem, and with `open_firewall` or the user's consent.
+    Machines are rebooted and firewalls are opened only if no machine has another problem. A firewall needs
+    `open_firewall` or the user's consent.
     """
     problems: dict[Machine, list[Finding]] = {}
+    rebooting = list(cgroups.pending) if cgroups else []
 
     async def examine(machine: Machine) -> None:
         step = "examine_staged" if machine in staged else "examine_installed"
         report = await machine.ssh.step(step, timeout=DOCTOR_TIMEOUT)
         found = parse_problems(Facts(report).get("findings"))
+        if cgroups and machine in cgroups.pending:
+            found = [each for each in found if each.check != CGROUPS]
         for each in found:
             if each.check in TOLERATED:
                 machine.say(f"warning: {_describe(each)}")
@@ -149,13 +168,27 @@ async def examine_machines(
                 machine.say("warning: these rules end with the next reboot. Add them to the firewall's own files")
         await examine(machine)
 
+    def unfit() -> dict[Machine, list[Finding]]:
+        return {machine: problems[machine] for machine in machines if problems.get(machine)}
+
+    def may_change() -> bool:
+        """Return True if the only problems are firewalls that may be opened. The user is asked once."""
+        nonlocal open_firewall
+        if any(each.check != FIREWALL for found in problems.values() for each in found):
+            return False
+        if unfit() and not open_firewall:
+            open_firewall = _confirm_opening(unfit())
+            return open_firewall
+        return True
+
     errors = await on_each(machines, examine)
-    unfit = {machine: problems[machine] for machine in machines if problems.get(machine)}
-    is_only_firewall = not errors and {each.check for found in unfit.values() for each in found} == {FIREWALL}
-    if is_only_firewall and (open_firewall or _confirm_opening(unfit)):
-        errors = await on_each(list(unfit), let_through)
-    left = {machine: DeployError(" Also, ".join(map(_describe, problems[machine]))) for machine in unfit}
-    return {machine: error for machine, error in left.items() if problems[machine]} | errors
+    is_changing = not errors and may_change()
+    if is_changing and cgroups and rebooting:  # first, because some firewall rules end with a reboot
+        errors = await cgroups.enable() or await on_each(rebooting, examine)
+        is_changing = not errors and may_change()
+    if is_changing:
+        errors = await on_each(list(unfit()), let_through)
+    return {machine: DeployError(" Also, ".join(map(_describe, found))) for machine, found in unfit().items()} | errors
 
 
 def _describe(problem: Finding) -> str:

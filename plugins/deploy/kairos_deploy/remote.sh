@@ -41,6 +41,8 @@ inspect() {
     say machine "$(uname -m)"
     say hostname "$(uname -n)"
     say boot "$(cat /proc/sys/kernel/random/boot_id 2>/dev/null)"
+    say command-line "$(cat /proc/cmdline 2>/dev/null)"
+    if [ -e /etc/NIXOS ] || grep -qsx 'ID="*nixos"*' /etc/os-release; then say has nixos; fi
     for program in tar gzip sha256sum sed df k3s k0s kubeadm kubelet; do
         if has "$program"; then say "program.$program" "$(command -v "$program")"; fi
     done
@@ -110,6 +112,11 @@ inspect_kairos() {
             fi
         done
     done
+}
+
+# read_file FILE BYTES: in hexadecimal, so that line ends arrive unchanged.
+read_file() {
+    if [ -f "$1" ]; then say content "$(od -An -v -tx1 -N "$2" "$1" | tr -d ' \n')"; fi
 }
 
 status() { say status "$(installed_kairos status --json --api unix:///run/kairos/api.sock | tr -d '\n')"; }
@@ -221,6 +228,38 @@ commit_restic() {
 
 # open_firewall COMMANDS: those that the doctor on this machine has suggested.
 open_firewall() { sh -ec "$1" >/dev/null; }
+
+# replace_boot_file FILE SHA256 TEXT: keeps the old file under an unused name. FAT has no hard links, owners or journal.
+replace_boot_file() {
+    trap '' HUP PIPE # finish even if the connection breaks
+    file=$(readlink -f "$1")
+    if [ "$(sha256sum <"$file")" != "$2  -" ]; then fail "$1 has changed meanwhile. Run the command again."; fi
+    copy=$file.before-deploy
+    number=1
+    while [ -e "$copy" ] && [ "$(sha256sum <"$copy")" != "$2  -" ]; do
+        number=$((number + 1))
+        copy=$file.before-deploy.$number
+    done
+    draft=$file.kairos-new
+    trap 'rm -f "$draft"' EXIT
+    if [ ! -e "$copy" ]; then
+        cp "$file" "$draft"
+        sync "$draft"
+        mv "$draft" "$copy"
+    fi
+    cp "$file" "$draft" # for the mode
+    printf %s "$3" >"$draft" || fail "cannot write $draft. Is the partition full?"
+    sync "$draft"
+    mv "$draft" "$file"
+    sync
+    say copy "$copy"
+}
+
+reboot_machine() {
+    if [ -d /run/systemd/system ]; then set -- systemctl reboot; else set -- reboot; fi
+    # The shutdown may end the command with a signal, and then it prints nothing.
+    if ! answer=$("$@" 2>&1) && [ -n "$answer" ]; then say refusal "$(printf %s "$answer" | tr '\n' ' ')"; fi
+}
 
 # commit: installs what is staged. If that fails on a new machine, nothing stays behind.
 commit() {

@@ -124,6 +124,8 @@ class Connection:
     async def close(self) -> None:
         self._shell = None
         await self._stack.aclose()
+        if self._socket:  # a killed ssh leaves it behind, and the next login could not be shared
+            self._socket.unlink(missing_ok=True)
 
     async def check_sudo(self, password: str | None = None) -> None:
         """Check that commands can run as root, and keep the password for them. Raises DeployError."""
@@ -237,10 +239,7 @@ def _chunks(file: Path) -> Iterator[bytes]:
 def _login_error(destination: str, output: Output) -> DeployError:
     text = output.stderr
     if "IDENTIFICATION HAS CHANGED" in text:
-        return DeployError(
-            "the machine's SSH host key has changed. If you have reinstalled it, remove the old key with "
-            f"`ssh-keygen -R HOST`. For the details, run: ssh {destination}"
-        )
+        return DeployError(f"the machine's SSH host key has changed. {_changed_key_advice(destination, text)}")
     if "Host key verification failed" in text:
         return PromptNeededError(f"the machine's SSH host key is unknown. Check and accept it once: ssh {destination}")
     if re.search(r"Permission denied \(.*(password|keyboard-interactive)", text):
@@ -252,3 +251,13 @@ def _login_error(destination: str, output: Output) -> DeployError:
             "the machine accepts none of your SSH keys. Check the user name, and load the key: ssh-add"
         )
     return DeployError(f"cannot log in: {output.reason.rstrip('.')}. Check that this works: ssh {destination} id")
+
+
+def _changed_key_advice(destination: str, errors: str) -> str:
+    """Take the name and the file from ssh's message: an alias, a port or a jump host changes them."""
+    name = re.search(r"Host key for ([\w\[][\w.:%\[\]-]*) has changed", errors, re.ASCII)
+    file = re.search(r"^Offending \S+ key in (.+):\d+\s*$", errors, re.MULTILINE)
+    if not (name and file):
+        return f"If you have reinstalled it, use `ssh-keygen -R HOST`. For the details, run: ssh {destination}"
+    command = shlex.join(["ssh-keygen", "-R", name[1], "-f", file[1]])
+    return f"If you have reinstalled it, forget the old key: {command}"
