@@ -38,7 +38,6 @@ SAME_WORD = {
     "crypto/token.py": {"dht", "mdns"},
     "install/init_system.py": {"relay"},  # the command that `kairos install --relay` installs
     "install/definition.py": {"relay"},
-    "install/purge.py": {"volumes"},  # a directory in the agent's state
     "kubernetes/pods.py": {"volumes"},  # parts of a Kubernetes pod
     "kubernetes/workloads.py": {"volumes"},
     "kubernetes/applications.py": {"images"},

@@ -111,7 +111,9 @@ def _confirm(state: Path) -> None:
 
 def _remove_jobs(agent: AgentService | None, state: Path) -> list[str]:
     """Undo the changes of the firewall and of plugin jobs; return the steps done. Raises KairosError."""
-    return asyncio.run(remove_port_filter(state)) + remove_jobs(*configuration(agent.configs if agent else ()))
+    done = asyncio.run(remove_port_filter(state))
+    config, plugins = configuration(agent.configs if agent else ())
+    return done + remove_jobs(config, plugins, state)
 
 
 def _purge(installation: Installation | None, agent: AgentService | None, state: Path, log: Path | None) -> list[str]:
@@ -120,7 +122,13 @@ def _purge(installation: Installation | None, agent: AgentService | None, state:
     engine, networks = make_engine(config, plugins), make_networks(config, plugins)
     logs = (log,) if log else ()
     remains = Leftovers(
-        installation, engine, state, DEFAULT_RUN, logs, networks, remove_jobs=lambda: remove_jobs(config, plugins)
+        installation,
+        engine,
+        state,
+        DEFAULT_RUN,
+        logs,
+        networks,
+        remove_jobs=lambda: remove_jobs(config, plugins, state),
     )
     done = asyncio.run(remove_all(remains))
     with contextlib.suppress(OSError):  # with a different --state, it contained only the engine's record

@@ -11,30 +11,10 @@ from pathlib import Path
 
 from kairos_app.install.installer import Installation
 from kairos_core.agent.state_directory import DEFAULT_STATE, StateDirectory
+from kairos_core.agent.state_files import agent_files, remove_shared_directories
 from kairos_core.errors import KairosError, ServiceError
 from kairos_core.interfaces import Engine, Network
-from kairos_core.registry.builtin_names import STATE_FILES
-from kairos_sdk.firewall.port_filter import MARKER, remove_port_filter
-
-_NETWORK = "[0-9a-f]" * 8
-_WRITTEN_WHOLE = (
-    "identity",
-    "election-*.json",
-    "voter-*",
-    "machine",
-    "lan-address",
-    "leased-address",
-    "left",
-    f"orders-{_NETWORK}",
-    f"operators-{_NETWORK}",
-    f"roll-{_NETWORK}",
-    f"holders-{_NETWORK}",
-)
-_DRAFTS = tuple(f".{name}.*" for name in _WRITTEN_WHOLE)
-# Not the whole directory: the user may keep the pods' data under that name.
-_VOLUMES = tuple(f"volumes/{name}" for name in ("holder", "owner", "restic", "target", "transfers"))
-_STATE = (*_WRITTEN_WHOLE, *_DRAFTS, "ledger", "lock", MARKER, *STATE_FILES, *_VOLUMES)
-"""The files that the agent and the first-party plugins create in a state directory."""
+from kairos_sdk.firewall.port_filter import remove_port_filter
 
 _RUN = ("api.sock", "api.token")
 
@@ -93,11 +73,13 @@ def purge(state: Path, run: Path, logs: tuple[Path, ...] = ()) -> list[str]:
     are deleted there, and the directory only if it is then empty.
     """
     done: list[str] = []
-    for path in (*_own(state, _STATE, is_whole=state == DEFAULT_STATE), *_own(run, _RUN), *logs):
+    files = sorted(state.glob("*")) if state == DEFAULT_STATE else agent_files(state)
+    for path in (*files, *(run / name for name in _RUN), *logs):
         if path.exists() or path.is_symlink():
             _delete(path)
             done.append(f"removed {path}")
-    for directory in (state / "volumes", state, run):
+    done += [f"removed {directory}" for directory in remove_shared_directories(state)]
+    for directory in (state, run):
         if directory.is_dir() and not directory.is_mount():
             with contextlib.suppress(OSError):  # it contains other files, such as a bridge's socket
                 directory.rmdir()
@@ -105,12 +87,6 @@ def purge(state: Path, run: Path, logs: tuple[Path, ...] = ()) -> list[str]:
     if state.is_dir() and any(state.iterdir()):
         done.append(f"kept {state}: it contains files that Kairos did not create")
     return done
-
-
-def _own(directory: Path, patterns: tuple[str, ...], *, is_whole: bool = False) -> Iterator[Path]:
-    if directory.is_dir():
-        for pattern in ("*",) if is_whole else patterns:
-            yield from sorted(directory.glob(pattern))
 
 
 def _delete(path: Path) -> None:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from kairos_core.agent.state_directory import DEFAULT_STATE
 from kairos_core.cluster.actions import Spec
 from kairos_core.cluster.durable_state import DurableState
 from kairos_core.cluster.election import Rules
@@ -121,12 +122,12 @@ def make_networks(config: Config | None, plugins: PluginRegistry) -> tuple[Netwo
     return tuple(offer.create(settings) for offer in plugins.offers(Kind.NETWORK).values())
 
 
-def remove_jobs(config: Config | None, plugins: PluginRegistry) -> list[str]:
+def remove_jobs(config: Config | None, plugins: PluginRegistry, state: Path = DEFAULT_STATE) -> list[str]:
     """Undo the changes that plugin background jobs made to this machine; return the steps done. Raises KairosError."""
     done: list[str] = []
     for offer in plugins.offers(Kind.JOB).values():
         with contextlib.suppress(ConfigError):  # a job that lacks a setting has not run
-            done += offer.create(config.settings if config is not None else None).remove()
+            done += offer.create(config.settings if config is not None else None).remove_with_state(state)
     return done
 
 

@@ -13,6 +13,7 @@ leased-address       this machine's VPN address; see `runtime.leases`
 holders-<network>    the VPN addresses of all machines that this node has seen; see `runtime.leases`
 lan-address          the LAN address that Kubernetes uses; see `runtime.node_ip`
 left                 unix seconds, and `revoked` if it was: this machine has left permanently; no other state remains
+created-files        only with --state: the other files that the agent and its plugins have created; see `state_files`
 """
 
 from __future__ import annotations
@@ -115,12 +116,16 @@ class StateDirectory:
             ) from error
 
     def _clear(self) -> None:
-        """Delete all state files except the `left` marker and the lock. The identity goes last. Raises OSError."""
-        for file in sorted(self.path.iterdir(), key=lambda file: file.name in _IDENTITY):
+        """Delete the agent's files except the `left` marker and the lock. The identity goes last. Raises OSError."""
+        from kairos_core.agent import state_files  # noqa: PLC0415 - most agents never need it
+
+        files = self.path.iterdir() if self.path == DEFAULT_STATE else state_files.agent_files(self.path)
+        for file in sorted(files, key=lambda file: file.name in _IDENTITY):
             if file.is_dir() and not file.is_symlink():
                 shutil.rmtree(file)
             elif file.name not in (_LEFT, _LOCK):
                 file.unlink()
+        state_files.remove_shared_directories(self.path)
 
     def release(self) -> None:
         """Unlock the state directory for other agents; do not use this object afterwards. Exiting also unlocks it."""

@@ -343,3 +343,7 @@ class Job(ABC):
         `kairos uninstall` calls it for every installed job, enabled or not, after the agent has stopped.
         """
         return ()
+
+    def remove_with_state(self, state_directory: Path) -> Sequence[str]:
+        """Like `remove`, for a job that needs its files in the agent's state directory. The default calls `remove`."""
+        return self.remove()

@@ -43,8 +43,28 @@ FIREWALL_PLUGIN, FIREWALL_JOB = "firewall", "p2p.vpn.firewall"
 IMAGE_SERVICES = ("k3s", "k3s-agent", "k0scontroller", "k0sworker", "kubelet")
 """The Kubernetes services of the built-in engines. Their logs matter even if the plugin cannot be loaded."""
 
-STATE_FILES = ("dht-nodes*", "fleet", "kubevip-manifest-*", "names-used", "shares-in-use", "vpn-exit*", "vpn-*.sock")
-"""The files of built-in plugins in a state directory. A purge removes them also after the plugin is uninstalled."""
+_DIGEST = "[0-9a-f]" * 64
+STATE_FILES = (
+    "dht-nodes",
+    "dht-nodes.new",
+    "firewall",
+    "fleet/",
+    f"images/{_DIGEST}",
+    f"images/{_DIGEST}.part",
+    "kairos_guests_*",
+    "kubevip-manifest-*.yaml",
+    "names-used",
+    "private-ports",
+    "shares-in-use",
+    *(f"volumes/{name}/" for name in ("holder", "owner", "restic", "target", "transfers")),
+    "vpn-exit",
+    "vpn-exit-offered",
+    "vpn-*.sock",
+)
+"""The files that the built-in plugins of Kairos 0.3.0 kept in a state directory. That agent left no record of them."""
+
+SHARED_STATE_DIRECTORIES = ("images", "volumes")
+"""Directories of built-in plugins in a state directory. The user may keep other data under these names."""
 
 RELAY_COMMAND, RELAY_DISTRIBUTION = "relay", "kairos-discovery-relay"
 """The command that `kairos install --relay` installs as a service, and the distribution that provides it."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from fnmatch import fnmatch
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +10,7 @@ import pytest
 
 from kairos_app.install.definition import AgentService
 from kairos_app.install.installer import Installation
-from kairos_app.install.purge import _STATE, Leftovers, purge, remove_all, without_agent
+from kairos_app.install.purge import Leftovers, purge, remove_all, without_agent
 from kairos_core.agent import state_directory
 from kairos_core.agent.state_directory import StateDirectory
 from kairos_core.errors import EngineError, StoreError
@@ -50,7 +49,14 @@ def test_purge_deletes_and_lists_all_files_of_the_agent(state: Path, tmp_path: P
 
 def test_purge_keeps_files_whose_names_only_resemble_agent_files(state: Path, tmp_path: Path) -> None:
     assert OrderFile(state, bytes(range(32)), PeerId(bytes(32))).save([b"an order"])
-    ours = ("roll-00010203", ".orders-00010203.x1", "left", "firewall", "dht-nodes", "kubevip-manifest-ab.yaml")
+    ours = (
+        "roll-00010203",
+        ".orders-00010203.0123456789ab",
+        "left",
+        "firewall",
+        "dht-nodes",
+        "kubevip-manifest-ab.yaml",
+    )
     theirs = ["orders-2025.csv", "roll-call"]
     for name in (*ours, "shares-in-use", *theirs):
         (state / name).touch()
@@ -165,8 +171,14 @@ async def test_purge_keeps_kubernetes_while_a_manually_started_agent_runs(state:
     running.release()
 
 
-def test_purge_knows_every_documented_file_of_the_state_directory():
+def test_purge_knows_every_documented_file_of_the_state_directory(tmp_path: Path) -> None:
     documented = re.findall(r"^([a-z][\w<>/-]+)  ", state_directory.__doc__, flags=re.MULTILINE)
-    names = [re.sub("<cluster>", "c.json", name).replace("<network>", "0123abcd").rstrip("/") for name in documented]
-    assert len(names) > 10
-    assert [name for name in names if not any(fnmatch(name, pattern) for pattern in _STATE)] == []
+    assert len(documented) > 10
+    for name in documented:
+        path = tmp_path / name.replace("<cluster>", "0123abcd-kairos.json").replace("<network>", "0123abcd")
+        if name.endswith("/"):
+            path.mkdir()
+        else:
+            path.touch()
+    purge(tmp_path, tmp_path / "run")
+    assert not tmp_path.exists()

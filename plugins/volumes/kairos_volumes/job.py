@@ -92,9 +92,12 @@ class VolumesJob(Job):
         )
 
     def remove(self) -> Sequence[str]:
+        return self.remove_with_state(DEFAULT_STATE)
+
+    def remove_with_state(self, state_directory: Path) -> Sequence[str]:
         from kairos_volumes.removal import remove_leftovers  # noqa: PLC0415 - agents never need it
 
-        return list(remove_leftovers(DEFAULT_STATE / NAME))
+        return list(remove_leftovers(state_directory / NAME))
 
     def _health(self) -> Mapping[str, Any]:
         return of_master(self._running[0], HEALTH)[1] if self._running else {}

@@ -19,3 +19,13 @@ def test_removal_thaws_pods_and_deletes_only_restores_that_have_not_touched_thei
     assert (tmp_path / "pod/cgroup.freeze").read_text() == "0"
     assert [path.name for path in tmp_path.glob(".kairos-*")] == [".kairos-restore-swapping"]
     assert not job.VolumesJob().remove()
+
+
+def test_uninstall_finds_the_records_in_a_state_directory_of_the_users_choice(tmp_path):
+    marker = tmp_path / "volumes/owner/claim/frozen"
+    marker.parent.mkdir(parents=True)
+    marker.write_text(str(tmp_path / "pod"))
+    (tmp_path / "pod").mkdir()
+    (tmp_path / "pod/cgroup.freeze").write_text("1")
+    job.VolumesJob().remove_with_state(tmp_path)
+    assert (tmp_path / "pod/cgroup.freeze").read_text() == "0"
