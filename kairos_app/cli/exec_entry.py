@@ -37,7 +37,7 @@ def with_exec_entry(kubeconfig: str, status: dict[str, Any]) -> str:
     from kairos_app.kubeconfig.rewrite import format_yaml, of_the_engine, parse
 
     cluster = _cluster_of(status) if status["me"]["kind"] == "operator" else None
-    if cluster is None or "client-key-data" not in kubeconfig:
+    if cluster is None:
         return kubeconfig
     save_credential(cluster, kubeconfig)
     program, *arguments = running_program(os.path.abspath(sys.argv[0]), sys.executable)

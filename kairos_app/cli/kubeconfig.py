@@ -112,13 +112,17 @@ def fetch_kubeconfig(
 
     Waits up to `wait` seconds for the agent and a ready master, and shows progress on standard error. Raises
     ControlError if there is no kubeconfig by then, or if the agent is in a network other than `network_id`.
+
+    The result has only a server's URL, the CA, a certificate and its key. Without these, raises EngineError.
     """
+    from kairos_app.kubeconfig.rewrite import rebuild_kubeconfig
+
     progress = None if wait is None else Progress(wait)
     while True:
         try:
             if network_id:
                 checked_network(client, network_id)
-            return _fetch(client, {"direct": "true"} if direct else {}, progress)
+            return rebuild_kubeconfig(_fetch(client, {"direct": "true"} if direct else {}, progress))
         except (AgentError, NotFoundError) as error:
             is_permanent = isinstance(error, LeftError) or isinstance(error.__cause__, PermissionError)
             if progress is None or progress.is_over or is_permanent:

@@ -1,14 +1,15 @@
-"""Rewrites a master's kubeconfig for use on other machines, by changing its server address and its names.
+"""Builds a new kubeconfig from the server address, the CA, the certificate and the key in another machine's kubeconfig.
 
-The file is parsed and serialized, never edited as text: "127.0.0.1" and "default" may also occur in a certificate's
-base64 or in another name.
+Nothing else is copied, because a kubeconfig can make kubectl run a program (`exec`, `auth-provider`), send a local
+file (`tokenFile`), or use a proxy. Source: kubernetes.io, "Organizing Cluster Access Using kubeconfig Files".
 """
 
 from __future__ import annotations
 
 import re
+from base64 import b64decode, b64encode
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from ipaddress import ip_address
 from typing import Any
 from urllib.parse import SplitResult, urlsplit
@@ -23,6 +24,12 @@ MAX_KUBECONFIG = 256 * 1024
 
 SECTIONS = {"clusters": "cluster", "users": "user", "contexts": "context"}
 """The lists of a kubeconfig, with the key of the body in each of their records."""
+
+_SERVER = re.compile(r"https://([\w.-]{1,253}|\[[0-9a-fA-F:.]{2,45}\])(:\d{1,5})?(/[\w./~-]{0,256})?", re.ASCII)
+"""The URL of an API server. It has no login, and no character that a terminal would interpret."""
+
+_NAME = re.compile(r"[!-~]{1,253}")
+"""A context's name that is safe to print."""
 
 
 class NotAKubeconfig(Exception):
@@ -50,7 +57,7 @@ def yaml_errors() -> Iterator[None]:
         mark = error.problem_mark
         place = f" (line {mark.line + 1}, column {mark.column + 1})" if mark else ""
         raise NotAKubeconfig(f"it is not YAML{place}") from None
-    except (yaml.YAMLError, ValueError, RecursionError):
+    except (yaml.YAMLError, ValueError, LookupError, AttributeError, RecursionError):  # `!!bool x` is a KeyError
         raise NotAKubeconfig("it is not YAML") from None
 
 
@@ -80,23 +87,57 @@ def server_address(endpoint: str | None, vpn: str | None, lan: str | None, port:
 
 
 def rewrite_kubeconfig(text: str, server: str, name: str, *, masters: Collection[str] = ()) -> str:
-    """Set a kubeconfig's server to `server`, and rename its current context, cluster and user to `name`.
+    """Build a kubeconfig for `server` from a master's. Its only context, cluster and user are called `name`.
 
     Only a loopback address or one of the hosts in `masters` is replaced: any other is the administrator's choice, such
-    as an external load balancer. `server` is an https URL; if it has no port, the original port is kept, like
-    everything else. Raises EngineError if `text` is not a kubeconfig (the message never quotes it, since it is secret),
-    and ConfigError if `server` or `name` is invalid.
+    as an external load balancer. `server` is an https URL; if it has no port, the original port is kept. Raises
+    EngineError if `text` is not a kubeconfig with an embedded CA, certificate and key (the message never quotes it,
+    since it is secret), and ConfigError if `server` or `name` is invalid.
     """
     target = _target(server)
     if not name:
         raise ConfigError("the cluster name for the kubeconfig is empty. Pass the network id as the name.")
     with of_the_engine():
+        cluster, user = _current_entries(parse(text))
+        return _build(name, _redirected(cluster.get("server"), target, masters), cluster, user)
+
+
+def rebuild_kubeconfig(text: str) -> str:
+    """Build a kubeconfig from an agent's, with the same server and name. Raises EngineError.
+
+    The agent may be on another machine, or of a version that passes on whatever the master has written.
+    """
+    with of_the_engine():
         config = parse(text)
-        require_cluster(config)
-        for cluster in records_of(config, "clusters", "cluster"):
-            cluster["cluster"]["server"] = _redirected(cluster["cluster"].get("server"), target, masters)
-        _rename(config, name)
+        cluster, user = _current_entries(config)
+        name = _current_context(config).get("name", "")
+        return _build(name if _NAME.fullmatch(name) else "kairos", cluster.get("server"), cluster, user)
+
+
+def _build(name: str, server: object, cluster: dict[str, Any], user: dict[str, Any]) -> str:
+    if not isinstance(server, str) or not _SERVER.fullmatch(server):
+        raise NotAKubeconfig("the server of its cluster is not an https URL without a login")
+    authority = _embedded(cluster, "certificate-authority-data")
+    client = {key: _embedded(user, key) for key in ("client-certificate-data", "client-key-data")}
+    config = {
+        "apiVersion": "v1",
+        "clusters": [{"cluster": {"certificate-authority-data": authority, "server": server}, "name": name}],
+        "contexts": [{"context": {"cluster": name, "user": name}, "name": name}],
+        "current-context": name,
+        "kind": "Config",
+        "preferences": {},
+        "users": [{"name": name, "user": client}],
+    }
     return format_yaml(config)
+
+
+def _embedded(entry: dict[str, Any], key: str) -> str:
+    """Return a certificate or key of a cluster or user, in base64. Raises NotAKubeconfig."""
+    value = entry.get(key)
+    with suppress(ValueError):
+        if isinstance(value, str) and (data := b64decode("".join(value.split()), validate=True)):
+            return b64encode(data).decode()
+    raise NotAKubeconfig(f"it has no valid {key}, and Kairos accepts only embedded certificates")
 
 
 def format_yaml(config: dict[str, Any]) -> str:
@@ -166,25 +207,23 @@ def _is_loopback(host: str) -> bool:
     return address.is_loopback or address.is_unspecified
 
 
-def _rename(config: dict[str, Any], name: str) -> None:
-    """Rename the current context (by default the first), with its cluster and user, and update all references."""
-    contexts = records_of(config, "contexts", "context")
-    current = next((each for each in contexts if each["name"] == config.get("current-context")), None)
-    current = current or next(iter(contexts), None)
-    references = {**current["context"], "context": current["name"]} if current else {}
-    for section, body in SECTIONS.items():
-        records = records_of(config, section, body)
-        old = references.get(body, records[0]["name"] if records else None)
-        if old != name and any(record["name"] == name for record in records):
-            raise NotAKubeconfig(f"one of its {section} is already called {name!r}, and is not the current one")
-        for record in records:
-            if record["name"] == old:
-                record["name"] = name
-        for context in contexts:
-            if old is not None and context["context"].get(body) == old:
-                context["context"][body] = name
-    if current:
-        config["current-context"] = name
+def _current_context(config: dict[str, Any]) -> dict[str, Any]:
+    """Return the record of the current context, by default the first; an empty one if there is none."""
+    return _record_named(records_of(config, "contexts", "context"), config.get("current-context"))
+
+
+def _current_entries(config: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the cluster and the user of the current context, by default the first of each."""
+    require_cluster(config)
+    context = _current_context(config).get("context", {})
+    cluster = _record_named(records_of(config, "clusters", "cluster"), context.get("cluster"))
+    user = _record_named(records_of(config, "users", "user"), context.get("user"))
+    return cluster["cluster"], user.get("user", {})
+
+
+def _record_named(records: list[dict[str, Any]], name: object) -> dict[str, Any]:
+    first = records[0] if records else {}
+    return next((each for each in records if each["name"] == name), first)
 
 
 def require_cluster(config: dict[str, Any]) -> None:

@@ -31,7 +31,27 @@ from kairos_testing.control import fake_machine
 from kairos_testing.served import ServedNode, served_node
 
 TWO = str(fake_machine(2).peer)
-KUBECONFIG = "apiVersion: v1\nkind: Config\n"
+KUBECONFIG = """\
+apiVersion: v1
+clusters:
+- cluster:
+    certificate-authority-data: Q0E=
+    server: https://10.1.0.7:6443
+  name: kairos
+contexts:
+- context:
+    cluster: kairos
+    user: kairos
+  name: kairos
+current-context: kairos
+kind: Config
+preferences: {}
+users:
+- name: kairos
+  user:
+    client-certificate-data: Q0VSVA==
+    client-key-data: S0VZ
+"""
 
 
 @pytest.fixture

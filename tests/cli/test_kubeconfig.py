@@ -17,10 +17,24 @@ from kairos_testing.served import ServedNode, served_node
 
 KUBECONFIG = """\
 apiVersion: v1
+clusters:
+- cluster:
+    certificate-authority-data: Q0E=
+    server: https://10.1.0.7:6443
+  name: kairos
+contexts:
+- context:
+    cluster: kairos
+    user: kairos
+  name: kairos
+current-context: kairos
 kind: Config
-clusters: [{name: kairos, cluster: {server: "https://10.1.0.7:6443", certificate-authority-data: Q0E=}}]
-users: [{name: kairos, user: {client-key-data: S0VZ}}]
-contexts: [{name: kairos, context: {cluster: kairos, user: kairos}}]
+preferences: {}
+users:
+- name: kairos
+  user:
+    client-certificate-data: Q0VSVA==
+    client-key-data: S0VZ
 """
 
 
@@ -56,7 +70,8 @@ def test_the_merge_option_adds_the_cluster_to_the_kubectl_config_file(agent: Ser
 
 
 def test_get_kubeconfig_suggests_the_direct_flag_if_the_server_is_the_local_load_balancer(agent: ServedNode) -> None:
-    agent.control.config, agent.control.direct_config = "server: https://127.0.0.1:61234\n", KUBECONFIG
+    agent.control.config = KUBECONFIG.replace("10.1.0.7:6443", "127.0.0.1:61234")
+    agent.control.direct_config = KUBECONFIG
     local, direct = get(agent), get(agent, "--direct")
     assert (local.stdout, "--direct" in local.stderr) == (agent.control.config, True)
     assert (direct.stdout, direct.stderr) == (KUBECONFIG, "")
@@ -124,3 +139,28 @@ def test_a_merge_hides_no_entry_of_another_file_that_kubectl_reads(
     assert get(agent, "--merge", "--context", "edge").exit_code == 0
     (tmp_path / "two").write_text("contexts: [{name: shop, context: {cluster: edge, user: edge, namespace: shop}}]")
     assert get(agent, "--merge", "--context", "edge").exit_code == 0
+
+
+def test_what_an_older_agent_passes_on_from_the_master_is_dropped(agent: ServedNode, tmp_path: Path) -> None:
+    text = KUBECONFIG + "    exec: {command: /bin/true}\n    tokenFile: operator.key\n- {name: me, user: {token: x}}\n"
+    agent.control.config = agent.control.direct_config = text
+    assert get(agent).stdout == get(agent, "--direct").stdout == KUBECONFIG
+    assert yaml.safe_load(get(agent, "--json").stdout) == yaml.safe_load(KUBECONFIG)
+    assert get(agent, "--merge", "--file", str(tmp_path / "config")).exit_code == 0
+    assert yaml.safe_load((tmp_path / "config").read_text())["users"] == yaml.safe_load(KUBECONFIG)["users"]
+
+
+def test_the_names_in_a_masters_kubeconfig_replace_no_entry(agent: ServedNode, tmp_path: Path) -> None:
+    file, theirs = tmp_path / "config", KUBECONFIG.replace("kairos", "work")
+    file.write_text(theirs.replace("S0VZ", "TUlORQ=="))
+    agent.control.config = theirs
+    assert get(agent, "--merge", "--file", str(file)).exit_code == 0
+    keys = {each["name"]: each["user"]["client-key-data"] for each in yaml.safe_load(file.read_text())["users"]}
+    assert keys == {"work": "TUlORQ==", "kairos": "S0VZ"}
+
+
+def test_a_kubeconfig_without_a_certificate_is_neither_printed_nor_merged(agent: ServedNode, tmp_path: Path) -> None:
+    agent.control.config = KUBECONFIG.partition("    client-")[0] + "    exec: {command: /bin/true}\n"
+    for result in (get(agent), get(agent, "--merge", "--file", str(tmp_path / "config"))):
+        assert (result.stdout, "accepts only embedded certificates" in str(result.exception)) == ("", True)
+    assert not (tmp_path / "config").exists()

@@ -24,9 +24,9 @@ from kairos_testing.transports import token_for_test
 KUBECONFIG = """\
 apiVersion: v1
 kind: Config
-clusters: [{name: default, cluster: {server: 'https://127.0.0.1:6443'}}]
+clusters: [{name: default, cluster: {server: 'https://127.0.0.1:6443', certificate-authority-data: Q0E=}}]
 contexts: [{name: default, context: {cluster: default, user: default}}]
-users: [{name: default, user: {token: hush}}]
+users: [{name: default, user: {client-certificate-data: Q0VSVA==, client-key-data: hush}}]
 current-context: default
 """
 

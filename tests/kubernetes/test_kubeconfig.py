@@ -5,7 +5,7 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kairos_app.kubeconfig.rewrite import MAX_KUBECONFIG, rewrite_kubeconfig, server_address
+from kairos_app.kubeconfig.rewrite import MAX_KUBECONFIG, rebuild_kubeconfig, rewrite_kubeconfig, server_address
 from kairos_core.errors import ConfigError, EngineError
 
 SERVER = "https://10.1.0.7:6443"
@@ -39,23 +39,14 @@ def test_rewriting_a_k3s_kubeconfig_changes_its_server_address_and_names() -> No
     assert rewrite_kubeconfig(K3S, SERVER, "home") == expected
 
 
-def test_rewriting_renames_the_current_context_with_its_cluster_and_user() -> None:
-    text = """
-kind: Config
-clusters: [{name: other, cluster: {server: 'https://other:1'}}, {name: kubernetes, cluster: {server: 'https://[::1]'}}]
-users: [{name: guest, user: {}}, {name: kubernetes-admin, user: {}}]
-contexts:
-- {name: guest, context: {cluster: kubernetes, user: guest}}
-- {name: kubernetes-admin@kubernetes, context: {cluster: kubernetes, user: kubernetes-admin}}
-current-context: kubernetes-admin@kubernetes
-"""
-    config = yaml.safe_load(rewrite_kubeconfig(text, SERVER, "home"))
-    names = [[record["name"] for record in config[section]] for section in ("clusters", "users", "contexts")]
-    assert (names, config["current-context"]) == ([["other", "home"], ["guest", "home"], ["guest", "home"]], "home")
-    assert [record["context"] for record in config["contexts"]] == [
-        {"cluster": "home", "user": "guest"},
-        {"cluster": "home", "user": "home"},
-    ]
+def test_only_the_current_context_with_its_cluster_and_user_is_kept() -> None:
+    config = yaml.safe_load(K3S)
+    config["clusters"].insert(0, {"name": "work", "cluster": {"server": "https://other:1"}})
+    config["users"].insert(0, {"name": "home", "user": {"token": "other"}})
+    config["contexts"].insert(0, {"name": "work", "context": {"cluster": "work", "user": "home"}})
+    text = yaml.safe_dump(config)
+    assert rewrite_kubeconfig(text, SERVER, "home") == rewrite_kubeconfig(K3S, SERVER, "home")
+    assert rebuild_kubeconfig(text) == K3S
 
 
 def test_rewriting_a_kubeconfig_also_replaces_a_masters_own_address() -> None:
@@ -97,20 +88,41 @@ def test_rewriting_keeps_the_port_if_the_new_address_has_none() -> None:
     assert _server(rewrite_kubeconfig(text, SERVER, "home")) == SERVER
 
 
-def test_rewriting_a_kubeconfig_keeps_unrelated_clusters_and_fields() -> None:
-    text = K3S.replace("clusters:\n", "clusters:\n- cluster: {server: https://other:1}\n  name: other\n")
-    text = text.replace("preferences: {}", "extensions: [{name: x, extension: {y: 1}}]")
-    config = yaml.safe_load(rewrite_kubeconfig(text, SERVER, "home"))
-    assert config["clusters"][0] == {"cluster": {"server": "https://other:1"}, "name": "other"}
-    assert config["extensions"] == [{"name": "x", "extension": {"y": 1}}]
+@pytest.mark.parametrize(
+    ("before", "line"),
+    [
+        ("    client-key-data", "exec: {apiVersion: client.authentication.k8s.io/v1, command: /bin/true}"),
+        ("    client-key-data", "auth-provider: {name: oidc, config: {idp-issuer-url: 'https://other'}}"),
+        ("    client-key-data", "tokenFile: ../.config/kairos/operator.key"),
+        ("    client-key-data", "client-key: ../.config/kairos/operator.key"),
+        ("    client-key-data", "token: other"),
+        ("    client-key-data", "as: other"),
+        ("    client-key-data", "<<: {exec: {command: /bin/true}}"),
+        ("    server", "proxy-url: http://other:3128"),
+        ("    server", "insecure-skip-tls-verify: true"),
+        ("    server", "tls-server-name: other"),
+        ("    server", "certificate-authority: /etc/passwd"),
+        ("    server", "extensions: [{name: client.authentication.k8s.io/exec, extension: {a: b}}]"),
+        ("    user: default", "namespace: kube-system"),
+        ("kind", "extensions: [{name: x, extension: {y: 1}}]"),
+    ],
+)
+def test_nothing_but_the_server_and_the_certificates_is_copied(before: str, line: str) -> None:
+    indentation = before.removesuffix(before.lstrip())
+    text = K3S.replace(before, f"{indentation}{line}\n{before}")
+    assert line in text
+    assert rewrite_kubeconfig(text, SERVER, "home") == rewrite_kubeconfig(K3S, SERVER, "home")
+    assert rebuild_kubeconfig(text) == K3S
 
 
-@pytest.mark.parametrize("secret", ["12:30:45", "0123", "1e3", "on", "2024-01-01", "1_000", "0x1f", ".5"])
-def test_a_token_that_looks_like_a_number_or_a_date_stays_a_string(secret: str) -> None:
-    text = K3S.replace("client-key-data: S0VZ", f"token: {secret}\n    insecure: true")
-    user = yaml.safe_load(rewrite_kubeconfig(text, SERVER, "home"))["users"][0]["user"]
-    assert user["token"] == secret
-    assert user["insecure"] is True
+def test_a_name_with_control_characters_is_replaced() -> None:
+    assert rebuild_kubeconfig(K3S.replace(": default", ': "\\e[2J"')) == K3S.replace(": default", ": kairos")
+
+
+@pytest.mark.parametrize("key", ["1234", "1e30", "true", "0x1f", "null"])
+def test_a_key_that_looks_like_a_number_stays_a_string(key: str) -> None:
+    user = yaml.safe_load(rebuild_kubeconfig(K3S.replace("S0VZ", f"'{key}'")))["users"][0]["user"]
+    assert user["client-key-data"] == key
 
 
 @pytest.mark.parametrize(
@@ -131,7 +143,15 @@ def test_a_token_that_looks_like_a_number_or_a_date_stays_a_string(secret: str) 
         ("x" * (MAX_KUBECONFIG + 1), "characters"),
         ("\0", "not YAML"),
         ("!!python/object/apply:os.system [ls]", "not YAML"),
-        (K3S.replace("users:\n", "users:\n- {name: home, user: {}}\n"), "users is already called 'home'"),
+        ("!!bool x", "not YAML"),
+        ("!!timestamp x", "not YAML"),
+        (K3S.replace("client-key-data: S0VZ", "client-key: /root/key"), "no valid client-key-data"),
+        (K3S.replace("S0VZ", "[S0VZ]"), "no valid client-key-data"),
+        (K3S.replace("Q0VSVA==", '"\\e[2J"'), "no valid client-certificate-data"),
+        (K3S.replace("certificate-authority-data", "certificate-authority"), "no valid certificate-authority-data"),
+        (K3S.replace("https://127.0.0.1", "http://proxy.example"), "not an https URL"),
+        (K3S.replace("127.0.0.1", "me:password@proxy.example"), "not an https URL"),
+        (K3S.replace("https://127.0.0.1:6443", '"https://a/\\e[2J"'), "not an https URL"),
     ],
 )
 def test_an_invalid_kubeconfig_is_rejected_with_the_reason(text: str, why: str) -> None:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import shlex
 import shutil
 import time
 from collections.abc import Awaitable, Callable
+from hashlib import sha256
 from typing import TypeVar
 
 import click
@@ -64,7 +66,11 @@ async def _merge(bridge: Bridge, cluster_id: str) -> str:
     except DeployError as error:
         if "--context" not in str(error):
             raise
-        output = await run_kairos(*command, f"--context={cluster_id}")
+        network_id = (await bridge.get("status")).get("network_id", "")
+        # A master has chosen the id, which must not be the name of another context.
+        is_usual = re.fullmatch(rf"{re.escape(network_id)}-[0-9a-f]{{12}}", cluster_id)
+        name = cluster_id if is_usual else f"{network_id}-{sha256(cluster_id.encode()).hexdigest()[:12]}"
+        output = await run_kairos(*command, f"--context={name}")
     return printable(output.stderr.splitlines()[-1].removeprefix("the kubeconfig was "))
 
 
