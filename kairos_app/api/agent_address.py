@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from http.client import HTTPConnection
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -15,7 +16,7 @@ from kairos_core.errors import ConfigError
 from kairos_core.model import Address
 from kairos_core.system import IS_LINUX, IS_WINDOWS, is_root, user_id
 from kairos_core.system.directories import runtime_directory
-from kairos_core.system.sockets import unix_socket
+from kairos_core.system.sockets import peer_credentials, unix_socket
 
 DEFAULT_ENDPOINTS = ("unix:///run/kairos/api.sock", "http://127.0.0.1:8080")
 """The endpoints tried in this order when none is named: an agent's socket, then the port of `kairos bridge`."""
@@ -29,10 +30,15 @@ VARIABLES = ("KAIROS_API", "EDGEVPN_API")
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """An address of the agent's API: a unix socket or a TCP address."""
+    """An address of the agent's API: a unix socket or a TCP address.
+
+    Any user can listen on a port, or create a socket in /tmp. So the server must run as one of the `trusted_users`,
+    unless the user has chosen the endpoint (`is_named`).
+    """
 
     socket: str | None
     address: Address | None
+    is_named: bool = field(default=False, kw_only=True, compare=False)
 
     @classmethod
     def parse(cls, text: str) -> Endpoint:
@@ -46,7 +52,8 @@ class Endpoint:
                 return cls(None, _address(text))
             except ValueError:
                 pass
-        raise ConfigError(f"{text!r} is not a valid API endpoint: write unix:///PATH or http://HOST:PORT.")
+        shown = "an address with a login" if "@" in text else repr(text)
+        raise ConfigError(f"{shown} is not a valid API endpoint: write unix:///PATH or http://HOST:PORT.")
 
     @property
     def is_loopback(self) -> bool:
@@ -60,9 +67,11 @@ class Endpoint:
 
             return LoopbackConnection(self.socket, timeout)
         if self.socket:
-            return _UnixConnection(self.socket, timeout)
+            return _UnixConnection(self.socket, timeout, is_named=self.is_named)
         assert self.address is not None
-        return HTTPConnection(self.address.host, self.address.port, timeout=timeout)
+        if self.is_named:
+            return HTTPConnection(self.address.host, self.address.port, timeout=timeout)
+        return _DefaultPortConnection(self.address.host, self.address.port, timeout=timeout)
 
     def __str__(self) -> str:
         return f"unix://{self.socket}" if self.socket else f"http://{self.address}"
@@ -75,9 +84,9 @@ def find_endpoints(explicit: str | None, environment: Mapping[str, str]) -> tupl
     exists, comes before the port, where writes need a token. Raises ConfigError.
     """
     if named := named_endpoint(explicit, environment):
-        return (Endpoint.parse(named),)
+        return (replace(Endpoint.parse(named), is_named=True),)
     if not IS_LINUX:  # no agent runs there, and another user could serve the default endpoints
-        return tuple(Endpoint(str(path), None) for path in user_sockets(environment) if _is_ours(path.parent))
+        return tuple(Endpoint(str(path), None) for path in user_sockets(environment))
     agent, port = map(Endpoint.parse, DEFAULT_ENDPOINTS)
     return agent, *(Endpoint(str(path), None) for path in user_sockets(environment)), port
 
@@ -121,8 +130,7 @@ def user_run_directory(environment: Mapping[str, str]) -> Path | None:
     """
     if not IS_LINUX:
         return runtime_directory(environment)
-    runtime = Path(environment.get("XDG_RUNTIME_DIR", ""))
-    return runtime / "kairos" if runtime.is_absolute() else None
+    return runtime_directory(environment) if os.path.isabs(environment.get("XDG_RUNTIME_DIR", "")) else None
 
 
 def is_laptop() -> bool:
@@ -135,9 +143,25 @@ def is_laptop() -> bool:
         return False
 
 
-def _is_ours(directory: Path) -> bool:
-    """Return False if another user has created the run directory. It is in /tmp on macOS."""
-    return IS_WINDOWS or directory.lstat().st_uid == user_id()
+def trusted_users() -> set[int]:
+    """Return the IDs of the users whose servers a command may use: root, this user, and the one who has run sudo."""
+    caller = os.environ.get("SUDO_UID", "")
+    if is_root() and caller.isdecimal():
+        return {0, int(caller)}
+    return {0, user_id()}
+
+
+def port_owner(connection: HTTPConnection) -> int | None:
+    """Return the ID of the user who listens on the local port of an open connection; None if that is unknown."""
+    from kairos_app.api.socket_owner import listener_owner  # noqa: PLC0415 - most commands use a unix socket
+
+    return listener_owner(*connection.sock.getpeername()[:2])
+
+
+def _require_trusted(user: int | None) -> None:
+    if user not in trusted_users():
+        owner = "an unknown user" if user is None else f"another user, with the ID {user}"
+        raise ConnectionRefusedError(errno.ECONNREFUSED, f"not used, because it belongs to {owner}")
 
 
 def _address(text: str) -> Address:
@@ -148,15 +172,28 @@ def _address(text: str) -> Address:
 
 
 class _UnixConnection(HTTPConnection):
-    def __init__(self, path: str, timeout: float) -> None:
+    def __init__(self, path: str, timeout: float, *, is_named: bool = False) -> None:
         super().__init__("localhost", timeout=timeout)
         self._path = path
+        self._is_named = is_named
 
     def connect(self) -> None:
         self.sock = unix_socket()
         self.sock.settimeout(self.timeout)
         try:
             self.sock.connect(self._path)
+            if not self._is_named:
+                _require_trusted(peer_credentials(self.sock)[0])
+        except OSError:
+            self.close()
+            raise
+
+
+class _DefaultPortConnection(HTTPConnection):
+    def connect(self) -> None:
+        super().connect()
+        try:
+            _require_trusted(port_owner(self))
         except OSError:
             self.close()
             raise

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 from urllib.parse import quote, urlencode
 
-from kairos_app.api.agent_address import Endpoint, find_endpoints, is_laptop, named_endpoint
+from kairos_app.api.agent_address import Endpoint, find_endpoints, is_laptop, named_endpoint, port_owner, trusted_users
 from kairos_app.api.clusters import VARIABLE, selected_cluster
 from kairos_core.errors import ConfigError, ControlError
 from kairos_core.system import IS_LINUX
@@ -88,6 +88,7 @@ class ApiClient:
 
     The client connects to `api`, else to $KAIROS_API, else to the first local socket or port that answers. Over TCP it
     sends $KAIROS_API_TOKEN, or the local agent's token. A failed request raises ControlError, which `kairos` prints.
+    Unless the endpoint is named, a server of another user than root is skipped.
 
     On a machine that has a cluster's file and no agent, the client starts the bridge of the selected cluster.
     """
@@ -243,7 +244,7 @@ class ApiClient:
     def _send(
         self, connection: HTTPConnection, endpoint: Endpoint, method: str, path: str, body: bytes | None = None
     ) -> HTTPResponse:
-        token = self._token(endpoint)
+        token = self._token(connection, endpoint)
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         connection.request(method, path, body, headers)
         if sys.stderr.isatty():
@@ -252,15 +253,16 @@ class ApiClient:
         self._expect_success(response, endpoint)
         return response
 
-    def _token(self, endpoint: Endpoint) -> str | None:
-        """Return the bearer token for TCP requests. The token file is used only if the agent is on this machine."""
+    def _token(self, connection: HTTPConnection, endpoint: Endpoint) -> str | None:
+        """Return the bearer token for TCP requests. The token file goes only to a trusted user of this machine."""
         if endpoint.socket:
             return None
         given = self._environment.get("KAIROS_API_TOKEN")
         if given or not endpoint.is_loopback:
             return given
         try:
-            return Path(TOKEN_FILE).read_text().strip()
+            token = Path(TOKEN_FILE).read_text().strip()
+            return token if port_owner(connection) in trusted_users() else None
         except OSError:
             return None  # reads need no token; for a write, the agent reports that it is missing
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 import re
 import socket
-import struct
-import sys
 from collections.abc import Collection, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
@@ -20,7 +18,8 @@ from kairos_app.api.agent_address import Endpoint, bridge_sockets, user_sockets
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.run_node import Listening
 from kairos_core.errors import ControlError
-from kairos_core.system import IS_LINUX, user_id
+from kairos_core.system import IS_LINUX, IS_WINDOWS, user_id
+from kairos_core.system.sockets import peer_credentials
 
 if TYPE_CHECKING:
     from kairos_core.config import Config
@@ -33,8 +32,6 @@ BRIDGE_RUN = Path("/run/kairos-bridge")
 
 DEFAULT_PORTS = range(8080, 8090)
 """Without --api, `kairos bridge` serves its API on the first of these ports of 127.0.0.1 that is free."""
-
-_CREDENTIALS = struct.Struct("iII")  # struct ucred in unix(7): the process, user and group IDs
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,13 +113,9 @@ class RunningBridge:
     @classmethod
     def at(cls, path: Path) -> RunningBridge | None:
         """Return the process that listens on a unix socket, or None if this user cannot connect to the socket."""
-        with suppress(OSError), closing(Endpoint(str(path), None).connection(1.0)) as probe:
+        with suppress(OSError), closing(Endpoint(str(path), None, is_named=True).connection(1.0)) as probe:
             probe.connect()
-            if sys.platform != "linux":
-                return cls(pid=None, uid=user_id())
-            pid, uid, _ = _CREDENTIALS.unpack(
-                probe.sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-            )
+            uid, pid = (user_id(), None) if IS_WINDOWS else peer_credentials(probe.sock)
             return cls(pid=pid, uid=uid)
         return None
 

@@ -50,9 +50,9 @@ def make_run_directory(named: Path | None) -> Path:
     if named is None and not may_use_default:
         directory = user_run_directory(os.environ) or directory
     try:
-        if IS_LINUX:
+        if IS_LINUX and directory in (named, DEFAULT_RUN):
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        else:  # the default is in /tmp on macOS, where another user could create it first
+        else:  # the user's directory may be in /tmp, where another user could create it first
             make_private_directory(directory)
         why = "" if os.access(directory, os.W_OK) else "Permission denied"
     except OSError as error:

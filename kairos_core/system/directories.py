@@ -7,10 +7,11 @@ Linux and macOS follow the XDG Base Directory Specification, as most command-lin
 from __future__ import annotations
 
 import os
+import stat
 from collections.abc import Mapping
 from pathlib import Path
 
-from kairos_core.system import IS_WINDOWS, user_id
+from kairos_core.system import IS_WINDOWS, is_root, user_id
 
 __all__ = ["cache_directory", "config_directory", "runtime_directory", "state_directory"]
 
@@ -33,13 +34,32 @@ def state_directory(environment: Mapping[str, str] = os.environ) -> Path:
 def runtime_directory(environment: Mapping[str, str] = os.environ) -> Path:
     """Return the directory for sockets and locks: $XDG_RUNTIME_DIR/kairos, or else /tmp/kairos-UID.
 
-    It is not in the home directory, because macOS limits a socket's path to 103 bytes. Another user could create it
-    first, so create it with `make_private_directory`, which checks the owner.
+    It is not in the home directory, because macOS limits a socket's path to 103 bytes. If another user has created it
+    first, it is ~/.local/state/kairos/run. Create it with `make_private_directory`, which checks the owner again.
     """
-    named = _named(environment, "XDG_RUNTIME_DIR")
-    if named and named.is_absolute():
-        return named
-    return _default(environment, f"/tmp/kairos-{user_id()}", "run")  # noqa: S108 - see above
+    usual = _named(environment, "XDG_RUNTIME_DIR")
+    if usual is None or not usual.is_absolute():
+        usual = _default(environment, f"/tmp/kairos-{user_id()}", "run")  # noqa: S108 - see above
+    if IS_WINDOWS:
+        return usual
+    # sudo may keep $HOME, which belongs to another user.
+    spare = Path("/var/run/kairos-0") if is_root() else state_directory(environment) / "run"
+    try:
+        is_usable = _is_private(usual)
+    except FileNotFoundError:
+        is_usable = not os.path.isdir(spare)  # a bridge may still run there
+    except OSError:  # `su` has kept another user's $XDG_RUNTIME_DIR
+        is_usable = False
+    return usual if is_usable or not spare.is_absolute() else spare
+
+
+def _is_private(directory: Path) -> bool:
+    """Return True if a directory is this user's, and not open to all. Raises OSError."""
+    status = directory.lstat()
+    if status.st_uid != user_id():  # before a link is followed: another user could change its target later
+        return False
+    status = directory.stat()
+    return status.st_uid == user_id() and not status.st_mode & stat.S_IWOTH
 
 
 def _named(environment: Mapping[str, str], variable: str) -> Path | None:

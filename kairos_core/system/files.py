@@ -8,7 +8,7 @@ import sys
 import time
 from pathlib import Path
 
-from kairos_core.system import IS_WINDOWS, is_root, user_id
+from kairos_core.system import IS_WINDOWS, user_id
 
 if sys.platform == "win32":
     from kairos_core.system import windows
@@ -30,13 +30,13 @@ def make_private(path: str | Path) -> None:
 
 
 def make_private_directory(path: Path) -> None:
-    """Create a directory that only this user may use. An existing one must belong to this user, unless that is root."""
+    """Create a directory that only this user may use. An existing one must belong to this user, even for root."""
     is_new = not path.is_dir()
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     if IS_WINDOWS:
         if is_new:
             make_private(path)
-    elif not is_root() and {path.lstat().st_uid, path.stat().st_uid} != {user_id()}:
+    elif {path.lstat().st_uid, path.stat().st_uid} != {user_id()}:
         raise PermissionError(errno.EACCES, "The directory belongs to another user", str(path))
 
 

@@ -5,12 +5,18 @@ from __future__ import annotations
 import errno
 import math
 import socket
+import struct
 import sys
 from contextlib import suppress
 
 __all__ = ["keep_alive", "limit_unacknowledged", "reuse_address"]
 
 _TCP_RXT_CONNDROPTIME, _TCP_MAXRT = 0x80, 5  # macOS' netinet/tcp.h, and Windows' ws2ipdef.h
+
+_UCRED = struct.Struct("iII")  # Linux's unix(7): the process, user and group IDs
+_XUCRED = struct.Struct("II68x")  # macOS' sys/ucred.h: a version, the user ID, and the groups
+_SOL_LOCAL = 0  # macOS' sys/un.h
+_LOCAL_PEERCRED = 1
 
 
 def keep_alive(connection: socket.socket, *, idle: int, interval: int, count: int) -> None:
@@ -47,3 +53,13 @@ def unix_socket() -> socket.socket:
     if sys.platform == "win32":
         raise OSError(errno.EAFNOSUPPORT, "Windows has no Unix sockets")
     return socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+
+
+def peer_credentials(connection: socket.socket) -> tuple[int, int | None]:
+    """Return the user ID and the process ID of the other end of a Unix socket. Only Linux reports the process."""
+    if sys.platform == "linux":
+        pid, uid, _ = _UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
+    else:
+        _, uid = _XUCRED.unpack(connection.getsockopt(_SOL_LOCAL, _LOCAL_PEERCRED, _XUCRED.size))
+        pid = None
+    return uid, pid

@@ -4,6 +4,7 @@ import socket
 import threading
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -189,9 +190,13 @@ def test_the_local_api_token_is_not_sent_to_other_machines(monkeypatch: pytest.M
     token_file.write_text("mine\n")
     monkeypatch.setattr(client_module, "TOKEN_FILE", str(token_file))
     client = ApiClient("192.0.2.1:80", {})
-    assert client._token(Endpoint.parse("192.0.2.1:80")) is None
-    assert client._token(Endpoint.parse("unix:///x")) is None
-    assert client._token(Endpoint.parse("127.0.0.1:80")) == "mine"
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        local = Endpoint.parse(f"127.0.0.1:{server.getsockname()[1]}")
+        with closing(local.connection(1.0)) as connection:
+            connection.connect()
+            assert client._token(connection, Endpoint.parse("192.0.2.1:80")) is None
+            assert client._token(connection, Endpoint.parse("unix:///x")) is None
+            assert client._token(connection, local) == "mine"
 
 
 def test_the_client_raises_an_error_when_the_event_stream_ends(agent: ServedNode) -> None:

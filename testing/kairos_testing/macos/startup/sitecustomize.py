@@ -8,6 +8,7 @@ import os
 import platform
 import select
 import socket
+import struct
 import sys
 import sysconfig
 import time
@@ -28,6 +29,8 @@ NATIVE = ("ctypes.util", "ifaddr", "psutil", "urllib.request", "uuid")
 
 MAX_SOCKET_PATH = 103
 _AF_NETLINK, _AF_PACKET = 16, 17
+_LOCAL_PEERCRED = (0, 1)  # the level and the option, from sys/un.h
+_SO_PEERCRED = (socket.SOL_SOCKET, socket.SO_PEERCRED)
 
 
 def _refuse_linux(event: str, arguments: tuple[Any, ...]) -> None:
@@ -57,6 +60,14 @@ def _stat(path: Any, real: Any = os.stat, **options: Any) -> Any:
     return real(path, **options)
 
 
+def _getsockopt(connection: socket.socket, *arguments: int, real: Any = socket.socket.getsockopt) -> Any:
+    """Answer LOCAL_PEERCRED with a `struct xucred`: its version, the user, the number of groups, and 16 groups."""
+    if connection.family != socket.AF_UNIX or arguments[:2] != _LOCAL_PEERCRED:
+        return real(connection, *arguments)
+    _, user, group = struct.unpack("iII", real(connection, *_SO_PEERCRED, 12))
+    return struct.pack("IIh16I", 0, user, 1, group, *[0] * 15)[: arguments[2]]
+
+
 def _is_called_by(package: str) -> bool:
     return any(frame.f_globals.get("__package__") == package for frame, _ in traceback.walk_stack(None))
 
@@ -73,6 +84,7 @@ def _imitate() -> None:
         for name in names.split():
             vars(module).pop(name, None)
     vars(socket)["TCP_KEEPALIVE"] = 4  # macOS' name for TCP_KEEPIDLE
+    setattr(socket.socket, "getsockopt", _getsockopt)  # noqa: B010 - mypy forbids the assignment
     machine = os.uname_result(("Darwin", *os.uname()[1:]))
     vars(os)["uname"] = lambda: machine
     vars(os)["stat"] = _stat
