@@ -72,6 +72,13 @@ class ClusterSettings(ABC):
         The keys are the dotted paths of lists and single values. Needs no installed engine.
         """
 
+    def show(self, name: str, value: SecretStr) -> str | None:
+        """Return `ClusterSetting.shown` for a saved value, or None to keep the saved text. No I/O.
+
+        The version that saved the value may have hidden less of it.
+        """
+        return None
+
     def is_generated(self, path: str) -> bool:
         """Return True if the engine creates or restores the file at this absolute path by itself. No I/O."""
         return False

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from abc import abstractmethod
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -13,9 +12,6 @@ from kairos_core.interfaces.cluster_settings import ClusterSetting, ClusterSetti
 from kairos_core.settings import SecretStr
 
 __all__ = ["NestedSettings", "leaves_of", "shown_value", "value_at"]
-
-_SECRET_NAME = re.compile(r".*(password|secret|token|[-_]key|values)", re.IGNORECASE)
-_CREDENTIAL_PARAMETER = re.compile(r"(?<=[?&])\w*(pass|secret|token|ssl|tls)\w*=[^&]*&?", re.IGNORECASE)
 
 
 class NestedSettings(ClusterSettings):
@@ -48,7 +44,7 @@ class NestedSettings(ClusterSettings):
                 name=name,
                 scope=scope,
                 value=SecretStr(json.dumps([path, value], default=_plain)),
-                shown=shown_value(path[-1], value),
+                shown=shown_value(name, value),
                 files=tuple(self.files_of(name, value)),
             )
             for path, value in leaves_of(tree).items()
@@ -67,6 +63,13 @@ class NestedSettings(ClusterSettings):
                     raise EngineError(f"the cluster's value of {name} is damaged. Set it in kairos.yaml.") from None
                 if ".".join(path) == name and value != self._defaults.get(name):
                     self.inherited[tuple(path)] = value
+
+    def show(self, name: str, value: SecretStr) -> str | None:
+        try:
+            _, parsed = json.loads(value.get_secret_value())
+        except (ValueError, TypeError):
+            return None
+        return shown_value(name, parsed)
 
     def completed(self, tree: Mapping[str, Any]) -> dict[str, Any]:
         """Return a copy of a nested mapping, with the inherited settings that it lacks."""
@@ -99,25 +102,14 @@ def value_at(tree: Any, *path: str) -> Any:
 
 
 def shown_value(name: str, value: Any) -> str:
-    """Return a setting's value as text for `ClusterSetting.shown`: without secrets, and without a URL's password."""
-    masked = _masked(name, value)
+    """Return a setting's value as text for `ClusterSetting.shown`, with only the parts that are known to be harmless.
+
+    `name` may be a dotted path. Environment variables, and the passwords and tokens in URLs, are never shown.
+    """
+    from kairos_sdk.service.shown_values import harmless_part  # noqa: PLC0415 - most agents have no such setting
+
+    masked = harmless_part(name, value)
     return masked if isinstance(masked, str) else json.dumps(masked, sort_keys=True)
-
-
-def _masked(name: str, value: Any) -> Any:
-    if isinstance(value, dict):  # Kubernetes writes arguments and variables as a name and a value
-        return {key: _masked(str(value.get("name")) if key == "value" else key, each) for key, each in value.items()}
-    if isinstance(value, list):
-        return [_masked(name, each) for each in value]
-    if value and _SECRET_NAME.fullmatch(name):
-        return "***"
-    if not isinstance(value, str) or "://" not in value:
-        return value
-    scheme, _, rest = value.partition("://")
-    login, _, place = _CREDENTIAL_PARAMETER.sub("", rest).rstrip("?&").rpartition("@")
-    user, colon, _ = login.partition(":")
-    is_name = user and (colon or scheme != "nats")  # NATS takes a token in place of the name
-    return f"{scheme}://{user}@{place}" if is_name else f"{scheme}://{place}"
 
 
 def _plain(value: object) -> object:

@@ -107,6 +107,10 @@ class K3sClusterSettings(ClusterSettings):
             if _scope(name) not in (None, SettingScope.REGISTRATION)
         }
 
+    def show(self, name: str, value: SecretStr) -> str | None:
+        arguments = _by_name(_parsed([value.get_secret_value()])).get(name)
+        return _shown(arguments) if arguments else None
+
     def is_generated(self, path: str) -> bool:
         return bool(_MADE_BY_K3S.fullmatch(path))
 
@@ -225,4 +229,7 @@ def _shown(arguments: Sequence[Argument]) -> str:
 
 
 def _is_default(name: str, arguments: Sequence[Argument]) -> bool:
-    return _shown(arguments) == _DEFAULTS.get(name, "false" if arguments[0].name in SWITCHES else "")
+    if arguments[0].name in _ITEMS:
+        return False
+    text = ",".join(_option(argument)[1] for argument in arguments)
+    return text == _DEFAULTS.get(name, "false" if arguments[0].name in SWITCHES else "")

@@ -1,12 +1,14 @@
 """The settings that all masters share, and those that `kairos apply` refuses, with the real k3s engine."""
 
+from dataclasses import replace
+
 import pytest
 from kairos_engine_k3s.engine import K3sEngine
 from kairos_engine_k3s.settings import ServerSettings
 from kairos_fleet.apply.command import check_effect
 from kairos_fleet.apply.layers import Layer, Selector
 from kairos_fleet.definition.master_settings import MasterSettings, decode, encode, public
-from kairos_fleet.definition.record import MAX_NAME, MAX_SHARED, Definition
+from kairos_fleet.definition.record import MAX_NAME, MAX_SHARED, Definition, may_be_same
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
 
@@ -122,3 +124,27 @@ def test_the_plan_accepts_a_new_password_and_warns_about_a_setting_for_new_nodes
     assert warnings("k3s", DATABASE.replace(PASSWORD, "another"), shared) == []
     [warning] = warnings("k3s-agent", "--node-taint=a=b:NoSchedule", shared)
     assert "no effect on w1. Machines that join later get it" in warning
+
+
+def test_a_secret_that_an_older_version_has_shown_is_hidden_and_is_no_difference(machine):
+    flag = f"--datastore-endpoint=nats://{PASSWORD}@one,nats://{PASSWORD}@two"
+    (name, kept), *_ = created(machine, flag).items()
+    old = {name: replace(kept, shown=f"nats://{PASSWORD}@two")}
+    machine("second", flag).check(old)
+    machine("third").take_over(old)
+    assert public(machine("third").effective())[name].shown == "nats://one,nats://two"
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "expected"),
+    [
+        ("https://hook/***", "https://hook/path", True),
+        ("https://hook/***", "https://other/path", False),
+        ('[{"name": "A", "value": "x"}]', '[{"name": "A", "value": "***"}]', True),
+        ('[{"name": "A", "value": "x"}]', '[{"name": "B", "value": "***"}]', False),
+        ('["x", "y"]', '["***"]', False),
+        ("a", "b", False),
+    ],
+)
+def test_a_hidden_part_matches_what_an_older_master_shows(one, other, expected):
+    assert may_be_same(one, other) is may_be_same(other, one) is expected

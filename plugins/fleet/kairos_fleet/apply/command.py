@@ -31,7 +31,7 @@ from kairos_fleet.apply.layers import (
 from kairos_fleet.apply.sealing import KIND
 from kairos_fleet.definition.differences import REPAIR
 from kairos_fleet.definition.master_settings import shown_text
-from kairos_fleet.definition.record import KUBERNETES, Definition
+from kairos_fleet.definition.record import KUBERNETES, Definition, may_be_same
 from kairos_fleet.errors import FleetError
 from kairos_fleet.kubernetes.target import minor_of
 from kairos_fleet.rollout.client import Options, Proposal, RolloutClient, rollout_options
@@ -145,7 +145,7 @@ def check_effect(layer: Layer, definition: Definition, machines: Sequence[Machin
             raise FleetError(f"nothing was changed, because all masters need the same {setting.name}. Select them all")
         elif setting.scope is SettingScope.CREATION and definition.shared is not None:
             current = definition.shared.get(setting.name)
-            if current is None or current.shown != shown_text(setting.shown):
+            if current is None or not may_be_same(current.shown, shown_text(setting.shown)):
                 raise FleetError(
                     f"nothing was changed, because {setting.name} counts only when a cluster is created. This one was "
                     f"created {f'with {current.shown}' if current else 'without it'}. Remove it from the file"

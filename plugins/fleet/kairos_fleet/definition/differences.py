@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from itertools import groupby
 
 from kairos_core import Finding, PeerId, Severity
-from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition, Shared
+from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition, Shared, may_be_same
 from kairos_fleet.kubernetes.target import sort_key
 from kairos_fleet.rollout.order import Mode
 from kairos_fleet.rollout.state import Step
@@ -103,11 +103,13 @@ def _compare(definition: Definition, peer: str, report: Report, *, is_master: bo
             wanted, actual = (
                 table[name].shown if name in table else "not set" for table in (definition.shared, report.shared)
             )
+            if name in definition.shared and name in report.shared and may_be_same(wanted, actual):
+                continue
             problem = f"{name} is {actual}, but {wanted} for the cluster"
-            if wanted != actual and name in report.own:
+            if name in report.own:
                 remedy = f"give {name} the same value in the files of all masters"
                 yield Difference(peer, SETTINGS, problem, remedy, Severity.NOTE)
-            elif wanted != actual:
+            else:
                 yield Difference(peer, SETTINGS, problem)
 
 

@@ -110,6 +110,7 @@ class MasterSettings:
         """Raise KairosError if this machine, with the `provided` files, cannot be a master with these settings."""
         if self._engine is None:
             return
+        theirs = self._shown_anew(theirs)
         try:  # the engine names a setting that has its default value only if it has inherited that setting
             self._engine.inherit({name: each.value for name, each in theirs.items()})
             own = self._own()
@@ -153,11 +154,20 @@ class MasterSettings:
 
     def _saved(self) -> Table | None:
         try:
-            return decode(json.loads(self._file.read_bytes()))
+            table = decode(json.loads(self._file.read_bytes()))
         except FileNotFoundError:
             return None
         except (OSError, ValueError):
             raise FleetError(f"cannot read {self._file}. Copy it from another master, or delete it") from None
+        return None if table is None else self._shown_anew(table)
+
+    def _shown_anew(self, table: Table) -> Table:
+        """Hide what this version hides in settings from a file, a backup or a master of an older version."""
+        result = dict(table)
+        for name, each in table.items():
+            if self._engine is not None and (shown := self._engine.show(name, each.value)) is not None:
+                result[name] = replace(each, shown=shown_text(shown))
+        return result
 
 
 def _is_fixed(setting: Kept) -> bool:

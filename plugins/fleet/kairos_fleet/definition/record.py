@@ -45,6 +45,18 @@ class Shared:
     shown: str
 
 
+def may_be_same(one: str, other: str) -> bool:
+    """Return True if two shown values may be the same value, of which one master's version hides more."""
+    parts = one.split('"'), other.split('"')  # in JSON, `***` stands for one string only
+    return len(parts[0]) == len(parts[1]) and all(_covers(a, b) or _covers(b, a) for a, b in zip(*parts, strict=True))
+
+
+def _covers(masked: str, text: str) -> bool:
+    if "***" not in masked:
+        return masked == text
+    return text.startswith(masked.partition("***")[0]) and text.endswith(masked.rpartition("***")[2])
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Definition:
     """The desired state of a cluster. `number` increases with each change, and is 0 until a master has published one.
