@@ -1,8 +1,13 @@
 """Formats sizes, ages and peers' text for messages, and decodes users' files."""
 
+import re
+
 from kairos_core.yaml.encoding import decode_text
 
-__all__ = ["clean", "decode_text", "format_age", "format_size"]
+__all__ = ["clean", "decode_text", "format_age", "format_size", "has_login"]
+
+_LOGIN = re.compile(r"(?!file:)\w+://+([^/]*|[^/\[:]*:(?!\d+/).*)@", re.DOTALL)
+"""An at sign in the host, or after a colon that starts no port: a password may contain a slash."""
 
 
 def clean(value: object, limit: int = 80) -> str:
@@ -28,3 +33,8 @@ def format_age(seconds: float) -> str:
     if seconds < 2 * 3600:
         return f"{seconds // 60:.0f} min ago"
     return f"{seconds // 3600:.0f} h ago" if seconds < 2 * 86400 else f"{seconds // 86400:.0f} days ago"
+
+
+def has_login(url: str) -> bool:
+    """Return True if a URL has a user or a password. Refuse such a URL if a message or a log could name it."""
+    return bool(_LOGIN.match(url))

@@ -74,14 +74,20 @@ class LazyGroup(SuggestingGroup):
             click.echo(err=True)  # ends the line of the question
             advice = "To confirm, add --yes" if _has_yes(ctx, *ctx.meta[_RESOLVED]) else "Run the command in a terminal"
             raise click.ClickException(f"there is no terminal to answer this question. {advice}") from None
+        except click.UsageError as error:
+            from kairos_core.host.redaction import without_logins
+
+            error.message = without_logins(error.message)  # type: ignore[misc]  # keeps the error's class
+            raise
         except (KairosError, PermissionError) as error:
             from kairos_app.cli.sudo import runnable, sudo_command
+            from kairos_core.host.redaction import without_logins
 
             if ctx.params.get("verbose"):
-                traceback.print_exc()
+                click.echo(without_logins(traceback.format_exc()), err=True, nl=False)
             advice = f"\nUse sudo: {command}" if (command := sudo_command(error)) else ""
             # The error may quote a peer.
-            raise click.ClickException(printable_lines(runnable(str(error)) + advice)) from error
+            raise click.ClickException(printable_lines(runnable(without_logins(str(error))) + advice)) from error
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         from kairos_app.cli.plugin_commands import plugin_command_sections

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from kairos_app.cli.output import printable
 from kairos_core.errors import ConfigError, StoreError
+from kairos_core.host.redaction import without_logins
 from kairos_core.model import Address
 from kairos_core.system import event_loop
 
@@ -228,7 +229,7 @@ def set_up_logging(level: str, stream: object = None) -> None:
 class OneLineFormatter(logging.Formatter):
     """Writes each message on one line, with control characters made visible; lines of a traceback are indented.
 
-    So a peer's name cannot forge a log line.
+    So a peer's name cannot forge a log line. The login of a URL is hidden.
     """
 
     insert_names: Callable[[str], str] = str
@@ -236,14 +237,14 @@ class OneLineFormatter(logging.Formatter):
 
     def formatMessage(self, record: logging.LogRecord) -> str:
         """Format the message with its prefix."""
-        record.message = printable(self.insert_names(record.message))
+        record.message = printable(without_logins(self.insert_names(record.message)))
         return super().formatMessage(record)
 
     def formatException(
         self, ei: tuple[type[BaseException], BaseException, TracebackType | None] | tuple[None, None, None]
     ) -> str:
         """Format a traceback. It is escaped too, because an error may quote text from a peer."""
-        return "\n".join(f"  {printable(line)}" for line in super().formatException(ei).splitlines())
+        return "\n".join(f"  {printable(without_logins(line))}" for line in super().formatException(ei).splitlines())
 
 
 def show_names_in_logs(insert_names: Callable[[str], str]) -> None:

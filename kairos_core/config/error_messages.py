@@ -178,9 +178,15 @@ def _sentence_end(message: str) -> str:
     return message if message.endswith((".", "?", "generate-token")) else message + "."
 
 
+def _may_have_login(text: str) -> bool:
+    """Return True for text such as `user:password@host` or `nats://token@host`."""
+    return ":" in text.rpartition("@")[0]
+
+
 def _shortened(message: str, node: YamlNode | None, secret: bool) -> str:
     """Mask or truncate the value in a validator's message if it is secret or long."""
     text = node.text if node is not None else None
+    secret = secret or _may_have_login(text or "")
     if text and (secret or len(text) > MAX_SHOWN):
         short = "…" if secret else text[:MAX_SHOWN] + "…"
         message = message.replace(repr(text), repr(short)).replace(text, short)
@@ -195,7 +201,7 @@ def _shown(node: YamlNode | None, secret: bool) -> str:
         return "the value is a list" if isinstance(node.value, list) else "the value is a mapping"
     kind = {bool: "true or false", int: "a number", float: "a number"}.get(type(node.value), "text")
     text = node.text or ""
-    if secret:
+    if secret or _may_have_login(text):
         return f"the value is {kind}"
     shown = text if len(text) <= MAX_SHOWN else text[:MAX_SHOWN] + "…"
     return f"{shown!r} is {kind}"

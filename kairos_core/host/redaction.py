@@ -24,6 +24,12 @@ _K0S_TOKEN = re.compile(r"\bH4sI[A-Za-z0-9+/=]{16,}")
 _BOOTSTRAP_TOKEN = re.compile(r"\b[a-z0-9]{6}\.[a-z0-9]{16}\b")
 LOGIN = re.compile(r"""(://)[^\s/@:]*:([^\s"']{0,256})@""")
 """The user and the password in a URL. Databases' addresses have passwords with an unescaped slash or at sign."""
+_TOKEN_LOGIN = re.compile(r"""((?:https?|nats|tls|wss?)://)([^\s/@:"']{1,256})@""")
+"""A token in place of the user's name, as NATS and git servers take it."""
+_BARE_LOGIN = re.compile(r"""(?<![^\s="',])()[\w.%+-]{1,64}:(?!//)([^\s"'@]{1,256})@(?!sha\d{3}:)(?=[\w\[])""")
+"""A login without a scheme, as in HTTPS_PROXY=user:password@proxy. An image's `name:tag@sha256:` is none."""
+_QUERY_SECRET = re.compile(r"""(?i)([?&][\w-]{0,24}(?:pass|password|token|secret|signature|sig|key)=)[^\s&"']+""")
+_LOGINS = (LOGIN, _TOKEN_LOGIN, _BARE_LOGIN)
 _BEARER = re.compile(r"(?i)(bearer\s+)\S+")
 _NAMED = re.compile(
     r"""(?ix)
@@ -42,7 +48,14 @@ def redacted(text: str, secrets: Iterable[str] = ()) -> str:
         text = pattern.sub(REDACTION, text)
     for pattern in (_KUBECONFIG, _BEARER, _NAMED):
         text = pattern.sub(rf"\g<1>{REDACTION}", text)
-    return LOGIN.sub(rf"\g<1>{REDACTION}@", text)
+    return without_logins(text)
+
+
+def without_logins(text: str, mark: str = REDACTION) -> str:
+    """Return a text with `mark` in place of the login of each URL, and of a password or token in its query."""
+    for pattern in _LOGINS:
+        text = pattern.sub(rf"\g<1>{mark}@", text)
+    return _QUERY_SECRET.sub(rf"\g<1>{mark}", text)
 
 
 def hide(text: str, secrets: Iterable[str], mark: str = REDACTION) -> str:
@@ -56,7 +69,7 @@ def with_parts(secrets: Iterable[str]) -> set[str]:
     """Add the parts of secrets that a program may print alone: a flag's value, and a URL's or token's password."""
     found = set(secrets)
     for text in list(found):
-        found.update(match[2].strip("\"'") for pattern in (_NAMED, LOGIN) for match in pattern.finditer(text))
+        found.update(match[2].strip("\"'") for pattern in (_NAMED, *_LOGINS) for match in pattern.finditer(text))
         found.update(token.rpartition(":")[2] for token in _K3S_TOKEN.findall(text))
     return found
 

@@ -8,27 +8,30 @@ from __future__ import annotations
 
 import logging
 import math
+import os
 import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import KW_ONLY, dataclass, field
-from http.client import HTTPException
+from http.client import HTTPException, HTTPResponse, HTTPSConnection, InvalidURL
 from itertools import chain
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 from urllib.error import HTTPError, URLError
 from urllib.parse import urlsplit
-from urllib.request import HTTPRedirectHandler, Request, build_opener
+from urllib.request import HTTPRedirectHandler, HTTPSHandler, Request, build_opener
 
 from kairos_core.errors import EngineError
+from kairos_core.host.redaction import without_logins
 from kairos_sdk.host.partial_download import (
     InvalidReleaseError,
     PartialDownload,
     check_disk_space,
     open_partial_download,
 )
+from kairos_sdk.text import has_login
 
 __all__ = ["DownloadError", "Downloader", "Progress", "Timeouts", "TooLargeError"]
 
@@ -40,6 +43,9 @@ TEXT_TIME = 60.0
 
 _RETRIED_CODES = (408, 425, 429)
 """HTTP status codes that are retried, in addition to 500 and above. Source: RFC 9110 and 6585."""
+
+SYSTEM_CERTIFICATES = ("/etc/ssl/cert.pem", "/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt")
+"""The certificate authorities of macOS, Debian and Fedora, for a Python that finds none by itself."""
 
 _RETRY_ADVICE = "Check the network and the server; a partial download is kept, and the next attempt resumes it."
 _log = logging.getLogger(__name__)
@@ -164,6 +170,8 @@ class Downloader:
 
     def _retry(self, url: str, attempt: Callable[[float], T], limit: float = math.inf) -> T:
         """Call `attempt`, and call it again when the connection breaks. Raises EngineError."""
+        if has_login(url):
+            raise _failure(f"the files of {self.name}", "the URL has a login", "Use a server that needs none.")
         deadline = time.monotonic() + min(self.timeouts.total, limit)
         for pause in (*self.timeouts.pauses, None):
             try:
@@ -183,7 +191,7 @@ class Downloader:
         request = Request(url, headers={"User-Agent": "kairos", **(headers or {})})  # noqa: S310 - callers check it
         try:
             with _reading():
-                response = build_opener(redirects).open(request, timeout=self.timeouts.silence)
+                response = build_opener(redirects, _TrustingHandler()).open(request, timeout=self.timeouts.silence)
         except HTTPError as error:
             if not redirects.target and not (error.code == 416 and headers):
                 error.close()  # it holds the connection
@@ -248,6 +256,26 @@ class _Redirects(HTTPRedirectHandler):
         return super().redirect_request(req, fp, code, msg, headers, newurl)
 
 
+class _TrustingHandler(HTTPSHandler):
+    """Verifies a server with `_tls_context`, which is loaded only for an https URL."""
+
+    def https_open(self, req: Request) -> HTTPResponse:
+        return self.do_open(HTTPSConnection, req, context=_tls_context())
+
+
+def _tls_context() -> ssl.SSLContext:
+    """Return a context that trusts Python's certificate authorities, or else the system's.
+
+    python.org's Python for macOS has none until its user runs `Install Certificates.command`.
+    """
+    context = ssl.create_default_context()
+    is_chosen = os.environ.get("SSL_CERT_FILE") or os.environ.get("SSL_CERT_DIR")
+    if not is_chosen and not context.cert_store_stats()["x509_ca"]:
+        for file in filter(os.path.isfile, SYSTEM_CERTIFICATES):
+            context.load_verify_locations(file)
+    return context
+
+
 @contextmanager
 def _reading() -> Iterator[None]:
     """Convert network errors to _TransientError or _PermanentError."""
@@ -258,17 +286,19 @@ def _reading() -> Iterator[None]:
     except (OSError, HTTPException, ValueError) as error:
         reason: Any = error.reason if isinstance(error, URLError) else error  # it only wraps the cause
         if isinstance(reason, ssl.SSLCertVerificationError):
-            # The system's certificate authorities are trusted, and those in SSL_CERT_FILE.
             raise _PermanentError(
                 f"{reason.verify_message}; is the clock right, and does this machine trust the certificate's issuer?"
+                " To trust another issuer, set SSL_CERT_FILE"
             ) from None
+        if isinstance(reason, InvalidURL | ValueError):  # their text quotes the address, and a proxy's has a password
+            raise _PermanentError("the URL, its redirect or the proxy's address (HTTPS_PROXY) is invalid") from None
         if isinstance(reason, FileNotFoundError | IsADirectoryError | PermissionError | NotADirectoryError):
             raise _PermanentError(reason.strerror) from None  # of a file URL
         raise _TransientError(getattr(reason, "strerror", None) or str(reason) or type(reason).__name__) from None
 
 
 def _failure(url: str, reason: object, advice: str) -> DownloadError:
-    return DownloadError(f"cannot fetch {url}: {reason}. {advice}", str(reason))
+    return DownloadError(f"cannot fetch {without_logins(url)}: {reason}. {advice}", str(reason))
 
 
 def _length(response: Any) -> int | None:

@@ -15,6 +15,7 @@ from kairos_core.errors import ConfigError
 from kairos_sdk.host.checksums import parse_checksums
 from kairos_sdk.host.download import Downloader
 from kairos_sdk.host.partial_download import InvalidReleaseError
+from kairos_sdk.text import has_login
 
 __all__ = ["NAMESPACE", "Release"]
 
@@ -30,6 +31,13 @@ class Release:
 
     location: str
     key: Path | None = None
+
+    def __post_init__(self) -> None:
+        if has_login(self.location):
+            raise ConfigError(
+                "the release's URL has a login, which Kairos does not support. Download the release's files into a "
+                "directory, and name that."
+            )
 
     @property
     def is_remote(self) -> bool:

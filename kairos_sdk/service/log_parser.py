@@ -6,7 +6,13 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
-from kairos_core.host.redaction import LOGIN, MIN_SECRET_LENGTH, hide, with_parts  # noqa: F401 - a released name
+from kairos_core.host.redaction import (  # noqa: F401 - released names
+    LOGIN,
+    MIN_SECRET_LENGTH,
+    hide,
+    with_parts,
+    without_logins,
+)
 from kairos_core.model import EngineState, EngineStatus
 
 __all__ = ["LogParser", "is_same_message"]
@@ -106,7 +112,7 @@ class LogParser:
 
     def blotted(self, text: str, secrets: Iterable[str]) -> str:
         """Redact the given secrets in a text, and anything that looks like a join token or login credentials."""
-        return LOGIN.sub("://…@", self.join_token.sub("…", hide(text, with_parts(secrets), "…")))
+        return without_logins(self.join_token.sub("…", hide(text, with_parts(secrets), "…")), "…")
 
     def _begins(self, line: str) -> bool:
         return START_MARK in line or self.start.search(line) is not None

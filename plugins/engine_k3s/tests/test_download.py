@@ -7,6 +7,7 @@ import hashlib
 import ipaddress
 import random
 import socket
+import ssl
 import stat
 import threading
 from collections.abc import Iterator
@@ -276,6 +277,21 @@ def test_a_mirror_with_an_untrusted_certificate_is_rejected(tmp_path: Path) -> N
     with served(certificate(tmp_path)) as releases:
         releases.files["/text"] = b"hello"
         with pytest.raises(EngineError, match=r"certificate; is the clock right.*Check the settings"):
+            downloader().text(f"{releases.url}/text", ADVICE)
+
+
+def test_a_python_without_certificates_trusts_those_of_the_system(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ssl.SSLContext, "load_default_certs", lambda *_: None)  # as python.org's Python for macOS
+    monkeypatch.setattr("kairos_sdk.host.download.SYSTEM_CERTIFICATES", ("/missing", str(certificate(tmp_path))))
+    for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"):
+        monkeypatch.delenv(name, raising=False)
+    with served(tmp_path / "certificate.pem") as releases:
+        releases.files["/text"] = b"hello"
+        assert downloader().text(f"{releases.url}/text", ADVICE) == "hello"
+        monkeypatch.setenv("SSL_CERT_FILE", "/missing")
+        with pytest.raises(EngineError, match="set SSL_CERT_FILE"):
             downloader().text(f"{releases.url}/text", ADVICE)
 
 

@@ -31,7 +31,7 @@ async def fetch_manifest(url: str, directory: Path) -> str:
     """
     kept = directory / f"kubevip-manifest-{sha256(url.encode()).hexdigest()[:16]}.yaml"
     try:
-        text = _checked(url, await asyncio.to_thread(_read, url))
+        text = _checked(_without_query(url), await asyncio.to_thread(_read, url))
     except NetworkError as error:
         if not kept.exists():
             raise
@@ -41,13 +41,20 @@ async def fetch_manifest(url: str, directory: Path) -> str:
     return text
 
 
+def _without_query(url: str) -> str:
+    """Return a URL for messages, which all members read. The query of a private repository's URL has a token."""
+    return url.partition("?")[0]
+
+
 def _read(url: str) -> bytes:
     try:
         return Downloader("kube-vip", timeouts=Timeouts(TIMEOUT / 2, TIMEOUT, pauses=())).read(url, _ADVICE, MAX_SIZE)
     except TooLargeError:
-        raise NetworkError(f"the manifest at {url} is larger than {MAX_SIZE >> 20} MB. {_ADVICE}") from None
+        raise NetworkError(
+            f"the manifest at {_without_query(url)} is larger than {MAX_SIZE >> 20} MB. {_ADVICE}"
+        ) from None
     except DownloadError as error:
-        raise NetworkError(f"cannot fetch the manifest {url}: {error.reason}. {_ADVICE}") from None
+        raise NetworkError(f"cannot fetch the manifest {_without_query(url)}: {error.reason}. {_ADVICE}") from None
 
 
 def _checked(url: str, data: bytes) -> str:

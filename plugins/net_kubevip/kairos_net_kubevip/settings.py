@@ -8,6 +8,7 @@ from typing import Annotated, Any, ClassVar
 
 from kairos_core import After, Before, Settings, setting
 from kairos_net_kubevip.fields import environment_of, is_routed, names_of_fields
+from kairos_sdk.text import has_login
 
 VERSION = "v1.2.3"
 IMAGE = "ghcr.io/kube-vip/kube-vip"
@@ -26,6 +27,8 @@ def _are_addresses(value: str) -> str:
 
 
 def _is_fetchable(value: str) -> str:
+    if has_login(value):
+        raise ValueError("the URL has a login, which would show in logs; use a server that needs none")
     if value and not value.startswith(("https://", "http://", "file://")):
         raise ValueError(f"{value!r} is not an https, http or file URL")
     return value
