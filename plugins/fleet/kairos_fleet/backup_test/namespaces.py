@@ -8,7 +8,8 @@ import os
 import re
 import socket
 import struct
-from collections.abc import Collection
+import sys
+from collections.abc import Collection, Set
 from contextlib import suppress
 from pathlib import Path
 
@@ -17,6 +18,9 @@ _READ_ONLY, _REMOUNT, _BIND, _RECURSIVE, _PRIVATE = 1, 0x20, 0x1000, 0x4000, 0x4
 _SET_FLAGS, _SET_ADDRESS, _UP = 0x8914, 0x8916, 0x41
 _TOP = Path("/")
 _DEVICES = ("null", "zero", "random", "urandom")
+_SYSTEM = ("/bin", "/sbin", "/lib", "/lib64", "/usr/bin", "/usr/sbin", "/usr/lib", "/usr/lib64", "/sys")
+"""What programs need in order to start. Keys and configuration can be anywhere else, such as /oem or /usr/local."""
+
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -26,15 +30,15 @@ def unshare(flags: int) -> None:
 
 
 def enter(files: Path, root: Path, private: Collection[str], addresses: tuple[str, str]) -> None:
-    """Leave this machine's network, and see its files read-only. At the `private` paths, see those below `files`.
+    """Leave this machine's network, and see only its programs and libraries, read-only.
 
-    `root` is an empty directory. All mounts end with this process.
+    At the `private` paths, see the files below `files`. `root` is an empty directory. All mounts end with this process.
     """
     unshare(_MOUNTS | _NETWORK | _IPC)
     _mount("", _TOP, _RECURSIVE | _PRIVATE)
     _mount("tmpfs", root, 0, "tmpfs")
     hidden = {Path(each) for name in private for each in (name, os.path.realpath(name))}
-    _show(_TOP, root, hidden | {Path("/proc"), Path("/dev")})
+    _show(_TOP, root, _visible_paths(), hidden)
     for line in Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines():
         point = Path(re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), line.split()[4]))
         if root in point.parents:
@@ -54,18 +58,30 @@ def enter(files: Path, root: Path, private: Collection[str], addresses: tuple[st
     _add_addresses(*addresses)
 
 
-def _show(directory: Path, target: Path, hidden: Collection[Path]) -> None:
-    """Mount everything in a directory below `target`, except the hidden paths."""
+def _visible_paths() -> set[Path]:
+    """Return the system's programs and libraries, and the code of this Python, which may still import a module."""
+    python = [*sys.path, os.path.dirname(sys.executable), os.path.realpath(sys.executable), f"{sys.prefix}/pyvenv.cfg"]
+    python += map(str, Path(sys.base_prefix).glob("lib/*.so*"))
+    return {Path(each) for name in (*_SYSTEM, *python) for each in (name, os.path.realpath(name))} - {_TOP}
+
+
+def _show(directory: Path, target: Path, visible: Set[Path], hidden: Set[Path]) -> None:
+    """Mount the visible paths of a directory below `target`, except the hidden paths in them."""
     target.mkdir(exist_ok=True)
     for path in directory.iterdir() if directory.is_dir() else ():
-        if path in hidden:
+        is_visible = not visible.isdisjoint((path, *path.parents))
+        if path in hidden or not (is_visible or _is_above(path, visible)):
             continue
-        if any(path in each.parents for each in hidden):
-            _show(path, target / path.name, hidden)
+        if not is_visible or _is_above(path, hidden):
+            _show(path, target / path.name, visible, hidden)
         elif path.is_symlink():
             (target / path.name).symlink_to(path.readlink())
         elif path.is_dir() or path.is_file():
             _bind(path, target / path.name)
+
+
+def _is_above(directory: Path, paths: Set[Path]) -> bool:
+    return any(directory in each.parents for each in paths)
 
 
 def _bind(source: Path, target: Path) -> None:
