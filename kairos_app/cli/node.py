@@ -219,6 +219,7 @@ def _replacement_plan(client: ApiClient, plan: Removal) -> Iterator[str]:
             yield f"  - take the VPN address {request['address']}, unless its configuration sets another"
     if guests := plan["guests"]:
         yield f"  - take over these guests, which need a new file from `kairos vpn peer show`: {', '.join(guests)}"
+    yield f"Any member can take a name. Check that `kairos uuid` on the new machine ends in {plan['successor'][-8:]}."
     yield "If the old machine returns, it erases Kubernetes, its data and its identity, and leaves the network."
 
 

@@ -42,6 +42,11 @@ OF_A_KEY_HOLDER = """\
 It has had the keys of the cluster's CA and all Secrets. Anyone who has copied them, or recovers them from its disk, is
 a cluster admin. Only a new CA or a new cluster removes that access: kairos cluster new-generation --force"""
 
+OF_THE_HTTPS_CA = """\
+If HTTPS was enabled, it also had the key of the CA for .kairos names, which stays valid for up to five years, even
+after a new cluster. Run `kairos https untrust` on each device that trusts the root certificate, and replace the
+operator key before you enable HTTPS again."""
+
 
 @click.command()
 @click.argument("node", shell_complete=complete_nodes)
@@ -75,7 +80,7 @@ def revoke(  # noqa: PLR0913 - one for each option
         rotate(signer, plan)
     signer.confirm_undisputed()
     click.echo("\n".join(map(printable, _outcome(subject, _await_report(signer, subject)))))
-    click.echo(f"{LIMITS}\n{OF_A_MASTER}" if subject["is_master"] else LIMITS)
+    click.echo(f"{LIMITS}\n{OF_A_MASTER}\n{OF_THE_HTTPS_CA}" if subject["is_master"] else LIMITS)
     if plan is None:
         raise ControlError(
             "the network secret was not rotated, so the revoked machine can rejoin with a new identity. See: kairos "
@@ -138,6 +143,7 @@ def _announcement(subject: Subject, plan: RotationPlan | None, past: str) -> Ite
     yield f"{_label(subject)} {role}, and {'answers' if subject['alive'] else 'does not answer'}."
     if past:
         yield OF_A_KEY_HOLDER
+        yield OF_THE_HTTPS_CA
     yield "It will be banned permanently. If it receives the revocation, it erases its Kubernetes and all its data."
     if keys := subject.get("values"):  # older agents do not report them
         yield "It wrote these names and values, which will be ignored. Set those that you need again:"

@@ -51,9 +51,9 @@ def examine_addresses(view: View) -> Iterator[Finding]:
 def examine_namesakes(it: Situation) -> Iterator[Finding]:
     """Yield a note for each machine that has the name of a removed one, but has not taken over from it."""
     for peer in sorted(it.removed)[:_SHOWN]:
-        if command := it.replacement_command(peer):
+        if advice := it.replacement_advice(peer):
             message = f"a new machine is named {it.name_of(peer)}, but has not taken over from the old one"
-            yield Finding("namesake", Severity.NOTE, message, command)
+            yield Finding("namesake", Severity.NOTE, message, advice)
 
 
 def _listed(names: Sequence[str]) -> str:

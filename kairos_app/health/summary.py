@@ -161,8 +161,8 @@ def _silence(it: Situation, findings: Sequence[Finding]) -> Finding:
     message += "".join(f"; {each.message}" for each in findings if each.check == REVOCATION)
     if is_planned:  # still a failure, because the machine may never return
         return Finding(NETWORK, Severity.WRONG, message, _WAIT_FOR_RESTART)
-    if command := next(filter(None, map(it.replacement_command, sorted(silent)[:FEW_SILENT])), ""):
-        return Finding(NETWORK, Severity.WRONG, message, f"if it was reinstalled: {command}")
+    if advice := next(filter(None, map(it.replacement_advice, sorted(silent)[:FEW_SILENT])), ""):
+        return Finding(NETWORK, Severity.WRONG, message, advice)
     if len(silent) > FEW_SILENT:
         return Finding(
             NETWORK,

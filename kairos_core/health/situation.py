@@ -46,7 +46,10 @@ class Situation:
         return peer not in self.view.alive and peer not in self.arriving
 
     def replacement_command(self, dead: PeerId) -> str:
-        """Return the command that replaces an offline machine with its online namesake; "" if that is not possible."""
+        """Return the command that replaces an offline machine with its online namesake; "" if that is not possible.
+
+        Any member can take a name. So the command has peer ids, and the advice must ask the user to check them.
+        """
         view, name = self.view, self.name_of(dead)
         namesakes = {peer for peer, node in view.nodes.items() if node.name == name and node.kind == "node"}
         heirs = (namesakes & view.alive) - {each.successor for each in view.replacements.values()}
@@ -55,9 +58,15 @@ class Situation:
         needed = len(self.masters) // 2 + 1 if dead in self.masters else 1
         if len(heirs) != 1 or self.decision is None or len(self.serving) < needed:
             return ""
-        if len(namesakes) == 2:
-            return f"kairos node replace {name}"
         return f"kairos node replace {dead.short} --with {heirs.pop().short}"
+
+    def replacement_advice(self, dead: PeerId) -> str:
+        """Return `replacement_command` after a condition that the user must check; "" if there is no command."""
+        if not (command := self.replacement_command(dead)):
+            return ""
+        check = f"if you reinstalled it, and its peer id (kairos uuid) ends in {command.rpartition(' ')[2]}"
+        stake = " (it gets the cluster's keys)" if dead in self.masters else ""
+        return f"{check}{stake}: {command}"
 
     def is_in_maintenance(self, peers: Collection[PeerId]) -> bool:
         """Return True if there are such machines, and all have announced a restart, as they do in a rollout."""

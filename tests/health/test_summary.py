@@ -101,7 +101,8 @@ def test_a_disconnected_node_reports_the_state_of_other_machines_as_unknown() ->
 
 def test_a_new_namesake_of_a_dead_worker_is_advised_as_its_replacement() -> None:
     nodes = {**NODES, D: NodeEntry(D, "e", node=f"e-{D.short.lower()}"), E: NodeEntry(E, "e", node="e")}
-    assert seen(A, B, C, D, nodes=nodes).remedy.endswith(": kairos node replace e")
+    remedy = seen(A, B, C, D, nodes=nodes).remedy
+    assert remedy.endswith(f"ends in {D.short}: kairos node replace {E.short} --with {D.short}")
 
 
 def test_the_advice_to_remove_a_dead_worker_uses_its_name_only_if_that_is_safe_and_unique() -> None:

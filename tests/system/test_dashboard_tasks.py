@@ -108,7 +108,7 @@ async def test_an_administrator_replaces_a_machine_with_its_namesake(
     await nodes[worker].power_off()
     blank.configure(f"{network.cloud_config()}\nhostname: {worker}\n")
     await blank.start()
-    await operator.sees(f"kairos node replace {worker}", "#todo")
+    await operator.sees(r"kairos node replace \w{8} --with \w{8}", "#todo")
     await operator.page.locator("#rows tr").filter(has_text="offline").get_by_role("button", name=worker).click()
     await operator.inspect("namesake")
     await operator.click("Replace…")

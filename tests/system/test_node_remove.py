@@ -71,8 +71,10 @@ async def power_off(agent: Agent, observer: Agent) -> None:
 async def until_replaceable(observer: Agent, name: str) -> str:
     """Wait until the status advises the replacement of a machine, and return the arguments of that command."""
     seen = await until([observer], lambda seen: "node replace" in seen[0]["verdict"]["remedy"], DEADLINE, "the advice")
-    assert seen[0]["verdict"]["remedy"].endswith(f": kairos node replace {name}")
-    return f"node replace {name}"
+    command = seen[0]["verdict"]["remedy"].rpartition(": kairos ")[2]
+    namesakes = {each["peer"][-8:] for each in seen[0]["machines"] if each["name"] == name}
+    assert set(command.split()) == {"node", "replace", "--with", *namesakes}
+    return command
 
 
 @pytest.mark.thorough
