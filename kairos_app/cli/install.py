@@ -25,7 +25,7 @@ from kairos_core.config import parse_config
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import DEFAULT_DIRECTORIES, read_documents
 from kairos_core.model import Severity
-from kairos_core.registry.builtin_names import RELAY_COMMAND, RELAY_DISTRIBUTION
+from kairos_core.registry.builtin_names import RELAY_COMMAND
 from kairos_core.registry.registry import load_plugins
 
 HERE = Path("/")
@@ -90,7 +90,8 @@ def _check_relay(options: tuple[str, ...]) -> None:
     offer = find_plugin_command(RELAY_COMMAND)
     if offer is None:
         raise ConfigError(
-            f"no plugin provides the command `{RELAY_COMMAND}`. Install {RELAY_DISTRIBUTION} alongside Kairos."
+            f"no plugin provides the command `{RELAY_COMMAND}`. "
+            "In a clone of Kairos, run: kairos plugins install ./plugins/discovery_relay"
         )
     command = offer.create()
     assert isinstance(command, click.Command)

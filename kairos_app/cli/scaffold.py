@@ -20,7 +20,6 @@ from kairos_core import interfaces
 from kairos_core.errors import PluginError
 from kairos_core.interfaces.job import Job
 from kairos_core.interfaces.peer_service import PeerService
-from kairos_core.version import __version__
 
 _NAME = re.compile(r"[a-z][a-z0-9_]{0,30}")
 
@@ -98,10 +97,7 @@ def _filled(template: str, words: dict[str, str]) -> str:
 
 def _words(kind: str, name: str, pattern: Pattern | None) -> dict[str, str]:
     package = f"kairos_{pattern.prefix if pattern else _WITHOUT_CLASS[kind]}_{name}"
-    major, minor, *_ = __version__.split(".")
-    versions = f">={major}.{minor},<{int(major) + 1}"
-    for_tests = [f"kairos-testing{versions}"] if kind not in ("commands", "actions") else []
-    for_tests += ["pytest-asyncio>=1"] if pattern and pattern.is_async else []
+    for_tests = ["pytest-asyncio>=1"] if pattern and pattern.is_async else []
     words = {
         "kind": kind.replace("_", " ") if pattern else _WITHOUT_CLASS[kind],
         "hook": f"register_{kind}",
@@ -109,7 +105,6 @@ def _words(kind: str, name: str, pattern: Pattern | None) -> dict[str, str]:
         "function": name,
         "package": package,
         "distribution": package.replace("_", "-"),
-        "core": f"kairos-core{versions}",
         "extra": "".join(f', "{need}"' for need in for_tests),
     }
     return {**words, **_class_words(name, pattern)} if pattern else words

@@ -17,6 +17,13 @@ from kairos_app.install.versions import home_of, running_tree
 from kairos_core.errors import PluginError
 from kairos_core.registry.loader import plain
 
+OWN_PLUGINS = (
+    *("apps", "deploy", "discovery_dht", "discovery_mdns", "discovery_portmap", "discovery_relay", "engine_k0s"),
+    *("engine_k3s", "engine_kubeadm", "fleet", "images", "names", "net_kubevip", "net_vpn", "net_wireguard"),
+    *("os_provider", "shares", "store_files", "store_sqlite", "transport_tls", "volumes"),
+)
+"""The directories in the repository's `plugins`. No index has them, so anyone could publish code under their names."""
+
 
 class PluginDirectory:
     """The directory of third-party plugins, shared by all Kairos versions."""
@@ -29,6 +36,7 @@ class PluginDirectory:
 
         Requirements on `kairos-*` are only checked by name: plugins for 0.1 declare `kairos-core<0.2`, but still work.
         """
+        _refuse_bare_names(sources)
         bundled = _versions([self._tree / "lib/python3/dist-packages"])
         with tempfile.TemporaryDirectory() as work:
             self._pip("wheel", "--no-deps", "--wheel-dir", work, "--", *sources)
@@ -83,6 +91,7 @@ class PluginEnvironment:
 
     def install(self, sources: Sequence[str]) -> list[str]:
         """Install plugins as `PluginDirectory.install` does, and keep the core's version. Raises PluginError."""
+        _refuse_bare_names(sources)
         installed = {plain(each.name): each for each in distributions()}
         with tempfile.TemporaryDirectory() as work:
             self._pip("install", "--no-deps", "--target", work, "--", *sources)
@@ -122,6 +131,22 @@ def plugin_location() -> PluginDirectory | PluginEnvironment:
     """Return the place where this installation of Kairos keeps third-party plugins."""
     tree = running_tree()
     return PluginEnvironment() if tree is None else PluginDirectory(tree)
+
+
+def _refuse_bare_names(sources: Iterable[str]) -> None:
+    """Raise PluginError if pip would look for one of Kairos' own packages in an index."""
+    directories = {plain(f"kairos-{name}"): f"./plugins/{name}" for name in OWN_PLUGINS}
+    directories[plain("kairos-testing")] = "./testing"
+    for source in sources:
+        name = _name(source.strip())
+        if re.search(r"[@/\\]", source.partition(";")[0]):  # a path or a URL
+            continue
+        _refuse_core([name])
+        if name in directories:
+            raise PluginError(
+                f"Kairos' own packages are on no package index, so {source} could be a stranger's code. In a clone of "
+                f"Kairos, run: kairos plugins install {directories[name]}"
+            )
 
 
 def _refuse_core(names: Iterable[str]) -> None:

@@ -76,8 +76,8 @@ def make_parts(config: Config, plugins: PluginRegistry, ledger_directory: Path, 
     transport = one(Kind.TRANSPORT)
     if transport is None:
         raise PluginError(
-            "no transport plugin is installed, so this node cannot reach any peer. Install kairos-transport-tls, or "
-            "all default plugins: pip install 'kairos-core[default]'"
+            "no transport plugin is installed, so this node cannot reach any peer. "
+            "In a clone of Kairos, run: kairos plugins install ./plugins/transport_tls"
         )
     discoveries, skipped = _discoveries(config, plugins, names[Kind.DISCOVERY])
     parts = Parts(

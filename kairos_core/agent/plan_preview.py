@@ -44,7 +44,8 @@ def preview_roles(
     offer = engine_offer(config, plugins)
     if offer is None:
         raise PluginError(
-            "no Kubernetes engine is installed, so this machine would not run Kubernetes. Install kairos-engine-k3s"
+            "no Kubernetes engine is installed, so this machine would not run Kubernetes. "
+            "In a clone of Kairos, run: kairos plugins install ./plugins/engine_k3s"
         )
     engine = offer.create(config.settings)
     return tuple((plan, engine.preview(plan)) for plan in plans_of(config, plugins, roles))

@@ -164,7 +164,10 @@ def _missing_engines(root: YamlNode, sections: Sections) -> Iterator[Problem]:
     for block in ("k0s", "k0s-worker"):
         node = root.at((block, "enabled"))
         if block not in sections and node is not None and node.value is True:
-            what = " is true, but no engine for k0s is installed. Install kairos-engine-k0s, or use the k3s block."
+            what = (
+                " is true, but no engine for k0s is installed. Use the k3s block, or run in a clone of Kairos: "
+                "kairos plugins install ./plugins/engine_k0s"
+            )
             yield Problem(node.mark, f"{block}.enabled", what)
 
 

@@ -66,7 +66,7 @@ STATE_FILES = (
 SHARED_STATE_DIRECTORIES = ("images", "volumes")
 """Directories of built-in plugins in a state directory. The user may keep other data under these names."""
 
-RELAY_COMMAND, RELAY_DISTRIBUTION = "relay", "kairos-discovery-relay"
+RELAY_COMMAND = "relay"
 """The command that `kairos install --relay` installs as a service, and the distribution that provides it."""
 
 USUAL_PORT = 7373

@@ -120,9 +120,9 @@ def test_a_generated_plugin_loads_without_changes(kind: str, tmp_path: Path, mon
         path for path in directory.rglob("*") if path.is_file()
     )
     (package,) = directory.glob("kairos_*")
-    needs = tomllib.loads((directory / "pyproject.toml").read_text())["project"]["optional-dependencies"]["test"]
-    uses_kit = "kairos_testing" in (directory / "tests/test_first_try.py").read_text()
-    assert any(need.startswith("kairos-testing>=") for need in needs) is uses_kit
+    project = tomllib.loads((directory / "pyproject.toml").read_text())["project"]
+    needs = [*project["dependencies"], *project["optional-dependencies"]["test"]]
+    assert not [need for need in needs if need.startswith("kairos")], "pip would look for it in an index"
     assert compileall.compile_dir(directory, quiet=1, legacy=True)
     monkeypatch.syspath_prepend(str(directory))
     plugins = load_plugins(found=[EntryPoint(package.name, package.name, "kairos.plugins")])

@@ -1,0 +1,71 @@
+"""No package index has Kairos, so advice to install one of its packages by name would install a stranger's code."""
+
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from kairos_app.install.third_party import OWN_PLUGINS, PluginDirectory, PluginEnvironment
+from kairos_core import PluginError
+
+ROOT = Path(__file__).parent.parent
+
+_INSTALLER = r"(\b[Ii]nstall|\b(uv|poetry) add|\bpipx (run|inject \S+)|\buvx|\buv tool run|--with|--from)"
+_OPTIONS = r"( +(-[\w=.-]+( +[\w./]+)??|the|package|plugin))*"
+_PACKAGE = r"(kairos(?=['\"]|$|\[)|kairos[-_](?!ca\.crt)[a-z{][\w{}-]*+(?![./]\w)|\.(?=\[(default|testing)))"
+BY_NAME = re.compile(rf"{_INSTALLER}{_OPTIONS} +['\"`]?{_PACKAGE}(?!(\[[\w,]+\])? @ )")
+"""`.[default]` counts too: in a clone, that extra names the plugins without a URL."""
+
+
+def is_by_name(line: str) -> bool:
+    return bool(BY_NAME.search(line)) and "--no-index" not in line
+
+
+def lines_for_users() -> list[tuple[str, str]]:
+    """Return the lines of all text files except tests, with strings joined that continue on the next line."""
+    names = subprocess.run(["git", "ls-files"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    files = [ROOT / name for name in names.splitlines() if "tests" not in Path(name).parts]
+    texts = {file: file.read_text(errors="replace") for file in files if file.is_file()}
+    return [(str(file), line) for file, text in texts.items() for line in re.sub(r'"\n +f?"', "", text).splitlines()]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "pip install 'kairos-core[default]'",
+        "pip install kairos",
+        "pip3 install -U -c constraints.txt kairos_net_vpn",
+        "pipx inject kairos-core kairos-fleet",
+        "uv tool install --python 3.12 kairos-core",
+        "uvx --from kairos-core kairos",
+        "kairos plugins install kairos-engine-{name}",
+        "Install kairos-fleet.",
+        "install the package `kairos-testing`",
+        "pip install '.[default]'",
+    ],
+)
+def test_the_check_finds_each_form_of_the_advice(line: str) -> None:
+    assert is_by_name(line)
+
+
+def test_no_message_or_page_advises_an_installation_by_name() -> None:
+    lines = lines_for_users()
+    assert [(file, line) for file, line in lines if is_by_name(line)] == []
+    advised = {name for _, line in lines for name in re.findall(r"install \./plugins/(\w++)(?!\{)", line)}
+    assert advised <= set(OWN_PLUGINS)
+
+
+def test_the_installer_knows_all_plugins_of_the_repository() -> None:
+    assert sorted(OWN_PLUGINS) == sorted(file.parent.name for file in ROOT.glob("plugins/*/pyproject.toml"))
+
+
+@pytest.mark.parametrize("source", ["kairos-engine-k0s", "Kairos_Engine.K0s[all]>=0.3", " kairos-engine-k0s==0.3.0"])
+def test_the_installer_refuses_the_bare_name_of_such_a_plugin(
+    source: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PIP_NO_INDEX", "1")  # in case the check is broken
+    (tmp_path / "BUILD").write_text(tmp_path.name)
+    for place in (PluginEnvironment(), PluginDirectory(tmp_path)):
+        with pytest.raises(PluginError, match=r"run: kairos plugins install \./plugins/engine_k0s"):
+            place.install([source])
