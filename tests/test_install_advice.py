@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from kairos_app.install.third_party import OWN_PLUGINS, PluginDirectory, PluginEnvironment
+from kairos_app.install.third_party import PluginDirectory, PluginEnvironment
 from kairos_core import PluginError
+from kairos_core.registry.builtin_names import OWN_PLUGINS
 
 ROOT = Path(__file__).parent.parent
 

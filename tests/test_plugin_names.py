@@ -30,6 +30,7 @@ SAME_WORD = {
     "cli/local_agent.py": {"vpn"},  # a section of the configuration
     "cli/version.py": {"sqlite"},  # the library
     "datastore/files.py": {"sqlite"},  # the format of a Kubernetes datastore
+    "service/shown_values.py": {"sqlite"},  # the scheme of a datastore's URL
     "host/lan_interfaces.py": {"wireguard"},  # a kind of link
     "overlay/entries.py": {"vpn"},  # a topic of the ledger
     "trust/approvals.py": {"vpn"},  # a topic of the ledger

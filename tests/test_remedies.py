@@ -56,6 +56,7 @@ CLEARED_BY = {
     "kairos rollout undo": "test_apply.py::test_applied_settings_can_be_combined_removed_and_undone",
     "kairos engine stop": "test_local_changes.py::test_the_suggested_command_restarts_a_master_that_waits_for_other_masters",  # noqa: E501
     "kairos cluster confirm": "test_remedies_cluster.py::test_doctor_advice_merges_two_competing_clusters_into_one",
+    "kairos plugins install": "test_plugin_installation.py::test_the_advice_for_a_missing_plugin_installs_it",
     "kairos leave": "test_remedies_cluster.py::test_doctor_advice_replaces_a_master_with_high_network_latency",
     "kairos ledger delete": "test_full_ledger.py::test_a_cluster_forms_and_grows_with_a_full_ledger",
     "kairos role spare": "test_remedies_cluster.py::test_doctor_advice_marks_a_worker_as_the_replacement_for_a_lost_master",  # noqa: E501

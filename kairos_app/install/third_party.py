@@ -15,14 +15,8 @@ from pathlib import Path
 
 from kairos_app.install.versions import home_of, running_tree
 from kairos_core.errors import PluginError
+from kairos_core.registry.builtin_names import OWN_PLUGINS
 from kairos_core.registry.loader import plain
-
-OWN_PLUGINS = (
-    *("apps", "deploy", "discovery_dht", "discovery_mdns", "discovery_portmap", "discovery_relay", "engine_k0s"),
-    *("engine_k3s", "engine_kubeadm", "fleet", "images", "names", "net_kubevip", "net_vpn", "net_wireguard"),
-    *("os_provider", "shares", "store_files", "store_sqlite", "transport_tls", "volumes"),
-)
-"""The directories in the repository's `plugins`. No index has them, so anyone could publish code under their names."""
 
 
 class PluginDirectory:

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from kairos_app.api.client import NotFoundError
-from kairos_app.cli.revoke import _find
+from kairos_app.cli.revoke import _announcement, _find
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
 
@@ -41,3 +41,9 @@ def test_a_removed_machine_can_still_be_revoked_by_its_name() -> None:
     assert _find(fake_signer(), "stolen") == {"peer": PEER, "name": "stolen", "node": "stolen"}
     with pytest.raises(ControlError, match="no machine called 'other'"):
         _find(fake_signer(), "other")
+
+
+def test_the_plan_for_a_former_master_names_the_ca_for_https() -> None:
+    subject = {"peer": PEER, "name": "stolen", "is_master": False, "alive": False}
+    assert "kairos https untrust" in "".join(_announcement(subject, None, "was a master"))
+    assert "https" not in "".join(_announcement(subject, None, ""))

@@ -111,6 +111,17 @@ def test_uninstalling_a_plugin_leaves_the_others_available(outside_venv: Path) -
 
 
 @pytest.mark.thorough
+def test_the_advice_for_a_missing_plugin_installs_it(outside_venv: Path) -> None:
+    assert run(outside_venv, "kairos", "plugins", "remove", "kairos-engine-k0s").returncode == 0
+    file = outside_venv / "config.yaml"
+    file.write_text(run(outside_venv, "kairos", "create-config").stdout + "k0s: {enabled: true}\n")
+    advice = run(outside_venv, "kairos", "validate", str(file)).stderr.partition("in a clone of Kairos: ")[2]
+    program, *words = advice.split()
+    subprocess.run([outside_venv / "bin" / program, *words], cwd=Path(__file__).parents[2], check=True)
+    assert run(outside_venv, "kairos", "validate", str(file)).returncode == 0
+
+
+@pytest.mark.thorough
 def test_the_core_without_plugins_reports_what_is_missing(outside_venv: Path) -> None:
     every = listed(outside_venv).keys() - {"kairos-core"}
     assert run(outside_venv, "python", "-m", "pip", "uninstall", "-qy", "kairos-testing", *every).returncode == 0
